@@ -18,6 +18,7 @@ import time
 
 ROOT = os.path.dirname(os.path.abspath(__file__))
 PYTHON_MIN = (3, 11)
+PURE_SOURCES = "hdfs,docopt"  # published without wheels
 EXTRAS = "dev"
 TEST_PROCESSES_MAX = 4  # more would only wait for the one disk that real nodes sync to
 STAMP_VERSION = "1"  # raise it when set-up itself changes
@@ -178,13 +179,13 @@ class Venv:
             shutil.rmtree(self.path)
 
     def install(self) -> None:
-        """Everything at the tested versions, wheels only (no compiler is ever needed), then the checkout itself, editable."""
+        """Everything at the tested versions, wheels or pure Python (no compiler), then the checkout itself, editable."""
         with contextlib.suppress(FileNotFoundError):
             os.remove(self.stamp_path)  # from here until the end it is not what any stamp says
         pip = [self.python, *PIP, "install", "--quiet", "--constraint", self.constraints]
         project = "%s[%s]" % (self.root, EXTRAS)
         for arguments in (["--only-binary", ":all:", "setuptools"],
-                          ["--only-binary", ":all:", "--no-build-isolation", "--editable", project]):
+                          ["--only-binary", ":all:", "--no-binary", PURE_SOURCES, "--no-build-isolation", "--editable", project]):
             if not self.run(pip + arguments):
                 with open(os.path.join(self.path, "setup.log"), "w", encoding="utf-8") as log:
                     log.write(self.log)
