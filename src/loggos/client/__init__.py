@@ -1,5 +1,5 @@
-"""The public Python API, for threads and for asyncio, on kazoo: for Loggos and Apache ZooKeeper alike. May import loggos.base and
-kazoo, nothing else.
+"""The public Python API, for threads and for asyncio, on kazoo: for Loggos and Apache ZooKeeper alike. Of Loggos it may import
+loggos.base, nothing else.
 
 with loggos.connect("127.0.0.1:2181") as cluster, cluster.lock("/locks/report") as held:
     held.set("/reports/last", b"...")     # refused by the server unless the lock is still held

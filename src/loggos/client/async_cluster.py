@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
@@ -33,7 +34,8 @@ from loggos.client.recipes.reentrant import AsyncReentrantLock
 from loggos.client.recipes.semaphore import AsyncSemaphore
 from loggos.client.times import now_s, takes_seconds
 
-if TYPE_CHECKING:  # what needs a Kafka client
+if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
+    from loggos.client.files.in_loop import AsyncFileSystem
     from loggos.client.streams.topic import AsyncTopic, Brokers
 
 T = TypeVar("T")
@@ -49,15 +51,16 @@ def connect_async(
     auth: Sequence[tuple[str, str]] = (),
     identifier: str | None = None,
     kafka: str = "",
+    webhdfs: str = "",
     **kazoo_options: Any,
 ) -> Opening[AsyncCluster]:
     """`async with loggos.connect_async("…") as cluster:`, or `cluster = await …`; arguments and errors as for `connect`."""
     session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options)
-    return Opening(_open(session, connect_timeout, identifier or default_identifier(), kafka))
+    return Opening(_open(session, connect_timeout, identifier or default_identifier(), kafka, webhdfs))
 
 
-async def _open(session: Session, seconds: float, identifier: str, kafka: str) -> AsyncCluster:
-    cluster = AsyncCluster(session, identifier, kafka)
+async def _open(session: Session, seconds: float, identifier: str, kafka: str, webhdfs: str) -> AsyncCluster:
+    cluster = AsyncCluster(session, identifier, kafka, webhdfs)
     try:
         session.client.start_async()
         if not await cluster._ground.steps.connected(now_s() + seconds):
@@ -72,14 +75,22 @@ async def _open(session: Session, seconds: float, identifier: str, kafka: str) -
 class AsyncCluster:
     """A connected session, for the loop that made it. An asynchronous context manager: leaving it closes the session."""
 
-    def __init__(self, session: Session, identifier: str, kafka: str = "") -> None:
-        self.identifier, self._kafka = identifier, kafka
+    def __init__(self, session: Session, identifier: str, kafka: str = "", webhdfs: str = "") -> None:
+        self.identifier, self._kafka, self._webhdfs = identifier, kafka, webhdfs
         self._brokers: Brokers | None = None
         self._session = session
         self._loop = asyncio.get_running_loop()
         steps = InLoop(session, self._loop)
         self._keeper = Keeper(session)
         self._ground = Ground(session, self._keeper, steps, Background(session, steps), steps.call_soon)
+
+    @cached_property
+    def fs(self) -> AsyncFileSystem:
+        """As `Cluster.fs`, with methods to be awaited."""
+        from loggos.client.files.filesystem import LoggosFileSystem
+        from loggos.client.files.in_loop import AsyncFileSystem
+
+        return AsyncFileSystem(LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs))
 
     @property
     def kazoo(self) -> Any:

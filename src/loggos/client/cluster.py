@@ -11,6 +11,7 @@ import logging
 import os
 import socket
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
@@ -40,7 +41,8 @@ from loggos.client.recipes.reentrant import ReentrantLock
 from loggos.client.recipes.semaphore import Semaphore
 from loggos.client.times import is_number, takes_seconds
 
-if TYPE_CHECKING:  # what needs a Kafka client
+if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
+    from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.client.streams.topic import Brokers, Topic
 
 T = TypeVar("T")
@@ -60,6 +62,7 @@ def connect(
     auth: Sequence[tuple[str, str]] = (),
     identifier: str | None = None,
     kafka: str = "",
+    webhdfs: str = "",
     **kazoo_options: Any,
 ) -> Cluster:
     """Connect to a cell. `hosts`: "host:port,host:port[/chroot]".
@@ -67,12 +70,13 @@ def connect(
     All times are in seconds. `timeout`: the session timeout asked for; locks of a process that dies are free after it.
     `connect_timeout`: how long to try now (ConnectError). `operation_timeout`: how long one answer may take (default: `timeout`).
     `auth`: ("digest", "user:password") pairs. `identifier`: what others see of us in queues (default host:pid). `kafka`: the
-    brokers of topics, unless the cell has its own. Other options go to kazoo's client (TLS, default_acl, …).
+    brokers of topics, unless the cell has its own; `webhdfs`: the same for files, as "http://namenode:9870". Other options go
+    to kazoo's client (TLS, default_acl, …).
     """
     session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options)
     session.start(connect_timeout)
     look_at_chroot(session.client)
-    return Cluster(session, identifier or default_identifier(), kafka)
+    return Cluster(session, identifier or default_identifier(), kafka, webhdfs)
 
 
 def make_session(
@@ -137,8 +141,8 @@ def look_at_chroot(client: KazooClient) -> None:
 class Cluster:
     """A connected session. A context manager: leaving it closes the session."""
 
-    def __init__(self, session: Session, identifier: str, kafka: str = "") -> None:
-        self.identifier, self._kafka = identifier, kafka
+    def __init__(self, session: Session, identifier: str, kafka: str = "", webhdfs: str = "") -> None:
+        self.identifier, self._kafka, self._webhdfs = identifier, kafka, webhdfs
         self._brokers: Brokers | None = None
         self._session = session
         self._keeper = Keeper(session)
@@ -148,6 +152,13 @@ class Cluster:
     def kazoo(self) -> KazooClient:
         """The kazoo client underneath, for everything that has no shorter form here."""
         return self._session.client
+
+    @cached_property
+    def fs(self) -> LoggosFileSystem:
+        """The cell's files, or those of the HDFS that `connect(…, webhdfs=…)` named, as a file system of fsspec."""
+        from loggos.client.files.filesystem import LoggosFileSystem
+
+        return LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs)
 
     @property
     def is_loggos(self) -> bool:

@@ -203,6 +203,11 @@ class Session:
         except (OSError, KazooException, AttributeError) as error:  # the last: kazoo has no socket at this moment
             raise ConnectError("the server could not be asked what it is (four-letter word srvr): try again") from error
 
+    @property
+    def hosts(self) -> str:
+        """The servers' addresses, without the chroot."""
+        return self._logger.servers.partition("/")[0]
+
     def kafka(self) -> str:
         """Where the server's node speaks Kafka's protocol, by the four-letter word `conf`; "" if it does not say."""
         self.check_usable()

@@ -67,6 +67,11 @@ class Hold:
         return self._place.path
 
     @property
+    def full_path(self) -> str:
+        """`path` as the server knows it: with the connection's chroot."""
+        return f"{self._session.client.chroot or ''}{self.path}"
+
+    @property
     def held(self) -> bool:
         """`check()` as a question."""
         return not self._released and not self._session.is_parents and self._why_lost(now_s()) is None

@@ -1,0 +1,139 @@
+"""One exchange of HTTP on a kept connection, which tells a request that never left (NotDone) from one whose answer is lost
+(OutcomeUnknown). For any number of threads; it takes no lock, so a fork finds none held, and a child opens its own connections.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+
+from loggos.client.errors import OutcomeUnknown
+from loggos.client.files.limits import GREETING_S, IDLE_CONNECTIONS_MAX, IDLE_S
+from loggos.client.files.refusals import NotDone
+
+
+@dataclass(frozen=True, slots=True)
+class Body:
+    """Bytes that can be sent more than once: `pieces` begins anew at each call."""
+
+    size: int
+    pieces: Callable[[], Iterable[bytes]]
+
+
+class Reply:
+    """One whose head has come. Leaving it frees its connection."""
+
+    def __init__(self, origin: str, response: HTTPResponse, connection: HTTPConnection, home: Connections) -> None:
+        self.origin, self.status, self.headers = origin, response.status, response.headers
+        self._response, self._connection, self._home = response, connection, home
+
+    def read(self, size: int | None = None) -> bytes:
+        """So many bytes, or all; none at the end. OutcomeUnknown: it broke off."""
+        try:
+            data = self._response.read(size)
+        except (OSError, HTTPException) as error:
+            raise _lost(self.origin, error) from error
+        if not data and self._response.length:
+            raise OutcomeUnknown(f"{self.origin}: the reply broke off")
+        return data
+
+    def __enter__(self) -> Reply:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None and self.status < 500 and self._response.isclosed() and not self._response.will_close:
+            self._home.keep(self.origin, self._connection)
+        else:
+            self._response.close()
+            self._connection.close()
+
+
+class Connections:
+    """An origin is "http://host:port"."""
+
+    def __init__(self) -> None:
+        self._idle: dict[str, deque[tuple[HTTPConnection, int, float]]] = {}  # with their process, and since when
+
+    def exchange(self, origin: str, method: str, target: str, body: Body | None, timeout_s: float) -> Reply:
+        connection = self._kept(origin) or _connect(origin, min(timeout_s, GREETING_S))
+        try:
+            connection.sock.settimeout(timeout_s)
+            connection.putrequest(method, target)
+            if method != "GET":
+                connection.putheader("Content-Type", "application/octet-stream")
+                connection.putheader("Content-Length", str(body.size if body else 0))
+            is_whole = _send(origin, connection, body)
+            try:
+                response = connection.getresponse()
+            except (OSError, HTTPException) as error:
+                raise _lost(origin, error) from error
+        except BaseException:
+            connection.close()
+            raise
+        response.will_close |= not is_whole
+        return Reply(origin, response, connection, self)
+
+    def _kept(self, origin: str) -> HTTPConnection | None:
+        with suppress(LookupError):
+            while True:
+                connection, process, since_s = self._idle[origin].pop()
+                if process == os.getpid() and time.monotonic() - since_s < IDLE_S and not _has_ended(connection):
+                    return connection
+                connection.close()
+        return None
+
+    def keep(self, origin: str, connection: HTTPConnection) -> None:
+        idle = self._idle.setdefault(origin, deque())
+        if len(idle) < IDLE_CONNECTIONS_MAX:
+            idle.append((connection, os.getpid(), time.monotonic()))
+        else:
+            connection.close()
+
+    def __del__(self) -> None:
+        for idle in self._idle.values():
+            for connection, _, _ in idle:
+                connection.close()
+
+
+def _connect(origin: str, timeout_s: float) -> HTTPConnection:
+    scheme, _, address = origin.partition("://")
+    connection = (HTTPSConnection if scheme == "https" else HTTPConnection)(address, timeout=timeout_s)
+    try:
+        connection.connect()
+    except OSError as error:
+        connection.close()
+        raise NotDone(f"{origin}: {error.strerror or error}") from error
+    return connection
+
+
+def _send(origin: str, connection: HTTPConnection, body: Body | None) -> bool:
+    """False: the server hung up before the end, and may have said why. An error of the body's source stays its own."""
+    try:
+        connection.endheaders()
+    except OSError as error:
+        raise NotDone(f"{origin}: {error.strerror or error}") from error
+    for piece in body.pieces() if body else ():
+        try:
+            connection.send(piece)
+        except ConnectionError:
+            return False
+        except OSError as error:
+            raise _lost(origin, error) from error
+    return True
+
+
+def _has_ended(connection: HTTPConnection) -> bool:
+    """There is nothing to read on an idle connection but its end."""
+    poll = select.poll()
+    poll.register(connection.sock, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+def _lost(origin: str, error: Exception) -> OutcomeUnknown:
+    return OutcomeUnknown(f"{origin}: {error!r}")

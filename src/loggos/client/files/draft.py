@@ -1,0 +1,108 @@
+"""A file that appears whole or not at all: it grows under a hidden name beside its place, and one rename publishes it.
+
+Each part is uploaded under a name that is used once, and then joined to the first. So nothing is open at the server between two
+parts, however long that is; and a part whose answer is lost is sent again under another name, where a late first try does no
+harm. It needs nothing that HDFS lacks.
+"""
+
+from __future__ import annotations
+
+import errno
+import posixpath
+import re
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from typing import IO, Any, Final
+
+from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.client.files.connections import Body
+from loggos.client.files.limits import LOST_ANSWERS_MAX, PIECE_BYTES
+from loggos.client.files.refusals import failure
+from loggos.client.files.webhdfs import WebHdfs
+
+_HIDDEN: Final = re.compile(r"\.loggos-[0-9a-f]{24}\._COPYING_")
+
+
+def draft_beside(path: str) -> str:
+    return posixpath.join(posixpath.dirname(path), f".loggos-{secrets.token_hex(12)}._COPYING_")
+
+
+def is_draft(path: str) -> bool:
+    return _HIDDEN.fullmatch(posixpath.basename(path)) is not None
+
+
+def body_of(source: IO[bytes], size: int, reached: Callable[[int], object] = lambda _: None) -> Body:
+    """The first bytes of a file that can seek. `reached` hears how many are sent."""
+
+    def pieces() -> Iterator[bytes]:
+        sent = source.seek(0)
+        while sent < size:
+            if not (piece := source.read(min(PIECE_BYTES, size - sent))):
+                raise OSError(errno.EIO, f"{source.name} became shorter while it was being sent: send it again")
+            yield piece
+            reached(sent := sent + len(piece))
+
+    return Body(size, pieces)
+
+
+class Draft:
+    """`creation`: the options of CREATE. Whatever fails discards it."""
+
+    def __init__(self, api: WebHdfs, path: str, overwrite: bool, creation: dict[str, Any]) -> None:
+        self._api, self._path, self._overwrite, self._creation = api, path, overwrite, creation
+        self._first = ""
+        self._names: list[str] = []  # that may exist
+
+    def add(self, body: Body) -> None:
+        with self._or_discarded():
+            if not self._first:
+                self._first = self._upload(body)
+            elif body.size and "," in self._first:  # which CONCAT cannot name
+                self._api.once("APPEND", self._first, body)
+            elif body.size:
+                self._api.concat(self._first, [self._upload(body)])
+                self._names.pop()
+
+    def publish(self) -> None:
+        assert self._first, self._path
+        with self._or_discarded():
+            try:
+                self._api.rename(self._first, self._path, self._overwrite)
+            except OSError as error:
+                if error.errno == errno.EIO and (self._api.look(self._path) or {}).get("type") == "DIRECTORY":
+                    raise failure(errno.EISDIR, self._path) from None
+                raise
+        self._names.remove(self._first)
+        self.discard()
+
+    def discard(self) -> None:
+        """As far as the cluster can be reached; also when the lock is lost."""
+        names, self._names = self._names, []
+        with suppress(OSError, ConnectError, OutcomeUnknown):
+            for name in names:
+                replace(self._api, lock=None).set("DELETE", name)
+
+    def _upload(self, body: Body) -> str:
+        for _ in range(LOST_ANSWERS_MAX):
+            self._names.append(draft_beside(self._path))
+            try:
+                self._api.once("CREATE", self._names[-1], body, **self._creation)
+                return self._names[-1]
+            except OutcomeUnknown as error:
+                cause = error.__cause__
+        raise ConnectError(f"{self._path} was not written, every upload broke off ({cause}): see the logs of the nodes")
+
+    @contextmanager
+    def _or_discarded(self) -> Iterator[None]:
+        try:
+            yield
+        except ConnectError:  # to wait for the cluster once more would only double the time
+            self._names.clear()
+            raise
+        except BaseException as error:
+            self.discard()
+            if isinstance(error, OSError) and error.strerror and is_draft(str(error.filename)):
+                error.strerror, error.filename = error.strerror.replace(error.filename, self._path), self._path
+            raise

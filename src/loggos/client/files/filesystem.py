@@ -1,0 +1,387 @@
+"""`loggos://HOST:PORT[,…]/path` for fsspec, and so for pandas, pyarrow, DuckDB and Dask; the same class serves Apache HDFS.
+
+Rules: nothing is cached, so every answer is the cluster's present one. "Not there" is never said of what could not be asked.
+Making one costs no request; it may be pickled, and used by threads and after a fork.
+"""
+
+from __future__ import annotations
+
+import errno
+import getpass
+import io
+import os
+import posixpath
+import pwd
+import shutil
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import lru_cache, partial
+from glob import has_magic
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from fsspec import AbstractFileSystem
+from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.compression import compr
+from fsspec.core import get_compression
+from fsspec.utils import isfilelike, stringify_path
+
+from loggos.base.errors import ClientError
+from loggos.client.files.draft import Draft, body_of, draft_beside, is_draft
+from loggos.client.files.limits import CLUSTERS_KEPT, PART_BYTES, PIECE_BYTES, TIMEOUT_S
+from loggos.client.files.nodes import Nodes
+from loggos.client.files.opened import Appender, Compressing, Reader, Writer
+from loggos.client.files.refusals import failure
+from loggos.client.files.webhdfs import Status, WebHdfs
+from loggos.client.times import is_number
+
+if TYPE_CHECKING:
+    from loggos.client.holding.held import Hold
+
+_shared_nodes = lru_cache(CLUSTERS_KEPT)(Nodes)
+
+
+class BlockLocation(NamedTuple):
+    """Which machines hold these bytes of a file."""
+
+    offset: int
+    length: int
+    hosts: tuple[str, ...]
+
+
+class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
+    """`cluster`: the cell's ZooKeeper addresses (default: $LOGGOS_CLUSTER, or 127.0.0.1:2181). `webhdfs`: instead, the HTTP
+    addresses of any WebHDFS. `user`: default $HADOOP_USER_NAME, or this process's. `timeout`: the seconds that a node may be
+    silent, and that others are tried. `lock`: see `fenced`.
+
+    Whatever makes a file also takes `replication`, `blocksize`, `permission` (as 0o640) and `create_parent`.
+    """
+
+    protocol = "loggos"
+    root_marker = "/"
+    cachable = False  # fsspec would keep one for each thread, for ever; what is worth sharing is in Nodes
+
+    def __init__(
+        self,
+        cluster: str = "",
+        *,
+        webhdfs: str = "",
+        user: str = "",
+        timeout: float = TIMEOUT_S,
+        lock: tuple[str, int] | None = None,
+        **options: Any,
+    ) -> None:
+        super().__init__(**options)
+        if not is_number(timeout) or not 0 < timeout < float("inf"):
+            raise ClientError(f"timeout={timeout!r} is no time: give a number of seconds above 0")
+        self.cluster = "" if webhdfs else cluster or os.environ.get("LOGGOS_CLUSTER") or "127.0.0.1:2181"
+        self.api = WebHdfs(_shared_nodes(self.cluster, webhdfs, timeout), user or _own_user(), lock)
+        self._settings: dict[str, Any] = {"webhdfs": webhdfs, "user": self.api.user, "timeout": timeout, "lock": lock}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """With what the environment said here: a worker's may differ."""
+        return partial(type(self), **self._settings), (self.cluster,)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, LoggosFileSystem) and (self.cluster, self._settings) == (other.cluster, other._settings)
+
+    def __hash__(self) -> int:
+        return hash(self.cluster)
+
+    def __repr__(self) -> str:
+        return f"<LoggosFileSystem at {self.cluster or self._settings['webhdfs']}, as {self.api.user}>"
+
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:
+        if isinstance(path, list):
+            return [cls._strip_protocol(one) for one in path]
+        text = stringify_path(path)
+        if text.startswith("loggos://"):  # by hand: ? and # are letters of a name
+            text = text.removeprefix("loggos://").partition("/")[2]
+        return posixpath.normpath("/" + text.lstrip("/"))
+
+    @staticmethod
+    def _get_kwargs_from_urls(path: str) -> dict[str, str]:
+        cluster = path.partition("://")[2].partition("/")[0]
+        return {"cluster": cluster} if cluster else {}
+
+    def unstrip_protocol(self, name: str) -> str:
+        return f"loggos://{self.cluster.partition('/')[0]}{self._strip_protocol(name)}"
+
+    @property
+    def is_loggos(self) -> bool:
+        return self.api.nodes.is_loggos
+
+    def fenced(self, lock: str | Hold, token: int | None = None) -> LoggosFileSystem:
+        """The same files, where every change raises LockLost unless the lock is held when it takes effect. Only on Loggos.
+
+        `lock`: one that is held, or a lock's path (with its chroot, if any) and `token`.
+        """
+        if not isinstance(lock, str):
+            lock, token = getattr(lock, "full_path", ""), getattr(lock, "token", None)
+        if not lock or token is None:
+            raise ClientError("fenced() takes what `with cluster.lock(…) as held` gives, or a lock's path and its token")
+        return type(self)(self.cluster, **{**self._settings, "lock": (lock, token)})
+
+    # --- looking ---------------------------------------------------------------------------------------------------------------
+
+    def info(self, path: str, **_: Any) -> dict[str, Any]:
+        path = self._strip_protocol(path)
+        return described(path, self.api.status(path))
+
+    def ls(self, path: str, detail: bool = False, **_: Any) -> list[Any]:
+        """Without the drafts of files that are being written."""
+        entries = {name: status for name, status in self.api.listing(self._strip_protocol(path)) if not is_draft(name)}
+        return [described(name, entries[name]) if detail else name for name in sorted(entries)]
+
+    def _kind(self, path: str) -> str | None:
+        return (self.api.look(self._strip_protocol(path)) or {}).get("type")
+
+    def exists(self, path: str, **_: Any) -> bool:
+        return self._kind(path) is not None
+
+    def isdir(self, path: str) -> bool:
+        return self._kind(path) == "DIRECTORY"
+
+    def isfile(self, path: str) -> bool:
+        return self._kind(path) == "FILE"
+
+    def modified(self, path: str) -> datetime:
+        return datetime.fromtimestamp(self.info(path)["mtime"], UTC)
+
+    def ukey(self, path: str) -> str:
+        """Changes when the content does."""
+        return "{ino}-{size}-{mtime}".format_map(self.info(path))
+
+    def block_locations(self, path: str) -> list[BlockLocation]:
+        blocks = self.api.get("GETFILEBLOCKLOCATIONS", self._strip_protocol(path))["BlockLocation"]
+        return [BlockLocation(block["offset"], block["length"], tuple(block["hosts"])) for block in blocks]
+
+    # --- names -----------------------------------------------------------------------------------------------------------------
+
+    def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
+        if not create_parents:
+            self.api.status(self._parent(path))
+        self.makedirs(path)
+
+    def makedirs(self, path: str, exist_ok: bool = False) -> None:
+        if not exist_ok and self.exists(path):
+            raise failure(errno.EEXIST, path)
+        self.api.set("MKDIRS", self._strip_protocol(path))
+
+    def rmdir(self, path: str) -> None:
+        if self.isfile(path):
+            raise failure(errno.ENOTDIR, path)
+        self.rm_file(path)
+
+    def rm_file(self, path: str) -> None:
+        self.api.delete(self._strip_protocol(path))
+
+    def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
+        """For good, not into the trash. A whole tree goes in one step."""
+        if maxdepth is not None:
+            super().rm(path, recursive, maxdepth)
+            return
+        for one in reversed(self._meant(path)):
+            self.api.delete(one, recursive)
+
+    def _meant(self, paths: Any) -> list[str]:
+        """A name that exists is itself, even if it could be a glob: removing `a[1]` must not remove `a1`."""
+        found: set[str] = set()
+        for path in self._strip_protocol([paths] if isinstance(paths, str | os.PathLike) else list(paths)):
+            found.update(self.expand_path(path) if has_magic(path) and not self.exists(path) else [path])
+        return sorted(found)
+
+    def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> None:
+        """As the command `mv`: into a folder or over a file, each in one step, and no byte is copied."""
+        if maxdepth is not None:
+            raise ClientError("mv() moves a folder as a whole and takes no maxdepth: name what is to move by a glob")
+        if isinstance(path2, list):
+            moves = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
+        else:
+            olds, new = self._meant(path1), self._strip_protocol(path2)
+            is_into = olds != [new] and (len(olds) > 1 or str(path2).endswith("/") or self.isdir(new))
+            moves = [(old, posixpath.join(new, posixpath.basename(old)) if is_into else new) for old in olds]
+        if len({new for _, new in moves}) < len(moves):
+            raise failure(errno.EEXIST, str(path2), "several would get the same name, so none was moved")
+        for old, new in moves:
+            if old != new:
+                self.api.status(old)
+                self.makedirs(self._parent(new), exist_ok=True)
+                self.api.rename(old, new, overwrite=True)
+
+    def rename_atomically(self, old: str, new: str, overwrite: bool = False) -> None:
+        """To exactly this name, never into a folder. FileNotFoundError (also for the new parent), FileExistsError."""
+        self.api.rename(self._strip_protocol(old), self._strip_protocol(new), overwrite)
+
+    # --- contents --------------------------------------------------------------------------------------------------------------
+
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: Any = None,
+        compression: str | None = None,
+        **options: Any,
+    ) -> Any:
+        """Modes: r; w and x, which appear whole when they are closed; a, where each `flush` makes the bytes visible."""
+        if "b" in mode and "r" not in mode and (codec := get_compression(stringify_path(path), compression)):
+            file = super().open(path, mode, block_size, **options)
+            return Compressing(compr[codec](file, mode="w"), file)
+        return super().open(path, mode, block_size, cache_options, compression, **options)
+
+    def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **options: Any) -> Reader | Writer | Appender:
+        path = self._strip_protocol(path)
+        if mode == "rb":
+            return Reader(self, path, **options)
+        if mode in ("wb", "xb"):
+            part_bytes = max(options.get("blocksize") or PART_BYTES, 1)
+            return Writer(path, self._draft(path, mode == "wb", options), part_bytes, autocommit)
+        if mode != "ab" or not autocommit:
+            raise io.UnsupportedOperation(f"{path} cannot be opened as {mode!r}: use r, w, x, or outside of a transaction a")
+        with suppress(FileExistsError):
+            self.pipe_file(path, b"", "create", **options)
+        if (status := self.api.status(path))["type"] == "DIRECTORY":
+            raise failure(errno.EISDIR, path)
+        return Appender(path, self.api, status["length"])
+
+    def _draft(self, path: str, overwrite: bool, options: dict[str, Any]) -> Draft:
+        if not overwrite and self.exists(path):  # to fail early; the rename decides
+            raise failure(errno.EEXIST, path)
+        creation = {
+            "replication": options.get("replication"),
+            "blocksize": options.get("blocksize"),
+            "permission": None if options.get("permission") is None else f"{options['permission']:o}",
+            "createparent": options.get("create_parent"),
+        }
+        return Draft(self.api, path, overwrite, creation)
+
+    def stream(self, path: str, start: int | None = None, end: int | None = None) -> Iterator[bytes]:
+        """`content[start:end]` in pieces, by one request: the quickest way through a large file."""
+        found = self.info(path)
+        if found["type"] == "directory":
+            raise failure(errno.EISDIR, found["name"])
+        return self.api.read(found["name"], found["ino"], *slice(start, end).indices(found["size"])[:2])
+
+    def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
+        if not start and end is None:
+            return self.api.content(self._strip_protocol(path))
+        return b"".join(self.stream(path, start, end))
+
+    def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:
+        with self.open(path, _opening(mode), **options) as file:
+            file.write(value)
+
+    def put_file(self, lpath: str, rpath: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any) -> None:
+        if os.path.isdir(lpath):
+            self.makedirs(rpath, exist_ok=True)
+            return
+        with open(lpath, "rb") as source:
+            callback.set_size(size := os.fstat(source.fileno()).st_size)
+            if size > PIECE_BYTES and _opening(mode) != "ab" and not self._intrans:  # it can be read again: no copy is kept
+                draft = self._draft(self._strip_protocol(rpath), mode == "overwrite", options)
+                draft.add(body_of(source, size, callback.absolute_update))
+                draft.publish()
+                return
+            with self.open(rpath, _opening(mode), **options) as file:
+                shutil.copyfileobj(source, file, PIECE_BYTES)
+            callback.absolute_update(size)
+
+    def get_file(self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
+        """A local file, too, appears whole or not at all."""
+        if outfile is not None or isfilelike(lpath):
+            callback.set_size(self.size(rpath))
+            for piece in self.stream(rpath):
+                (lpath if outfile is None else outfile).write(piece)
+                callback.relative_update(len(piece))
+        elif self.isdir(rpath):
+            os.makedirs(lpath, exist_ok=True)
+        elif os.path.exists(lpath) and not os.path.isfile(lpath):  # a pipe or a device is not to be replaced
+            with open(lpath, "wb") as file:
+                self.get_file(rpath, file, callback)
+        else:
+            draft = draft_beside(lpath := os.path.realpath(lpath))
+            os.makedirs(os.path.dirname(lpath), exist_ok=True)
+            try:
+                with open(draft, "xb") as file:
+                    with suppress(FileNotFoundError):
+                        shutil.copymode(lpath, draft)
+                    self.get_file(rpath, file, callback)
+                os.replace(draft, lpath)
+            finally:
+                with suppress(FileNotFoundError):
+                    os.remove(draft)
+
+    def cp_file(self, path1: str, path2: str, **options: Any) -> None:
+        if self.isdir(path1):
+            self.makedirs(path2, exist_ok=True)
+            return
+        with self.open(path2, "wb", **options) as file:
+            file.writelines(self.stream(path1))
+
+    def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
+        try:
+            self.pipe_file(path, b"", "overwrite" if truncate else "create", **options)
+        except FileExistsError:
+            self.api.set("SETTIMES", self._strip_protocol(path), modificationtime=int(time.time() * 1000))
+
+    def truncate(self, path: str, length: int) -> bool:
+        """False: HDFS needs some seconds more for the last block."""
+        return bool(self.api.once("TRUNCATE", self._strip_protocol(path), newlength=length))
+
+    def concat(self, path: str, sources: Sequence[str]) -> None:
+        """Move the bytes of other files of its folder to its end, in one step. They are gone afterwards."""
+        self.api.concat(self._strip_protocol(path), self._strip_protocol(list(sources)))
+
+    # --- attributes and snapshots ----------------------------------------------------------------------------------------------
+
+    def chmod(self, path: str, mode: int) -> None:
+        self.api.set("SETPERMISSION", self._strip_protocol(path), permission=f"{mode:o}")
+
+    def chown(self, path: str, owner: str | None = None, group: str | None = None) -> None:
+        self.api.set("SETOWNER", self._strip_protocol(path), owner=owner, group=group)
+
+    def set_replication(self, path: str, replication: int) -> None:
+        if not self.api.set("SETREPLICATION", self._strip_protocol(path), replication=replication):
+            raise failure(errno.EISDIR if self.exists(path) else errno.ENOENT, path)
+
+    def allow_snapshots(self, path: str) -> None:
+        self.api.set("ALLOWSNAPSHOT", self._strip_protocol(path))
+
+    def create_snapshot(self, path: str, name: str | None = None) -> str:
+        """Gives the path under which the folder stays as it is."""
+        return self.api.create_snapshot(self._strip_protocol(path), name)
+
+    def delete_snapshot(self, path: str, name: str) -> None:
+        self.api.delete_snapshot(self._strip_protocol(path), name)
+
+
+def described(path: str, status: Status) -> dict[str, Any]:
+    """As fsspec wants it. Without the time of access: caches take any difference here for a change."""
+    return {
+        "name": path,
+        "size": status["length"],
+        "type": status["type"].lower(),
+        "mtime": status["modificationTime"] / 1000,
+        "ino": status["fileId"],
+        "blocksize": status["blockSize"],
+        **{name: status[name] for name in ("owner", "group", "permission", "replication")},
+    }
+
+
+def _opening(mode: str) -> str:
+    modes = {"overwrite": "wb", "create": "xb", "append": "ab"}
+    if mode not in modes:
+        raise ValueError(f"mode={mode!r} is not known: give one of {', '.join(modes)}")
+    return modes[mode]
+
+
+def _own_user() -> str:
+    try:
+        return os.environ.get("HADOOP_USER_NAME") or pwd.getpwuid(os.getuid()).pw_name
+    except KeyError:  # a container's user may have no name
+        with suppress(KeyError, OSError):
+            return getpass.getuser()
+        raise ClientError(f"user {os.getuid()} has no name: give user=, or set HADOOP_USER_NAME") from None

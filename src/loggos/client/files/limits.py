@@ -1,0 +1,21 @@
+"""The bounds of the client of files, each with its reason and unit."""
+
+from __future__ import annotations
+
+from typing import Final
+
+TIMEOUT_S: Final = 30.0  # of a node's silence, and of trying others; a node without a quorum says so after 20 s
+UPLOAD_TIMEOUTS: Final = 3  # an upload may be silent for so many: its node may be replacing a replica
+SURVEY_TIMEOUTS: Final = 120  # the same of what reads a whole file or tree before it answers
+GREETING_S: Final = 3.0  # to connect, and to say where the nodes are
+PAUSE_S: Final = 0.05  # after all nodes have failed; it doubles
+PAUSE_S_MAX: Final = 1.0
+LOST_ANSWERS_MAX: Final = 8  # in a row, to one change or at one offset of a read: more than a cell has nodes
+IDLE_S: Final = 30.0  # a connection is not used again after it: servers close theirs at 60 s
+IDLE_CONNECTIONS_MAX: Final = 16  # to one node
+CLUSTERS_KEPT: Final = 16  # whose connections a process keeps while no file system uses them
+CONF_BYTES_MAX: Final = 64 << 10  # of the answer to `conf`, which has a few hundred
+PIECE_BYTES: Final = 1 << 20  # sent or received at once
+LINE_BYTES: Final = 1_024  # searched for a line's end at once
+MEMORY_BYTES: Final = 16 << 20  # that a writer holds; the rest of its part waits in a temporary file
+PART_BYTES: Final = 128 << 20  # that a writer sends at once, and again if its node dies: one block

@@ -1,0 +1,163 @@
+"""Which node is asked: the same one until it fails, then the next.
+
+Rules: a request is sent again here only if it reads, or surely was not carried out; a change whose answer is lost is the caller's
+to settle. A cluster that has answered is waited for; an address at which nothing ever did is most likely wrong, and fails soon.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, TypeVar
+from urllib.parse import quote, urlencode, urlsplit
+
+from loggos.base.errors import ClientError
+from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.client.files.connections import Body, Connections, Reply
+from loggos.client.files.limits import CONF_BYTES_MAX, GREETING_S, PAUSE_S, PAUSE_S_MAX
+from loggos.client.files.refusals import NotDone, refusal
+
+T = TypeVar("T")
+PREFIX: Final = "/webhdfs/v1"
+_SCHEMES: Final = {"": "http", "http": "http", "webhdfs": "http", "https": "https", "swebhdfs": "https"}
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """`timeouts`: how many of them its node may be silent."""
+
+    method: str
+    path: str
+    query: dict[str, str]
+    body: Body | None = None
+    timeouts: int = 1
+
+    @property
+    def target(self) -> str:
+        try:
+            return f"{PREFIX}{quote(self.path)}?{urlencode(self.query, quote_via=quote)}"
+        except UnicodeEncodeError as error:
+            raise ClientError(f"{error.object!r} is not UTF-8, as all names must be: rename it") from None
+
+
+def whole(reply: Reply) -> bytes:
+    with reply:
+        return reply.read()
+
+
+class Nodes:
+    """Those of the cell at `cluster` (ZooKeeper addresses), or exactly those that `webhdfs` names."""
+
+    def __init__(self, cluster: str, webhdfs: str, timeout_s: float) -> None:
+        self._name, self._timeout_s = webhdfs or cluster, timeout_s
+        self._cell = [] if webhdfs else _origins(cluster.partition("/")[0] if "://" not in cluster else cluster, 2181)
+        self._origins = _origins(webhdfs, 9870) if webhdfs else []  # replaced, never changed: threads share it
+        self._connections = Connections()
+        self._has_answered = False
+        self._is_loggos = None if webhdfs else True
+
+    @property
+    def is_loggos(self) -> bool:
+        if self._is_loggos is None:
+            with self.ask(Request("GET", "/", {"op": "GETHOMEDIRECTORY"}), lambda reply: reply) as reply:
+                self._is_loggos = reply.headers.get("Server", "").startswith("Loggos")
+        return self._is_loggos
+
+    def ask(self, request: Request, take: Callable[[Reply], T]) -> T:
+        """What `take` makes of the first success. ConnectError: nothing was done. OutcomeUnknown; or what the server refuses."""
+        deadline_s, pause_s = None, PAUSE_S
+        troubles: dict[str, str] = {}
+        if not self._origins:
+            self._discover(troubles)
+        while True:
+            for origin in self._origins:
+                try:
+                    return take(self._ask_one(origin, request))
+                except (NotDone, OutcomeUnknown) as error:
+                    self.avoid(origin)
+                    if isinstance(error, OutcomeUnknown) and request.method != "GET":
+                        raise
+                    troubles[origin] = str(error)
+            deadline_s = deadline_s or time.monotonic() + self._timeout_s
+            if not self._has_answered or time.monotonic() >= deadline_s:
+                advice = "check the address, and that the cluster runs"
+                raise ConnectError(f"no node serves files at {self._name} ({'; '.join(troubles.values())}): {advice}")
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, PAUSE_S_MAX)
+            self._discover(troubles)
+
+    def avoid(self, origin: str) -> None:
+        """Make it the last choice."""
+        self._origins = sorted(self._origins, key=lambda other: other == origin)
+
+    def _ask_one(self, origin: str, request: Request) -> Reply:
+        timeout_s = self._timeout_s * request.timeouts
+        at_once = request.body if "data" in request.query else None
+        reply = self._connections.exchange(origin, request.method, request.target, at_once, timeout_s)
+        self._has_answered = True
+        if reply.status == 307:
+            whole(reply)
+            there = urlsplit(reply.headers.get("Location", ""))
+            origin = f"{there.scheme}://{there.netloc}" if there.netloc else origin
+            reply = self._connections.exchange(origin, request.method, f"{there.path}?{there.query}", request.body, timeout_s)
+        if reply.status >= 300:
+            raise refusal(reply.status, whole(reply), request.path)
+        return reply
+
+    def _discover(self, troubles: dict[str, str]) -> None:
+        """Ask members of the cell where their WebHDFS is, until one also tells of the others."""
+        found: list[str] = []
+        for member in self._cell:
+            try:
+                door = _door(member)
+            except OSError as error:
+                self._has_answered |= isinstance(error, TimeoutError)  # busy rather than absent
+                troubles[member] = f"{urlsplit(member).netloc}: {error.strerror or error}"
+                continue
+            if door is None:
+                troubles[member] = f"{urlsplit(member).netloc} tells of no WebHDFS; name one with webhdfs= or --webhdfs"
+                continue
+            self._has_answered = True
+            found += _origins(door, 9870) if door else []
+            if door and (others := self._others(found[-1])):
+                self._origins = list(dict.fromkeys([found[-1], *others]))
+                return
+            troubles[member] = f"{urlsplit(member).netloc} does not serve yet"
+        self._origins = list(dict.fromkeys([*found, *self._origins]))
+
+    def _others(self, origin: str) -> list[str]:
+        with suppress(NotDone, OutcomeUnknown, ValueError, LookupError):
+            told = json.loads(whole(self._connections.exchange(origin, "GET", f"{PREFIX}/?op=GETNODES", None, GREETING_S)))
+            return [f"http://{node['webhdfs']}" for node in told["Nodes"] if node["webhdfs"]]
+        return []
+
+
+def _door(member: str) -> str | None:
+    """By the four-letter word `conf`. "": the node has no leader just now, and does not say. None: it has none."""
+    address = urlsplit(member)
+    with socket.create_connection((address.hostname, address.port or 0), GREETING_S) as connection:
+        connection.sendall(b"conf")
+        with connection.makefile("rb") as answer:
+            text = answer.read(CONF_BYTES_MAX).decode(errors="replace")
+    doors = [line.removeprefix("webhdfs=") for line in text.splitlines() if line.startswith("webhdfs=")]
+    return doors[0] if doors else "" if "not currently serving" in text else None
+
+
+def _origins(addresses: str, usual_port: int) -> list[str]:
+    """Each as "http://host:port". ClientError: one is no address."""
+    found = []
+    for address in "".join(addresses.split()).strip(",").split(","):
+        try:
+            parts = urlsplit(address if "://" in address else f"//{address}")
+            host, port = (parts.hostname or "").encode("idna").decode(), parts.port
+            if not host or not host.isprintable() or parts.scheme not in _SCHEMES or parts.path.rstrip("/") not in ("", PREFIX):
+                raise ValueError(address)
+        except ValueError:
+            raise ClientError(f"{address!r} is no address: write HOST:PORT[,…], as 127.0.0.1:{usual_port}") from None
+        port = port or {"http": 80, "https": 443}.get(parts.scheme, usual_port)
+        found.append(f"{_SCHEMES[parts.scheme]}://{f'[{host}]' if ':' in host else host}:{port}")
+    return found

@@ -1,0 +1,203 @@
+"""The operations of WebHDFS in one user's name, on absolute paths, and what is done when an answer is lost.
+
+Rules
+- A read is asked again; a file's bytes go on at the offset reached, as long as the path names the same file (by its id).
+- A change that may be made twice is sent again. One that takes a name away or gives one (rename, delete, concat, snapshots) is
+  settled by looking, and sent again if it has not happened: of two such requests only one can succeed.
+- Any other, above all an append, is never sent twice: OutcomeUnknown.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import posixpath
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
+from loggos.client.files.connections import Body
+from loggos.client.files.limits import LOST_ANSWERS_MAX, PIECE_BYTES, SURVEY_TIMEOUTS, UPLOAD_TIMEOUTS
+from loggos.client.files.nodes import Nodes, Request, whole
+from loggos.client.files.refusals import failure
+
+Status = dict[str, Any]  # the protocol's FileStatus
+
+_METHODS: Final = {"APPEND": "POST", "CONCAT": "POST", "TRUNCATE": "POST", "DELETE": "DELETE", "DELETESNAPSHOT": "DELETE"}
+_REDIRECTED: Final = ("CREATE", "APPEND", "OPEN", "GETFILECHECKSUM")
+_SURVEYS: Final = ("GETFILECHECKSUM", "GETSNAPSHOTDIFF", "FSCK")
+_OF_LOGGOS: Final = ("FSCK", "GETNODES", "SETNODE", "SCRUB", "BALANCE")
+
+
+@dataclass(frozen=True, slots=True)
+class WebHdfs:
+    """`lock`: the path and token that every change carries."""
+
+    nodes: Nodes
+    user: str
+    lock: tuple[str, int] | None = None
+
+    def _request(self, method: str, op: str, path: str, options: dict[str, Any], body: Body | None = None) -> Request:
+        query: dict[str, Any] = {"op": op, "user.name": self.user, **options}
+        if op in _OF_LOGGOS and not self.nodes.is_loggos:
+            raise failure(errno.ENOTSUP, path, f"only Loggos answers {op}, and this server is another: use its own tools")
+        if self.lock is not None and method != "GET":
+            if not self.nodes.is_loggos:  # it would ignore the lock
+                raise failure(errno.ENOTSUP, path, "only Loggos enforces a lock on files, and this server is another")
+            query["lock"], query["locktoken"] = self.lock
+        if op in _REDIRECTED and self.nodes.is_loggos:
+            query["data"] = True
+        texts = {name: _text(value) for name, value in query.items() if value is not None}
+        return Request(method, path, texts, body, SURVEY_TIMEOUTS if op in _SURVEYS else UPLOAD_TIMEOUTS if body else 1)
+
+    # --- reading ---------------------------------------------------------------------------------------------------------------
+
+    def get(self, op: str, path: str = "/", **options: Any) -> Any:
+        """The reply's one value. Options that are None are left out."""
+        return _value(self.nodes.ask(self._request("GET", op, path, options), whole), path)
+
+    def status(self, path: str) -> Status:
+        if (found := self.look(path)) is None:
+            raise failure(errno.ENOENT, path)
+        return found
+
+    def look(self, path: str) -> Status | None:
+        """None: nothing is there."""
+        try:
+            return dict(self.get("GETFILESTATUS", path))
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+
+    def _identity(self, path: str) -> int | None:
+        return (self.look(path) or {}).get("fileId")
+
+    def listing(self, path: str) -> Iterator[tuple[str, Status]]:
+        """A folder's entries with their paths, page by page; of a file, itself."""
+        last = None
+        while True:
+            page = self.get("LISTSTATUS_BATCH", path, startafter=last)
+            entries = page["partialListing"]["FileStatuses"]["FileStatus"]
+            for status in entries:
+                last = status["pathSuffix"]
+                if "/" in last or last in (".", ".."):  # a download would leave its folder
+                    raise failure(errno.EPROTO, path, f"the server lists {last!r}, which is no name")
+                yield posixpath.join(path, last) if last else path, status
+            if not entries or not page["remainingEntries"]:
+                return
+
+    def content(self, path: str) -> bytes:
+        """By one request, so it is one version however often the file is replaced."""
+        try:
+            with self.nodes.ask(self._request("GET", "OPEN", path, {}), lambda reply: reply) as reply:
+                return reply.read()
+        except OutcomeUnknown:
+            self.nodes.avoid(reply.origin)
+            status = self.status(path)
+            return b"".join(self.read(path, status["fileId"], 0, status["length"]))
+
+    def read(self, path: str, identity: int, start: int, end: int) -> Iterator[bytes]:
+        """Exactly these bytes of the file with this id, in pieces. OSError ESTALE: it was replaced or cut."""
+        breaks = 0
+        while start < end:
+            request = self._request("GET", "OPEN", path, {"offset": start, "length": end - start})
+            try:
+                with self.nodes.ask(request, lambda reply: reply) as reply:
+                    self._check_same(path, identity, end)  # only now has the server chosen what it sends
+                    while piece := reply.read(PIECE_BYTES):
+                        start, breaks = start + len(piece), 0
+                        yield piece
+            except OutcomeUnknown:
+                self.nodes.avoid(reply.origin)
+            except OSError:
+                self._check_same(path, identity, end)
+                raise
+            if (breaks := breaks + 1) > LOST_ANSWERS_MAX:
+                raise failure(errno.EIO, path, f"every reply breaks off at byte {start:,}: check the file with fsck")
+
+    def _check_same(self, path: str, identity: int, length: int) -> None:
+        status = self.status(path)
+        if status["fileId"] != identity or status["length"] < length:
+            raise failure(errno.ESTALE, path, "it was replaced or cut while it was being read: open it again, or read a snapshot")
+
+    # --- changing --------------------------------------------------------------------------------------------------------------
+
+    def once(self, op: str, path: str, body: Body | None = None, **options: Any) -> Any:
+        """A change that is never sent twice."""
+        try:
+            return _value(self.nodes.ask(self._request(_METHODS.get(op, "PUT"), op, path, options, body), whole), path)
+        except OutcomeUnknown as error:
+            raise OutcomeUnknown(f"{op} of {path} may or may not have been done ({error}): look before you repeat it") from error
+
+    def set(self, op: str, path: str = "/", **options: Any) -> Any:
+        """A change that does no harm when it is made twice."""
+        return self.settled(op, path, lambda: False, **options)
+
+    def settled(self, op: str, path: str, is_done: Callable[[], bool | None], **options: Any) -> Any:
+        """A change whose lost answer `is_done` stands in for; None: that cannot be told any more."""
+        try:
+            return self.once(op, path, **options)
+        except OutcomeUnknown as error:
+            doubt = error
+        try:
+            for _ in range(LOST_ANSWERS_MAX):
+                if (verdict := is_done()) is None:
+                    break
+                try:
+                    return verdict or self.once(op, path, **options)
+                except OutcomeUnknown:
+                    continue
+                except (OSError, LockLost):
+                    if (verdict := is_done()) is False:
+                        raise
+                    if verdict:  # the first request was late, and won
+                        return True
+        except ConnectError as error:
+            raise doubt from error
+        raise doubt
+
+    def rename(self, old: str, new: str, overwrite: bool = False) -> None:
+        identity = self.status(old)["fileId"]
+
+        def is_done() -> bool | None:
+            return False if self._identity(old) == identity else self._identity(new) == identity or None
+
+        self.settled("RENAME", old, is_done, destination=new, renameoptions="OVERWRITE" if overwrite else "NONE")
+
+    def delete(self, path: str, recursive: bool = False) -> None:
+        if path == "/":
+            raise failure(errno.EINVAL, path, "the root cannot be deleted")
+        identity = self.status(path)["fileId"]
+        self.settled("DELETE", path, lambda: self._identity(path) != identity, recursive=recursive)
+
+    def concat(self, path: str, sources: Sequence[str]) -> None:
+        if any("," in source for source in sources):
+            raise failure(errno.EINVAL, path, "WebHDFS cannot concatenate files with a comma in their paths: rename them")
+        length = sum([self.status(one)["length"] for one in (path, *sources)])
+
+        def is_done() -> bool | None:
+            return False if self.look(sources[0]) else self.status(path)["length"] == length or None
+
+        self.settled("CONCAT", path, is_done, sources=",".join(sources))
+
+    def create_snapshot(self, path: str, name: str | None) -> str:
+        made = posixpath.join(path, ".snapshot", name or "")
+        if not name or self.look(made):
+            return str(self.once("CREATESNAPSHOT", path, snapshotname=name or None))
+        self.settled("CREATESNAPSHOT", path, lambda: self.look(made) is not None, snapshotname=name)
+        return made
+
+    def delete_snapshot(self, path: str, name: str) -> None:
+        gone = posixpath.join(path, ".snapshot", name)
+        self.settled("DELETESNAPSHOT", path, lambda: self.look(gone) is None, snapshotname=name)
+
+
+def _text(value: object) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _value(body: bytes, path: str) -> Any:
+    try:
+        return next(iter((json.loads(body or b"null") or {}).values()), None)
+    except (ValueError, AttributeError):
+        raise failure(errno.EPROTO, path, "the reply is not WebHDFS: check the address") from None
