@@ -98,6 +98,8 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-curator": lambda: shutil.which("java") is None or maven.class_path(maven.CURATOR) is None,
     "no-maven": lambda: shutil.which("java") is None or maven.class_path(maven.ZOOKEEPER) is None,
     "no-kafka": lambda: shutil.which("java") is None or maven.class_path(maven.KAFKA) is None,
+    "no-hadoop": lambda: shutil.which("java") is None or maven.class_path(maven.HADOOP) is None,
+    "no-spark": lambda: not os.environ.get("LOGGOS_SPARK_PYTHON"),
     "no-npm": lambda: shutil.which("npm") is None,
     "no-kcat": lambda: shutil.which("kcat") is None,
     "no-java-compiler": lambda: not has_java_compiler(),

@@ -25,6 +25,7 @@ KAFKA = (
     "org.apache.kafka:kafka-tools:4.4.0",
     "org.apache.logging.log4j:log4j-slf4j-impl:2.25.5",  # for its logs
 )
+HADOOP = ("org.apache.hadoop:hadoop-client:3.5.0", "org.apache.hadoop:hadoop-hdfs:3.5.0")
 FETCH_DEADLINE_S = 90  # less than a test may take
 PROJECT = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 <modelVersion>4.0.0</modelVersion><groupId>loggos</groupId><artifactId>tests</artifactId><version>1</version>
@@ -62,5 +63,5 @@ def fetch(libraries: tuple[str, ...], folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    for wanted in (ZOOKEEPER, CURATOR, KAFKA):
+    for wanted in (ZOOKEEPER, CURATOR, KAFKA, HADOOP):
         print(class_path(wanted))
