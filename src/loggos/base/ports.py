@@ -42,8 +42,8 @@ class Entropy(Protocol):
 
 
 class File(Protocol):
-    """One open file. Offsets and sizes in bytes. Every method runs off the event loop and raises StorageError or
-    OutOfSpaceError."""
+    """One open file. Offsets and sizes in bytes. Every method that is awaited runs off the event loop and raises StorageError
+    or OutOfSpaceError."""
 
     path: str
     is_read: bool  # False: hardly anybody reads what is written, so memory need not keep it once it is durable
@@ -52,6 +52,10 @@ class File(Protocol):
 
     async def read(self, offset: int, size_bytes: int) -> bytes:
         """Up to `size_bytes` from `offset`; shorter only at the end of the file."""
+        ...
+
+    def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
+        """Exactly these bytes at once, if memory has them; else None, and never an error."""
         ...
 
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:

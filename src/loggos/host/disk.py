@@ -85,6 +85,15 @@ class HostFile:
     async def read(self, offset: int, size_bytes: int) -> bytes:
         return await self._disk.run(self._read, offset, size_bytes)
 
+    def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
+        if not self._is_open or not hasattr(os, "RWF_NOWAIT"):
+            return None
+        found = bytearray(size_bytes)
+        try:
+            return found if os.preadv(self._descriptor, [found], offset, os.RWF_NOWAIT) == size_bytes else None
+        except OSError:
+            return None
+
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
         return self._disk.write_sync(self, offset, chunks)
 

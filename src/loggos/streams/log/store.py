@@ -9,12 +9,12 @@ from typing import Any, ClassVar, Final
 
 from loggos.base.errors import DamageError, OutOfSpaceError
 from loggos.base.limits import (
+    BULK_RESERVE_BYTES,
+    BULK_RESERVE_PART,
     STREAMS_CHECKPOINT_MS,
     STREAMS_JOURNAL_BYTES,
     STREAMS_RECENT_BYTES,
     STREAMS_RECOVERED_TOGETHER,
-    STREAMS_RESERVE_BYTES,
-    STREAMS_RESERVE_PART,
     STREAMS_RETENTION_MS,
     STREAMS_ROOM_MS,
 )
@@ -186,7 +186,7 @@ class Store:
     async def _look_at_room(self) -> None:
         """Once there was too little, it takes a little more: partitions do not come and go by every segment."""
         disk = self._world.disk
-        reserve = min(STREAMS_RESERVE_BYTES, await disk.volume_bytes() // STREAMS_RESERVE_PART)
+        reserve = min(BULK_RESERVE_BYTES, await disk.volume_bytes() // BULK_RESERVE_PART)
         self._writer.is_low = await disk.free_bytes() < reserve + (reserve // 8 if self._writer.is_low else 0)
 
     async def _repeat(self, every_ms: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:

@@ -17,10 +17,10 @@ import msgspec
 
 from loggos.base.errors import PeerError
 from loggos.base.ports import Buffer
+from loggos.node.frames import Frames
 from loggos.node.wire import frame
 from loggos.streams.log.batch import BadRecords, batches, check
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.replicas.frames import Frames
 from loggos.streams.replicas.partition import Partition
 from loggos.streams.replicas.wire import (
     COUNT,

@@ -1,5 +1,5 @@
-"""Frames that bring records (node/wire.py says what they look like). Each has memory of its own, which is never used again: its
-records stay there until they are in their files, and what a long one lacks is read from the socket to its place.
+"""Frames that bring bulk data (wire.py says what they look like). Each has memory of its own, which is never used again: its
+bytes stay there until they are in their files, and what a long one lacks is read from the socket to its place.
 """
 
 from __future__ import annotations
@@ -59,9 +59,9 @@ class Frames:
     def _whole(self, data: memoryview) -> None:
         _, crc, kind = HEAD.unpack_from(data)
         if crc32c(data[_CHECKED_AT:]) != crc:
-            raise PeerError(f"a broker's frame of {len(data)} bytes fails its checksum")
+            raise PeerError(f"a data process's frame of {len(data)} bytes fails its checksum")
         if kind not in self._types._value2member_map_:
-            raise PeerError(f"a broker's frame of unknown type {kind}: run one version on all nodes")
+            raise PeerError(f"a data process's frame of unknown type {kind}: run one version on all nodes")
         self._sink(self._types(kind), data[HEAD.size :])
 
 
@@ -69,5 +69,5 @@ def _size_of(data: memoryview) -> int:
     """Of the frame whose head lies there."""
     size: int = HEAD.unpack_from(data)[0]
     if not HEAD.size - _LENGTH_BYTES <= size <= PEER_FRAME_BYTES_MAX:
-        raise PeerError(f"a broker's frame of {size} bytes; the limit is {PEER_FRAME_BYTES_MAX}")
+        raise PeerError(f"a data process's frame of {size} bytes; the limit is {PEER_FRAME_BYTES_MAX}")
     return size + _LENGTH_BYTES

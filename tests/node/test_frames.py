@@ -8,8 +8,8 @@ import pytest
 
 from loggos.base.errors import PeerError
 from loggos.base.limits import PEER_FRAME_BYTES_MAX, REPLICA_LANDING_BYTES
+from loggos.node.frames import Frames
 from loggos.node.wire import HEAD, frame
-from loggos.streams.replicas.frames import Frames
 from loggos.streams.replicas.wire import Type
 
 
