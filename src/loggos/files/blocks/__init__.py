@@ -1,0 +1,1 @@
+"""What the log knows of blocks: how long each is, who holds it, who should. Pure."""

@@ -1,0 +1,56 @@
+"""Why something is not done to a file, by the names of Hadoop's exceptions: clients tell refusals apart by them."""
+
+from __future__ import annotations
+
+from enum import Enum
+
+from loggos.base.errors import ClientError
+
+_FS, _HDFS = "org.apache.hadoop.fs", "org.apache.hadoop.hdfs.protocol"
+
+
+class Kind(Enum):
+    """The value is Java's class. One that Java's client does not know reaches its caller as a RemoteException."""
+
+    IO = "java.io.IOException"
+    NOT_FOUND = "java.io.FileNotFoundException"
+    ARGUMENT = "java.lang.IllegalArgumentException"
+    UNSUPPORTED = "java.lang.UnsupportedOperationException"
+    SECURITY = "java.lang.SecurityException"
+    ILLEGAL = "org.apache.hadoop.HadoopIllegalArgumentException"
+    DENIED = "org.apache.hadoop.security.AccessControlException"
+    IMPERSONATION = "org.apache.hadoop.security.authorize.AuthorizationException"
+    RETRY = "org.apache.hadoop.ipc.RetriableException"  # nothing was done
+    BLOCK_MISSING = "org.apache.hadoop.hdfs.BlockMissingException"
+    EXISTS = f"{_FS}.FileAlreadyExistsException"
+    PATH = f"{_FS}.InvalidPathException"
+    BELOW_FILE = f"{_FS}.ParentNotDirectoryException"
+    NOT_FOLDER = f"{_FS}.PathIsNotDirectoryException"
+    NOT_EMPTY = f"{_FS}.PathIsNotEmptyDirectoryException"
+    ACL = f"{_HDFS}.AclException"
+    BEING_WRITTEN = f"{_HDFS}.AlreadyBeingCreatedException"
+    NAME_QUOTA = f"{_HDFS}.NSQuotaExceededException"
+    SPACE_QUOTA = f"{_HDFS}.DSQuotaExceededException"
+    LONG_NAME = f"{_HDFS}.FSLimitException$PathComponentTooLongException"
+    FULL_FOLDER = f"{_HDFS}.FSLimitException$MaxDirectoryItemsExceededException"
+    SNAPSHOT = f"{_HDFS}.SnapshotException"
+    READ_ONLY = f"{_HDFS}.SnapshotAccessControlException"
+    NO_XATTR = f"{_HDFS}.XAttrNotFoundException"
+    LOCK_LOST = "loggos.LockLostException"
+    UNKNOWN = "loggos.OutcomeUnknownException"  # it may have been done
+
+    @property
+    def short(self) -> str:
+        return self.value.replace("$", ".").rpartition(".")[2]
+
+
+class Refusal(ClientError):
+    """Nothing has changed, unless its kind is UNKNOWN."""
+
+    def __init__(self, kind: Kind, why: str) -> None:
+        super().__init__(why)
+        self.kind, self.why = kind, why
+
+
+def absent(path: str) -> Refusal:
+    return Refusal(Kind.NOT_FOUND, f"File does not exist: {path}")

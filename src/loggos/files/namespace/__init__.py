@@ -1,0 +1,1 @@
+"""What the log knows of names: folders, files, who may do what, snapshots. Pure."""
