@@ -6,7 +6,7 @@ import socket
 from typing import Final
 
 PORTS_PER_NODE: Final = 10
-ZOOKEEPER, KAFKA, CONSOLE, PEER, DATA = 0, 1, 3, 4, 5  # offsets of a node's ports from its first
+ZOOKEEPER, KAFKA, WEBHDFS, CONSOLE, PEER, DATA = range(6)  # offsets of a node's ports from its first
 
 
 def try_listening(host: str, port: int) -> None:

@@ -7,11 +7,12 @@ from typing import Any, Final
 
 import msgspec
 
+from loggos.app.filing import Files
 from loggos.app.services import DataService
 from loggos.app.streaming import Streams
 from loggos.node.config import Sections
 
-SERVICES: Final[tuple[type[DataService], ...]] = (Streams,)  # of this release, beside coordination
+SERVICES: Final[tuple[type[DataService], ...]] = (Streams, Files)  # of this release, beside coordination
 
 
 def sections() -> Sections:

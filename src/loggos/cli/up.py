@@ -278,6 +278,8 @@ class Cluster:
             "console": f"http://{config.address_of(config.ports.console)}",
             "data": config.data,
         }
+        if "webhdfs" in found:
+            found["webhdfs"] = f"http://{found['webhdfs']}"
         return found if child.serves else {**found, "error": child.why or "it does not serve yet"}
 
     # --- running -------------------------------------------------------------------------------------------------------------

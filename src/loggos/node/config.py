@@ -78,6 +78,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     insecure: bool = False
     place: Place = Place()
     services: dict[str, dict[str, Any]] = {}  # [NAME] of each data service that this node serves
+    http_names: tuple[str, ...] = ()  # further names under which its HTTP ports are reached (origins.py)
 
     @property
     def node(self) -> NodeId:

@@ -75,21 +75,23 @@ class Server:
 
 class Cluster:
     """A running cluster. `hosts`: "host:port,…", as every ZooKeeper client takes it; `kafka`: the same for Kafka's, "" where it
-    was not asked for. `nodes`: what `loggos up --json` tells of each. Node numbers count from 1."""
+    was not asked for. `webhdfs`: each node's URL, likewise. `nodes`: what `loggos up --json` tells of each. Node numbers
+    count from 1."""
 
-    def __init__(self, server: Server, nodes: int = 1, kafka: bool = False) -> None:
+    def __init__(self, server: Server, nodes: int = 1, kafka: bool = False, files: bool = False) -> None:
         self._owner = os.getpid()
         self._server, self._connection = server, server.connect()
         self._connection.settimeout(TESTING_START_TIMEOUT_MS / 1000)
         self._answers = self._connection.makefile("r", encoding="utf-8")
         self._lock = threading.Lock()
         try:
-            self.nodes: list[dict[str, Any]] = self.order("start", nodes=nodes, services=kafka)["nodes"]
+            self.nodes: list[dict[str, Any]] = self.order("start", nodes=nodes, services=kafka or files)["nodes"]
         except BaseException:
             self.stop()
             raise
         self.hosts: Final[str] = ",".join(node["zookeeper"] for node in self.nodes)
         self.kafka: Final[str] = ",".join(node["kafka"] for node in self.nodes if "kafka" in node)
+        self.webhdfs: Final[list[str]] = [node["webhdfs"] for node in self.nodes if "webhdfs" in node]
         self.faults = Faults(self)
 
     def order(self, what: str, **details: Any) -> dict[str, Any]:
@@ -186,7 +188,7 @@ def unload() -> None:
         _server = None
 
 
-def start_cluster(nodes: int = 1, kafka: bool = False) -> Cluster:
-    """A cluster that serves, on free ports of 127.0.0.1: `with start_cluster(3) as cluster:`. `kafka`: also for Kafka's clients.
-    ClusterFailure says why not."""
-    return Cluster(preload(), nodes, kafka)
+def start_cluster(nodes: int = 1, kafka: bool = False, files: bool = False) -> Cluster:
+    """A cluster that serves, on free ports of 127.0.0.1: `with start_cluster(3) as cluster:`. `kafka`: also for Kafka's clients;
+    `files`: for those of WebHDFS. ClusterFailure says why not."""
+    return Cluster(preload(), nodes, kafka, files)

@@ -1,0 +1,95 @@
+"""Reading blocks: every piece is verified, and one that fails is taken from the next replica, which may be damaged elsewhere.
+Whoever finds damage tells the log."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from typing import cast
+
+from loggos.base.ports import Buffer
+from loggos.files.blocks.records import Block
+from loggos.files.commands import Damaged
+from loggos.files.errors import Kind, Refusal
+from loggos.files.machine import Result
+from loggos.files.sender import Sender
+from loggos.files.site import Site
+from loggos.files.store import pieces
+from loggos.files.store.nodes import Nodes
+from loggos.files.store.shelf import Shelf
+from loggos.files.store.wire import Call, Failure, Type
+
+logger = logging.getLogger(__name__)
+
+
+class Reader:
+    def __init__(self, site: Site, sender: Sender, nodes: Nodes, shelf: Shelf, packet: int) -> None:
+        self._blocks, self._sender, self._nodes, self._shelf, self._packet = site.machine.blocks, sender, nodes, shelf, packet
+        self._told: dict[Damaged, asyncio.Future[Result]] = {}
+
+    def packets(self, block: Block, start: int, end: int) -> list[tuple[int, int]]:
+        """That hold this range: the first piece and the count of each."""
+        last, step = pieces.count(end, block.piece), max(self._packet // block.piece, 1)
+        return [(first, min(step, last - first)) for first in range(start // (block.piece - pieces.SUM_BYTES), last, step)]
+
+    async def range(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
+        """Packet by packet. Refusal: no replica has one of its pieces."""
+        payload = block.piece - pieces.SUM_BYTES
+        for first, count in self.packets(block, start, end):
+            found = await self.read(self._blocks.all.get(block.id) or block, first, count)
+            found[-1] = found[-1][: end - (first + count - 1) * payload]
+            found[0] = found[0][max(start - first * payload, 0) :]
+            yield found
+
+    async def copy(self, block: Block) -> AsyncIterator[list[Buffer]]:
+        """All of it, as it belongs on a disk."""
+        for first, count in self.packets(block, 0, block.length):
+            yield pieces.framed(block.id, block.piece, first, await self.read(block, first, count))
+
+    async def read(self, block: Block, first: int, count: int) -> list[memoryview]:
+        found: list[memoryview | None] = [None] * count
+        why: list[str] = []
+        for node in self._sources(block):
+            got = await self.replica(node, block, first, count)
+            if not isinstance(got, Failure):
+                found = [one or other for one, other in zip(found, got, strict=True)] if why else got
+                if all(found):
+                    return cast(list[memoryview], found)
+            why.append(f"node {node}: {got if isinstance(got, Failure) else 'damaged or lost'}")
+        raise Refusal(Kind.BLOCK_MISSING, f"Could not obtain block: blk_{block.id} ({'; '.join(why)})")
+
+    def _sources(self, block: Block) -> list[int]:
+        nodes, stores = self._nodes, self._blocks.stores
+        rack = stores[nodes.own].rack
+        order = lambda node: (nodes.is_shunned(node), node in block.damaged, node != nodes.own, stores[node].rack != rack)
+        return sorted((*block.holders, *block.damaged), key=order)
+
+    async def replica(self, node: int, block: Block, first: int, count: int) -> list[memoryview | None] | Failure:
+        """What one node has of these pieces."""
+        where = block.id, first * block.piece, count * block.piece
+        cached = self._shelf.read_cached(*where) if node == self._nodes.own else None
+        stored = cached or await self._nodes.ask(node, Call(Type.READ, *where))
+        if isinstance(stored, Failure):
+            return stored
+        found = self.verified(block, first, count, stored)
+        if not all(found) and node in block.holders:
+            self.tell_damaged(block.id, node)
+        return found
+
+    def verified(self, block: Block, first: int, count: int, stored: Buffer) -> list[memoryview | None]:
+        return pieces.verified(block.id, block.piece, first, count, stored)
+
+    def tell_damaged(self, block: int, node: int) -> asyncio.Future[Result]:
+        change = Damaged(block, node)
+
+        def told(done: asyncio.Future[Result]) -> None:
+            del self._told[change]
+            if not done.cancelled() and done.result() == 1:
+                self._nodes.status.damage_found += 1
+                logger.warning("block %d is damaged or lost on node %d, and is copied again: check that disk", block, node)
+
+        if change not in self._told:
+            self._told[change] = self._sender.send(change)
+            self._told[change].add_done_callback(told)
+        return self._told[change]

@@ -1,0 +1,58 @@
+"""Many bytes into blocks of their own, one after another, under a lease."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from loggos.base.ports import Buffer
+from loggos.files.blocks import extents
+from loggos.files.limits import BLOCK_BYTES_MAX, REPLACING_MS, RETRY_MS
+from loggos.files.service import FileService
+from loggos.files.store.pipeline import Pipeline
+
+
+class Spool:
+    """`write` as much as it `wants`, and less only at the end; then `finish`. Both raise Refusal."""
+
+    def __init__(self, files: FileService, lease: int, replication: int, block_size: int) -> None:
+        self._files, self._lease, self._replication = files, lease, replication
+        self._block_size = min(block_size, BLOCK_BYTES_MAX)
+        self._pipeline: Pipeline | None = None
+        self.extents = b""  # of the blocks that are committed
+        self.size = 0
+
+    @property
+    def wants(self) -> int:
+        return min(self._files.SIZES.packet_payload, self._block_size - (self._pipeline.length if self._pipeline else 0))
+
+    async def write(self, chunks: Sequence[Buffer], size: int) -> None:
+        if self._pipeline is None:
+            self._pipeline = await self._files.pipelines.begin(self._lease, self._files.SIZES.piece, self._replication)
+        expected = self._pipeline.length
+        start = await self._pipeline.write(chunks, size)
+        assert start == expected, "a short packet was not the last"
+        self.size += size
+        if not self.wants or not self._pipeline.is_whole:
+            await self._end_block(self._pipeline)
+
+    async def _end_block(self, pipeline: Pipeline) -> None:
+        await pipeline.flush()
+        if not pipeline.holders:
+            raise self._files.pipelines.too_few(self._replication)
+        await self._files.sender.prepare(pipeline.commit(is_last=True))
+        self.extents += extents.one(pipeline.block, 0, pipeline.length)
+        self._pipeline = None
+
+    async def finish(self) -> bytes:
+        """Gives the extents, once each block is safe: one that lost all holders but one has been copied by then."""
+        if self._pipeline is not None:
+            await self._end_block(self._pipeline)
+        files = self._files
+        for _ in range(REPLACING_MS // RETRY_MS):
+            files.machine.leases.held(self._lease)
+            needed = files.pipelines.needed(self._replication)
+            if all(len(files.machine.blocks.all[block].holders) >= needed for block, _, _ in extents.each(self.extents)):
+                return self.extents
+            await asyncio.sleep(RETRY_MS / 1000)
+        raise files.pipelines.too_few(self._replication)

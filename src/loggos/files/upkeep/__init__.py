@@ -1,0 +1,1 @@
+"""What a data process does for files while nobody asks."""

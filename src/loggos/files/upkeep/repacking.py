@@ -1,0 +1,110 @@
+"""Moves bytes that lie badly: out of blocks of which less than half is used, so that those can go; and the many small appends of
+a file into one extent. Blocks do not know their files, so all leaves are looked through, and only when there is space to gain."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from loggos.files.blocks import extents
+from loggos.files.blocks.records import Block
+from loggos.files.commands import Release, Relocate, Reserve
+from loggos.files.errors import Refusal
+from loggos.files.limits import BLOCK_BYTES_MAX, GATHERED_EXTENTS, REPACK_TOGETHER
+from loggos.files.namespace.records import File, Leaf, name_of, prefix, value_of
+from loggos.files.namespace.tree import Trail
+from loggos.files.service import FileService
+from loggos.files.site import paced
+from loggos.files.store.spool import Spool
+
+
+class _Run(NamedTuple):
+    """Extents of a file, as `Relocate` names them."""
+
+    leaf: int
+    name: str
+    first: int
+    old: bytes
+    replication: int
+
+    def to(self, new: bytes) -> Relocate:
+        return Relocate(self.leaf, self.name, self.first, self.old, new)
+
+
+async def gather_appends(files: FileService, trail: Trail) -> None:
+    """If the file's last extents are many and small. What was gathered before is left alone until it has many of its like."""
+    file, name = trail.node, trail.names[-1]
+    if isinstance(file, File) and (first := extents.count(file.extents) - GATHERED_EXTENTS) >= 0:
+        tail, leaf = file.extents[first * extents.SIZE :], files.machine.tree.leaf_of(trail.folders[-1], prefix(name))
+        sizes = [size for _, _, size in extents.each(tail)]
+        if leaf is not None and sum(sizes) < 16 * files.SIZES.packet and 8 * sizes[0] <= sum(sizes):
+            await _move(files, [_Run(leaf.key, name, first, tail, file.replication)])
+
+
+async def repack(files: FileService) -> None:
+    """For ever."""
+    while True:
+        await asyncio.sleep(files.site.section.repack_s)
+        if files.has_joined.is_set() and files.is_first:
+            sparse = {block.id async for block in paced(files.machine.blocks.all.walk()) if _is_sparse(block, files.SIZES.waste)}
+            if sparse:
+                await _vacate(files, sparse)
+
+
+def _is_sparse(block: Block, waste: int) -> bool:
+    return not block.lease and bool(block.holders) and block.length - block.used > max(block.used, waste)
+
+
+async def _vacate(files: FileService, blocks: Collection[int]) -> None:
+    runs, size = list[_Run](), 0
+    async for leaf in paced(files.machine.tree.leaves.walk(), every=2):
+        for run in _runs_in(leaf, blocks):
+            runs.append(run)
+            size += extents.length(run.old)
+            if len(runs) == REPACK_TOGETHER or size >= files.SIZES.packet:
+                await _move(files, runs)
+                runs, size = [], 0
+    await _move(files, runs)
+
+
+def _runs_in(leaf: Leaf, blocks: Collection[int]) -> Iterator[_Run]:
+    for entry in leaf.entries:
+        if isinstance(file := value_of(entry), File):
+            for number, extent in enumerate(extents.each(file.extents)):
+                if extent[0] in blocks:
+                    yield _Run(leaf.key, name_of(entry), number, extents.one(*extent), file.replication)
+
+
+async def _move(files: FileService, runs: list[_Run]) -> None:
+    """The small ones all at once. What cannot be moved stays where it is."""
+    small: list[tuple[_Run, bytes]] = []
+    for run in runs:
+        with suppress(Refusal):
+            if extents.length(run.old) < files.SIZES.packet_payload:
+                small.append((run, await _read(files, run.old)))
+            else:
+                await _move_large(files, run)
+    await asyncio.gather(*[_move_small(files, run, data) for run, data in small])
+
+
+async def _read(files: FileService, content: bytes) -> bytes:
+    files.machine.blocks.committed(content)
+    return b"".join([part for place in files.located(content) async for packet in files.reader.range(*place) for part in packet])
+
+
+async def _move_small(files: FileService, run: _Run, data: bytes) -> None:
+    with suppress(Refusal):
+        await files.packer(run.replication).store([data], len(data), run.to)
+
+
+async def _move_large(files: FileService, run: _Run) -> None:
+    lease = await files.sender.prepare(Reserve())
+    try:
+        spool = Spool(files, lease, run.replication, BLOCK_BYTES_MAX)
+        while data := await _read(files, extents.between(run.old, spool.size, spool.size + spool.wants)):
+            await spool.write([data], len(data))
+        await files.sender.do(run.to(await spool.finish()))
+    finally:
+        files.sender.send(Release(lease))

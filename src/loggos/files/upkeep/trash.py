@@ -1,0 +1,58 @@
+"""The trash as Hadoop keeps it: clients rename what they delete into /user/NAME/.Trash/Current. That becomes a checkpoint named
+by its time (UTC) once an hour, or once an interval if that is shorter; checkpoints older than the interval are deleted."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Final
+
+from loggos.files.commands import Asked, Caller, Delete, Rename
+from loggos.files.namespace import walks
+from loggos.files.namespace.records import Folder
+from loggos.files.namespace.tree import Tree
+from loggos.files.service import FileService
+from loggos.files.site import paced
+
+_CHECKPOINT: Final = "%y%m%d%H%M%S"
+_CHECKPOINT_MINUTES: Final = 60
+
+
+def home(user: str) -> str:
+    return f"/user/{user}"
+
+
+def root(user: str) -> str:
+    return f"{home(user)}/.Trash"
+
+
+def roots(tree: Tree) -> Iterator[tuple[str, Folder]]:
+    """Of all users that have one."""
+    if isinstance(homes := tree.walk(["user"]).node, Folder):
+        for user, _ in walks.children(tree, homes):
+            if isinstance(trash := tree.walk(["user", user, ".Trash"]).node, Folder):
+                yield root(user), trash
+
+
+def due(tree: Tree, by: Caller, now_ms: int, minutes: int) -> Iterator[Asked]:
+    now = datetime.fromtimestamp(now_ms // 1000, UTC)
+    for path, trash in roots(tree):
+        for name, _ in walks.children(tree, trash):
+            if name == "Current":
+                yield Rename(by, f"{path}/{name}", f"{path}/{now.strftime(_CHECKPOINT)}")
+            stamp = name.partition("-")[0]  # Hadoop numbers those of one second
+            with suppress(ValueError):
+                age = now - datetime.strptime(stamp, _CHECKPOINT).replace(tzinfo=UTC)
+                if len(stamp) == len(_CHECKPOINT) and age.total_seconds() >= minutes * 60:
+                    yield Delete(by, f"{path}/{name}", recursive=True)
+
+
+async def empty(files: FileService) -> None:
+    """For ever, where there is a trash."""
+    while minutes := files.site.section.trash_minutes:
+        await asyncio.sleep(60 * min(minutes, _CHECKPOINT_MINUTES))
+        if files.has_joined.is_set() and files.is_first:
+            async for change in paced(due(files.machine.tree, files.superuser, files.world.clock.wall_ms(), minutes)):
+                await files.sender.send(change)

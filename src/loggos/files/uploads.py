@@ -1,0 +1,100 @@
+"""An upload, from its first byte to the entry that makes all of it visible.
+
+One that is small and has come whole goes into a pack, and takes one change. Any other takes a lease first, so that a second
+writer is refused; what it has written goes with that lease unless it comes to its end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Protocol
+
+from loggos.base.ports import Buffer
+from loggos.files.blocks import extents
+from loggos.files.commands import Begin, Caller, Close, Creation, Release, Write
+from loggos.files.errors import Kind, Refusal
+from loggos.files.limits import SMALL_UPLOAD_MS
+from loggos.files.namespace import checks
+from loggos.files.namespace.tree import Trail
+from loggos.files.service import FileService
+from loggos.files.store.packs import Naming
+from loggos.files.store.spool import Spool
+from loggos.files.upkeep.repacking import gather_appends
+
+
+class Source(Protocol):
+    """`announced`: its size, if that is known."""
+
+    announced: int | None
+
+    async def ends_within(self, size: int, patience_s: float) -> bool:
+        """Has all of it come in that time, and is less than this?"""
+        ...
+
+    async def take(self, size: int) -> tuple[list[Buffer], int]:
+        """So many bytes, fewer only at its end; and their count."""
+        ...
+
+
+class Upload:
+    """Without a `creation` it appends."""
+
+    def __init__(self, files: FileService, by: Caller, path: str, creation: Creation | None) -> None:
+        self._files, self._by, self._path, self._creation = files, by, path, creation
+        self._contents = files.machine.contents
+
+    async def run(self, source: Source) -> None:
+        """Refusal, or what the source raises: the file is as it was."""
+        files, small = self._files, self._files.SIZES.packet_payload
+        if await source.ends_within(small, SMALL_UPLOAD_MS / 1000):
+            chunks, size = await source.take(small)
+            naming = partial(Write, self._by, self._path, self._creation)
+            await self._pack(chunks, size, await self._admitted(size), naming)
+            return
+        lease = await files.sender.prepare(Begin(self._by, self._path, self._creation, source.announced or 0))
+        try:
+            await self._stream(source, lease)
+        except Refusal as refusal:
+            if refusal.kind is not Kind.UNKNOWN:
+                files.machine.check_lock(self._by.token)  # the cause, where it is one
+                if lease in files.machine.leases.all:  # the client finds no trace once it is told
+                    await files.sender.send(Release(lease), is_patient=False)
+            raise
+        finally:
+            if lease in files.machine.leases.all:
+                files.sender.send(Release(lease))
+
+    async def _admitted(self, size: int) -> int:
+        """The replication. Nothing is written for what the log would refuse; this copy alone may be too old to say so."""
+        try:
+            trail = self._contents.admit(self._by, self._path, self._creation, size) if self._creation else None
+        except Refusal:
+            trail = None
+        if trail is None:
+            await self._files.current()
+            trail = self._contents.admit(self._by, self._path, self._creation, size)
+        if self._creation is None:
+            await gather_appends(self._files, trail)
+        return (self._creation or checks.file(trail.node, self._path)).replication
+
+    async def _pack(self, chunks: Sequence[Buffer], size: int, replication: int, naming: Naming) -> None:
+        await (self._files.packer(replication).store(chunks, size, naming) if size else self._files.sender.do(naming(b"")))
+
+    async def _stream(self, source: Source, lease: int) -> None:
+        def room(size: int, count: int) -> Trail:
+            return self._contents.room(self._contents.lease(lease, self._path), self._creation, size, count)
+
+        naming = partial(Close, self._by, self._path, lease, self._creation)
+        shape = self._creation or checks.file(room(0, 0).node, self._path)
+        spool = Spool(self._files, lease, shape.replication, shape.block_size)
+        chunks, size = await source.take(spool.wants)
+        if size < spool.wants:
+            await self._pack(chunks, size, shape.replication, naming)
+            return
+        while size:
+            room(spool.size + size, extents.count(spool.extents) + 1)
+            await spool.write(chunks, size)
+            chunks, size = await source.take(spool.wants)
+        room(spool.size, 0)
+        await self._files.sender.do(naming(await spool.finish()))

@@ -1,0 +1,1 @@
+"""WebHDFS: HTTP, its parameters, and one function for each operation."""

@@ -1,0 +1,44 @@
+"""The checksum by which Hadoop compares files, worked out from the bytes: the MD5 of the blocks' MD5s, each over the CRC-32C of
+every 512 bytes. Blocks are counted by the file's block size, however it is stored."""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from typing import Final
+
+from crc32c import crc32c
+
+CHUNK_BYTES: Final = 512
+
+
+class Checksum:
+    def __init__(self, block_size: int) -> None:
+        self._per_block = block_size // CHUNK_BYTES
+        self._blocks: list[hashlib._Hash] = []
+        self._chunks = 0
+        self._rest = b""
+
+    def add(self, data: bytes) -> None:
+        data = self._rest + data
+        whole = len(data) - len(data) % CHUNK_BYTES
+        self._take([crc32c(data[at : at + CHUNK_BYTES]) for at in range(0, whole, CHUNK_BYTES)])
+        self._rest = data[whole:]
+
+    def _take(self, sums: list[int]) -> None:
+        while sums:
+            room = self._per_block - self._chunks % self._per_block
+            if room == self._per_block:
+                self._blocks.append(hashlib.md5(usedforsecurity=False))
+            taken, sums = sums[:room], sums[room:]
+            self._blocks[-1].update(struct.pack(f">{len(taken)}I", *taken))
+            self._chunks += len(taken)
+
+    def shape(self) -> dict[str, object]:
+        """At the end. Java sums and sends whole buffers, which hold 32 bytes and double: hence the zeros."""
+        self._take([crc32c(self._rest)] if self._rest else [])
+        digests = b"".join([block.digest() for block in self._blocks])
+        whole = hashlib.md5(digests.ljust(max(32, 1 << (len(digests) - 1).bit_length()), b"\0"), usedforsecurity=False).digest()
+        chunk, per_block = CHUNK_BYTES if digests else 0, self._per_block if len(self._blocks) > 1 else 0
+        algorithm = f"MD5-of-{per_block}MD5-of-{chunk}{'CRC32C' if digests else 'CRC32'}"
+        return {"algorithm": algorithm, "bytes": struct.pack(">IQ16s4x", chunk, per_block, whole).hex(), "length": 28}
