@@ -44,12 +44,13 @@ class Sweep(Command, frozen=True, tag=2):
 
 
 class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """`token`: of the lock that must be held for a change to count; 0 for none."""
+    """`token`: of the lock that must be held for a change to count; 0 for none. `address`: for messages."""
 
     user: str
     groups: tuple[str, ...] = ()
     is_super: bool = False
     token: int = 0
+    address: str = ""
 
 
 class Asked(Command, frozen=True):

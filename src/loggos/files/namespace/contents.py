@@ -97,7 +97,7 @@ class Contents:
             checks.entry_change(by, trail)
         self._leases.refuse_held(file, path, "CREATE_FILE" if creation else "APPEND_FILE")
         if creation is not None and not creation.overwrite:
-            raise Refusal(Kind.EXISTS, f"{path} for client {by.user} already exists")
+            raise Refusal(Kind.EXISTS, f"{path} for client {by.address} already exists")
         checks.access(by, file, path, checks.WRITE)
         checks.quotas(trail, 0, _space(trail, creation, size))
         return trail

@@ -34,14 +34,14 @@ class Callers:
         if user not in ("", NOBODY) and not self._is_believed(peer):
             advice = f"leave it out to be {NOBODY}, or add the client's network to `trusted` under [files]"
             raise Refusal(Kind.SECURITY, f"user.name is believed on loopback only, and this request is from {peer}: {advice}")
-        caller = self._named(user or NOBODY)
+        caller = self._named(user or NOBODY, peer)
         if acts_for not in ("", caller.user) and not caller.is_super:
             raise Refusal(Kind.IMPERSONATION, f"User: {caller.user} is not allowed to impersonate {acts_for}")
-        return self._named(acts_for) if acts_for else caller
+        return self._named(acts_for, peer) if acts_for else caller
 
-    def _named(self, user: str) -> Caller:
+    def _named(self, user: str, peer: str) -> Caller:
         groups = tuple([group for group, members in self._groups.items() if user in members])
-        return Caller(user, groups, user == self._superuser or SUPERGROUP in groups)
+        return Caller(user, groups, user == self._superuser or SUPERGROUP in groups, address=peer)
 
     def _is_believed(self, peer: str) -> bool:
         if (address := ip_of(peer)) is None:

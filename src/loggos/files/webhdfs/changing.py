@@ -15,7 +15,8 @@ from loggos.files.webhdfs.http import Reply
 def replication(call: Call) -> int:
     count = call.number("replication", call.files.site.section.replication, 1, SHORT_MAX)
     if count > REPLICATION_MAX:
-        raise Refusal(Kind.IO, f"Requested replication factor of {count} exceeds maximum of {REPLICATION_MAX} for {call.path}")
+        what = f"Requested replication factor of {count} exceeds maximum of {REPLICATION_MAX}"
+        raise Refusal(Kind.IO, f"{what} for {call.path}, clientName={call.by.address}")
     return count
 
 

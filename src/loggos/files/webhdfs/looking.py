@@ -127,8 +127,9 @@ async def trash_roots(call: Call) -> Reply:
     await call.files.current()
     of_all, own = call.flag("allusers") and call.by.is_super, trash.root(call.by.user)
     found = [
-        {"path": path, "length": 0, "isdir": True, "block_replication": 0, "blocksize": 0, "permission": f"{folder.mode:o}"}
-        | {"modification_time": folder.modified_ms, "access_time": folder.accessed_ms, "owner": folder.owner, "group": folder.group}
+        {"path": path, "length": 0, "isdir": True, "block_replication": 0, "blocksize": 0}
+        | {"modification_time": folder.modified_ms, "access_time": folder.accessed_ms}
+        | {"permission": f"{folder.mode:o}", "owner": folder.owner, "group": folder.group}
         for path, folder in trash.roots(call.machine.tree)
         if of_all or path == own
     ]

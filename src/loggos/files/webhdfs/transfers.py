@@ -58,7 +58,7 @@ async def _in_two_steps(check: Callable[[Call], None], second: Callable[[Call], 
         await call.files.current()
         check(call)
     given, host = call.given, call.request.headers["host"]
-    who = "".join([f"&{name}={_value(given[name])}" for name in ("user.name", "doas") if name in given])
+    who = "".join([f"&{name}={_value(given[name])}" for name in ("doas", "user.name") if name in given])
     values = [(name, given.get(name, default)) for name, default in _PASSED_ON[call.op].items()]
     rest = "".join([f"&{name}={_value(value)}" for name, value in values if value is not None])
     scheme = "https" if call.request.headers.get("x-forwarded-proto") == "https" else "http"
