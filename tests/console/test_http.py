@@ -11,8 +11,11 @@ import pytest
 from loggos.console.http import Answer, Console, Page
 from loggos.host.loop import run as run_loop
 from loggos.host.world import HostWorld
+from loggos.node.config import NodeConfig
+from loggos.node.origins import Origins
 
 ROOM = 3
+CONFIG = NodeConfig(1, {"1": "127.0.0.1:1"}, "", http_names=("loggos.example",))
 
 
 async def ask(port: int, request: bytes) -> bytes:
@@ -34,7 +37,7 @@ PAGES: dict[str, Page] = {
 
 async def serve(directory: Path, refused: list[str]) -> tuple[HostWorld, Console, int]:
     world = HostWorld(directory)
-    console = Console(PAGES, ROOM, lambda: refused.append("one"))
+    console = Console(PAGES, ROOM, lambda: refused.append("one"), Origins(CONFIG))
     return world, console, await console.listen(world.network, "127.0.0.1", 0)
 
 
@@ -87,6 +90,26 @@ def test_the_oldest_connection_makes_room(tmp_path: Path) -> None:
         assert not any(reader.at_eof() for reader, _ in silent[3:])
         for _, writer in silent:
             writer.close()
+        console.close()
+        await world.close()
+
+    run_loop(main)
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        (b"host: any.example\r\nuser-agent: Prometheus/3", b"200"),
+        (b"host: any.example\r\nuser-agent: Mozilla/5.0", b"403"),
+        (b"host: Loggos.example:80\r\nuser-agent: Mozilla/5.0", b"200"),
+        (b"host: localhost\r\nsec-fetch-site: cross-site", b"200"),
+        (b"host: localhost\r\norigin: http://any.example", b"403"),
+    ],
+)
+def test_pages_of_other_sites_read_nothing(headers: bytes, status: bytes, tmp_path: Path) -> None:
+    async def main() -> None:
+        world, console, port = await serve(tmp_path, [])
+        assert (await ask(port, b"GET /health HTTP/1.1\r\n%b\r\n\r\n" % headers)).startswith(b"HTTP/1.1 " + status)
         console.close()
         await world.close()
 

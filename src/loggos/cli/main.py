@@ -63,6 +63,7 @@ def up(
     ephemeral: Annotated[bool, typer.Option(help="Remove the data at the end; --data names where it lies until then")] = False,
     restart: Annotated[bool, typer.Option(help="Start a node again when it dies")] = False,
     advertise: Annotated[str, typer.Option(metavar="HOST", help="Where clients elsewhere reach this machine; lets them in")] = "",
+    trust: Annotated[list[str] | None, typer.Option(metavar="NETWORK", help="Believe WebHDFS's user.name from there")] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Run a cluster on this machine, in the foreground, until SIGTERM, SIGINT or SIGHUP. Exit code 1: a node could not start."""
@@ -72,7 +73,7 @@ def up(
     if data == "":  # as a path it would be the working directory
         raise ConfigError("--data is empty: name a directory")
     where = Path(data) if data else None if ephemeral else Path("loggos-data")
-    options = UpOptions(nodes, where, ephemeral, base_port, as_json, restart, advertise=advertise)
+    options = UpOptions(nodes, where, ephemeral, base_port, as_json, restart, advertise=advertise, trust=tuple(trust or ()))
 
     def announce(description: dict[str, Any]) -> None:
         if as_json:

@@ -32,6 +32,7 @@ from loggos.host.signals import stop_signals
 from loggos.host.world import FailureHandler, HostWorld
 from loggos.node.config import NodeConfig
 from loggos.node.member import refuse_strange
+from loggos.node.origins import Origins
 
 if TYPE_CHECKING:
     from loggos.host.ahead import Ahead
@@ -95,7 +96,8 @@ class NodeProcess:
         await refuse_strange(self.config, self._world.disk)  # before the first line in its log
         room = self._room()
         node = Node(self.config, self._world, self.log, self.fatal, self._parts or Parts(), room)
-        console = Console(pages_of(node), room.console, lambda: node.member.metrics.count("console_connections_refused"))
+        refused = lambda: node.member.metrics.count("console_connections_refused")
+        console = Console(pages_of(node), room.console, refused, Origins(self.config))
         starting = self._world.spawner.spawn(self._start(node, console), "start")
         await self._stop.wait()
         if self.exit_code != EXIT_OK:

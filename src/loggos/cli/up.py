@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from loggos.app.filing import Files
 from loggos.app.ports import ZOOKEEPER
 from loggos.app.served import doors, load_services, local_sections
 from loggos.base.errors import ConfigError, LoggosError
@@ -60,6 +61,7 @@ class UpOptions:
     start_timeout_ms: int = UP_START_TIMEOUT_MS
     services: bool = True
     advertise: str = ""
+    trust: tuple[str, ...] = ()  # networks from which WebHDFS believes user.name
 
 
 @dataclass(slots=True)
@@ -116,7 +118,12 @@ def configs_of(options: UpOptions, data: Path, ports: list[Ports]) -> list[NodeC
         place = str(data / f"node{number}")
         services = local_sections(own.zookeeper - ZOOKEEPER, advertised=options.advertise) if options.services else {}
         host = EVERYWHERE if options.advertise else options.host
-        return NodeConfig(number, voters, place, options.cell, host, own, insecure=bool(options.advertise), services=services)
+        if options.trust:
+            services["files"]["trusted"] = list(options.trust)
+        names = (options.advertise,) if options.advertise else ()
+        return NodeConfig(
+            number, voters, place, options.cell, host, own, insecure=bool(names), services=services, http_names=names
+        )
 
     return [config(number, own) for number, own in enumerate(ports, 1)]
 
@@ -131,6 +138,10 @@ class Cluster:
     def __init__(self, options: UpOptions, say: Say, node: RunNode = run_quietly) -> None:
         if not 1 <= options.nodes <= 7:
             raise ConfigError(f"--nodes {options.nodes}: a cell has 1 to 7 voters; 3 survive the loss of one, 5 of two")
+        try:
+            Files.SECTION(trusted=options.trust)
+        except ValueError as error:
+            raise ConfigError(f"--trust: {error}") from None
         if options.advertise:
             if not is_host(options.advertise):
                 raise ConfigError(f"--advertise {options.advertise}: name a host that clients can reach, without a port")

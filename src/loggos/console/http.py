@@ -15,6 +15,9 @@ import h11
 
 from loggos.base.limits import CONSOLE_CONNECTIONS_MAX, CONSOLE_DEADLINE_MS, CONSOLE_REQUEST_BYTES_MAX
 from loggos.base.ports import Network, Server
+from loggos.node.origins import Origins
+
+_OF_BROWSERS = {b"origin", b"referer", b"sec-fetch-site", b"accept-language"}
 
 
 class Answer(NamedTuple):
@@ -68,7 +71,9 @@ class _Connection(asyncio.Protocol):
     def _answer(self, request: h11.Request) -> None:
         path = request.target.decode("latin-1").partition("?")[0]
         page = self._console.page(path)
-        if request.method not in (b"GET", b"HEAD"):
+        if why := self._objection(request):
+            self._send(403, "text/plain; charset=utf-8", f"{why}\n".encode(), with_body=request.method != b"HEAD")
+        elif request.method not in (b"GET", b"HEAD"):
             self._send(405, "text/plain; charset=utf-8", b"only GET is answered here\n", with_body=True)
         elif page is None:
             known = " ".join(sorted(self._console.pages)).encode()
@@ -77,6 +82,13 @@ class _Connection(asyncio.Protocol):
             accept = b",".join([value for name, value in request.headers if name == b"accept"]).decode("latin-1")
             content_type, body, status = page(Request(path, accept))
             self._send(status, content_type, body, with_body=request.method == b"GET")
+
+    def _objection(self, request: h11.Request) -> str:
+        """Only to browsers: monitoring systems come under any name that they were told. A link from elsewhere is followed."""
+        headers = {name: value.decode("latin-1") for name, value in request.headers}
+        is_browser = headers.keys() & _OF_BROWSERS or headers.get(b"user-agent", "").startswith("Mozilla")
+        origins = self._console.origins
+        return origins.objection(headers.get(b"host", ""), headers.get(b"origin"), None) if origins and is_browser else ""
 
     def _send(self, status: int, content_type: str, body: bytes, *, with_body: bool) -> None:
         headers = [("content-type", content_type), ("content-length", str(len(body))), ("connection", "close")]
@@ -105,8 +117,9 @@ class Console:
         pages: Mapping[str, Page],
         connections_max: int = CONSOLE_CONNECTIONS_MAX,
         refused: Callable[[], None] = lambda: None,
+        origins: Origins | None = None,
     ) -> None:
-        self.pages = dict(pages)
+        self.pages, self.origins = dict(pages), origins
         self.open: dict[_Connection, None] = {}  # the oldest first
         self._connections_max, self._refused = connections_max, refused
         self._server: Server | None = None
