@@ -36,6 +36,8 @@ def show_nodes(description: dict[str, Any]) -> None:
     title = "1 node serves; Ctrl-C stops it" if len(nodes) == 1 else f"{count} nodes serve; Ctrl-C stops them"
     show(title, ("node", "pid", "zookeeper", "console"), rows)
     print(f"data: {os.path.dirname(nodes[0]['data'])}")  # in a line of its own, where no width cuts it short
+    if serving and "webhdfs" in serving[0]:
+        print(f"Kafka: {serving[0]['kafka']}; WebHDFS: {serving[0]['webhdfs']}")
     print(f"connect with kazoo, or loggos.connect: {','.join(n['zookeeper'] for n in serving)}", flush=True)
 
 

@@ -14,7 +14,7 @@ from loggos.files.limits import PEER_CONNECTIONS_MAX, REPLICA_ANSWER_MS, RETRY_M
 from loggos.files.machine import PART
 from loggos.files.site import BLOCKS, Site, address_of, settle
 from loggos.files.store.shelf import Shelf
-from loggos.files.store.wire import Answer, Answering, Call, Failure, Link, Status, Type, hello
+from loggos.files.store.wire import FULL, Answer, Answering, Call, Failure, Link, Status, Type, hello
 from loggos.node.config import parse_address
 
 
@@ -108,7 +108,9 @@ class Nodes:
                     return msgspec.msgpack.encode(replace(self.status, capacity=self._shelf.capacity, free=self._shelf.free))
                 case Type.SCRUB:
                     self.scrub_asked.set()
-        except (StorageError, OutOfSpaceError, FileNotFoundError) as error:
+        except OutOfSpaceError:
+            return Failure(FULL)
+        except (StorageError, FileNotFoundError) as error:
             return Failure(str(error))
         return b""
 

@@ -22,7 +22,7 @@ from loggos.files.sender import Sender
 from loggos.files.site import BLOCKS, Site, address_of
 from loggos.files.store import pieces
 from loggos.files.store.nodes import Nodes
-from loggos.files.store.wire import Answer, Call, Failure, Type
+from loggos.files.store.wire import FULL, Answer, Call, Failure, Type
 
 
 class Pipeline:
@@ -118,15 +118,19 @@ class Pipelines:
                 await asyncio.sleep(RETRY_MS / 1000)
 
     def _is_out_of_space(self, replication: int) -> bool:
-        full = [store.is_full for store in self._stores if store.mode is Mode.SERVICE]
+        why = self._hindrances()
+        full = [why.get(store.node) == FULL for store in self._stores if store.mode is Mode.SERVICE]
         return True in full and full.count(False) < self.needed(replication)
 
-    def too_few(self, replication: int) -> Refusal:
+    def _hindrances(self) -> dict[int, str]:
         why = {node: failure for node, failure in self._nodes.failures.items() if self._nodes.is_shunned(node)}
-        why |= {store.node: "its disk is full" for store in self._stores if store.is_full}
+        why |= {store.node: FULL for store in self._stores if store.is_full}
         why |= {store.node: "it is down" for store in self._stores if not store.is_live}
         why |= {store.node: f"it is in {store.mode.name.lower()}" for store in self._stores if store.mode is not Mode.SERVICE}
-        nodes = "".join([f"; node {node}: {why[node]}" for node in sorted(why)])
+        return why
+
+    def too_few(self, replication: int) -> Refusal:
+        nodes = "".join([f"; node {node}: {why}" for node, why in sorted(self._hindrances().items())])
         what = f"The file could not be written to {self.needed(replication)} node(s), and nothing of it is kept{nodes}"
         if self._is_out_of_space(replication):
             return Refusal(Kind.IO, f"{what}. No space left: delete files, or add disks")

@@ -66,7 +66,8 @@ class Shelf:
 
     def _take_room(self, size: int) -> None:
         if self.is_full or size > self.free:
-            raise OutOfSpaceError("its disk is full")
+            self.is_full = True
+            raise OutOfSpaceError("the disk has only its reserve left: delete files, or add disks")
         self.free -= size
 
     async def create(self, block: int) -> None:

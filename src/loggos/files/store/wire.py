@@ -68,6 +68,7 @@ class Failure(LoggosError):
 
 
 Answer = Buffer | Failure
+FULL: Final = "its disk is full"  # as a reason, word for word: trying again will not help
 
 
 def hello(cell: str, node: int) -> bytes:
