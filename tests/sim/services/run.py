@@ -1,4 +1,4 @@
-"""One simulated seed of a service with data processes: three nodes, clients, faults of both processes of a node, and then none.
+"""One simulated seed of a service with data processes: nodes, clients, faults of both processes of a node, and then none.
 Then what clients were told is judged. What each service does its own way is at the end of the class."""
 
 from __future__ import annotations
@@ -47,6 +47,7 @@ class ServiceRun(ABC):
     ADOPTS: ClassVar[tuple[str, ...]] = ()
     FAULTS: ClassVar[Mapping[str, Fault]] = FAULTS
     GAP_S: ClassVar[float] = 1.0
+    NODES: ClassVar[int] = 3
 
     seed: int
     service: type[DataService] | None = None
@@ -59,7 +60,7 @@ class ServiceRun(ABC):
         self.world = SimWorld(self.seed, adopt=self.ADOPTS)
         with self.world:
             recorder = LogRecorder(self.world.loop.time)
-            self.cluster = self.CLUSTER(self.world, 3, Parts(services=(self.service or self.SERVICE,)), recorder)
+            self.cluster = self.CLUSTER(self.world, self.NODES, Parts(services=(self.service or self.SERVICE,)), recorder)
             self.draws = self.world.draws("faults")
             self.world.run(self._play(), limit_s=600)
             self.digest = self.world.digest()

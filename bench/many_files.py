@@ -1,0 +1,106 @@
+"""A node that holds many small files: their memory in both of its processes, and what a restart takes.
+
+    python -m bench.many_files [--files 1000000] [--record bench/RESULTS.md]
+
+One node. Files of 1 KB, a thousand to a folder, are each created by a request of their own over 256 connections.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import psutil
+from tests.chaos.files.stores import Stores
+from tests.interop.cluster import HOST, eventually
+
+from loggos.app.bench import probe, report
+from loggos.app.ports import WEBHDFS
+from loggos.host.loop import run
+
+CONNECTIONS, BODY, DEADLINE_S = 256, bytes(1_000), 600
+COLUMNS = ("step", "seconds", "bytes a file, cell's process", "bytes a file, data process", "block files", "MB in them")
+
+
+def path_of(number: int) -> str:
+    return f"/many/{number // 1_000:04}/part-{number:07}.json"
+
+
+async def fill(port: int, count: int) -> None:
+    numbers = iter(range(count))
+
+    async def client() -> None:
+        reader, writer = await asyncio.open_connection(HOST, port)
+        for number in numbers:
+            line = f"PUT /webhdfs/v1{path_of(number)}?op=CREATE&data=true&user.name=admin HTTP/1.1"
+            writer.write(f"{line}\r\nHost: {HOST}\r\nContent-Length: {len(BODY)}\r\n\r\n".encode() + BODY)
+            head = await reader.readuntil(b"\r\n\r\n")
+            assert head.startswith(b"HTTP/1.1 201"), head + await reader.read(1_000)
+        writer.close()
+
+    await asyncio.gather(*[client() for _ in range(CONNECTIONS)])
+
+
+class Steps:
+    def __init__(self, stores: Stores, count: int) -> None:
+        self.stores, self.node, self.count = stores, stores[1], count
+        self.rows: list[tuple[str, ...]] = []
+        eventually("it stores", stores.is_whole)
+        self.empty = [process.memory_info().rss for process in self.processes()]
+
+    def processes(self) -> list[psutil.Process]:
+        assert self.node.process is not None
+        cell = psutil.Process(self.node.process.pid)
+        return [cell, *cell.children()]
+
+    def run(self) -> None:
+        ask, node = self.stores.ask, self.node
+        is_served = lambda: ask(1, "GET", path_of(self.count - 1), "OPEN") == (200, BODY)
+        node.stop()
+        self.step("start without files", node.start, self.stores.is_whole)
+        self.step("create them", lambda: run(lambda: fill(node.ports.zookeeper + WEBHDFS, self.count)), is_served)
+        self.step("served after SIGKILL of the data process", self.processes()[1].kill, is_served)
+        node.kill()
+        self.step("served after SIGKILL of the node", node.start, is_served)
+        self.step("fsck", lambda: None, lambda: json.loads(ask(1, "GET", "/", "FSCK")[1])["Fsck"]["files"] == self.count)
+        self.step("delete: the reply", lambda: None, lambda: ask(1, "DELETE", "/many", "DELETE&recursive=true")[0] == 200)
+        self.step("delete: the space is back", lambda: None, lambda: not self.blocks())
+
+    def blocks(self) -> list[Path]:
+        return list((self.node.data / "data" / "blocks").iterdir())
+
+    def step(self, name: str, begin: Callable[[], object], is_done: Callable[[], bool]) -> None:
+        began = time.monotonic()
+        begin()
+        eventually(name, is_done, DEADLINE_S)
+        took_s, sizes = time.monotonic() - began, [path.stat().st_size for path in self.blocks()]
+        grown = [process.memory_info().rss - empty for process, empty in zip(self.processes(), self.empty, strict=True)]
+        each = [f"{max(size, 0) / self.count:.0f}" for size in grown]
+        self.rows.append((name, f"{took_s:.2f}", *each, str(len(sizes)), f"{sum(sizes) / 1e6:.0f}"))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--files", type=int, default=1_000_000)
+    parser.add_argument("--record", type=Path)
+    options = parser.parse_args()
+    result = report.Report(f"files: {options.files:,} of 1 KB on one node")
+    with tempfile.TemporaryDirectory() as folder, Stores.running(Path(folder), nodes=1) as stores:
+        result.facts |= probe.machine_facts(Path(folder))
+        steps = Steps(stores, options.files)
+        result.tables.append(report.Table("Resident memory above that of the empty node", COLUMNS, steps.rows))
+        try:
+            steps.run()
+        finally:
+            report.write(result)
+    if options.record:
+        report.record(result, options.record, f"python -m bench.many_files --files {options.files}".split())
+
+
+if __name__ == "__main__":
+    main()

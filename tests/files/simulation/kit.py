@@ -1,0 +1,156 @@
+"""Files in the simulator: the service with sizes so small that kilobytes turn everything over, and a client of WebHDFS."""
+
+import asyncio
+import json
+from typing import NamedTuple
+from urllib.parse import quote, urlencode
+
+import h11
+
+from loggos.app.filing import Files
+from loggos.files.machine import FilesMachine
+from loggos.files.namespace.tree import Tree
+from loggos.files.service import FileService
+from loggos.files.store.pieces import Sizes
+from loggos.files.upkeep.keeper import Keeper
+from tests.sim.services.run import ServiceCluster
+
+PORT = 9870
+BLOCK = 16 << 10
+SECTION = {"superuser": "root", "trusted": ["0.0.0.0/0"], "gone_after_s": 3, "repack_s": 5}
+
+
+class SmallTree(Tree):
+    LEAF_ENTRIES = 4
+
+
+class SmallMachine(FilesMachine):
+    TREE = SmallTree
+
+
+class SmallService(FileService):
+    SIZES = Sizes(piece=1024, pack_piece=512, packet=2048, pack=16 << 10, waste=1024)
+
+
+class SmallFiles(Files):
+    MACHINE = SmallMachine
+    SERVICE = SmallService
+    KEEPER = Keeper
+
+    @classmethod
+    def parts(cls, site):
+        files = cls.SERVICE(site, "root")
+        return files, cls.KEEPER(files)
+
+
+class FilesCluster(ServiceCluster):
+    section = {Files.NAME: SECTION}
+
+    def machine(self):
+        """Of a node that has all of the log, if one has."""
+        return next((self.nodes[host.name].services[2].machine for host in self.hosts if self.is_caught_up(host)), None)
+
+
+def shelf_of(host):
+    return host.platter.directory("data/blocks")
+
+
+class Answer(NamedTuple):
+    """`status`: 0 where none came, -1 where nothing was asked."""
+
+    status: int
+    body: bytes = b""
+
+    @property
+    def is_done(self):
+        return self.status in (200, 201)
+
+    @property
+    def is_unknown(self):
+        return self.status in (0, 500)
+
+    @property
+    def json(self):
+        """What the one key holds."""
+        return next(iter(json.loads(self.body).values()))
+
+    @property
+    def exception(self):
+        return self.json["exception"] if self.status >= 400 else ""
+
+
+class Exchange(asyncio.Protocol):
+    """One request on a connection of its own. h11 judges the reply's framing."""
+
+    def __init__(self):
+        self.transport, self._http = None, h11.Connection(h11.CLIENT)
+        self._status, self._body = 0, b""
+        self.done = asyncio.get_running_loop().create_future()
+
+    def connection_made(self, transport):
+        self.transport = transport
+
+    def data_received(self, data):
+        self._http.receive_data(data)
+        while not self.done.done() and (event := self._http.next_event()) is not h11.NEED_DATA:
+            if isinstance(event, h11.Response):
+                self._status = event.status_code
+            elif isinstance(event, h11.Data):
+                self._body += event.data
+            elif isinstance(event, h11.EndOfMessage):
+                self.done.set_result(Answer(self._status, self._body))
+
+    def connection_lost(self, error):
+        if not self.done.done():
+            self.done.set_result(Answer(0))
+
+    def say(self, event):
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.write(self._http.send(event))
+
+    def send(self, data):
+        if data:
+            self.say(h11.Data(data=data))
+
+    async def end(self, patience_s=100):
+        if self.transport is None:
+            return Answer(-1)
+        self.say(h11.EndOfMessage())
+        await asyncio.wait([self.done], timeout=patience_s)
+        self.abort()
+        return await self.done
+
+    def abort(self):
+        if self.transport is not None:
+            self.transport.abort()
+
+
+class Client:
+    """`pick` gives the node for a request that names none."""
+
+    def __init__(self, ports, cluster, pick=lambda: 1, patience_s=100):
+        self.ports, self.cluster, self.pick, self.patience_s = ports, cluster, pick, patience_s
+
+    async def begin(self, method, path, op, size=None, at=0, headers=(), **parameters):
+        """Without a `size` the body comes in chunks."""
+        exchange, address = Exchange(), self.cluster.hosts[(at or self.pick()) - 1].address
+        try:
+            await asyncio.wait_for(self.ports.network.connect(address, PORT, lambda: exchange), 1)
+        except OSError:
+            return Exchange()
+        query = urlencode({"op": op, "user.name": "root", "data": "true", "blocksize": BLOCK, **parameters})
+        framing = {"Transfer-Encoding": "chunked"} if size is None else {"Content-Length": str(size)}
+        lines = {"Host": address, **framing, **dict(headers)}
+        exchange.say(h11.Request(method=method, target=f"/webhdfs/v1{quote(path)}?{query}", headers=list(lines.items())))
+        return exchange
+
+    async def ask(self, method, path, op, body=b"", **parameters):
+        exchange = await self.begin(method, path, op, len(body), **parameters)
+        exchange.send(body)
+        return await exchange.end(self.patience_s)
+
+    async def insist(self, method, path, op, **parameters):
+        """For what may be done twice."""
+        while not (answer := await self.ask(method, path, op, **parameters)).is_done:  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+        return answer

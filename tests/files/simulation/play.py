@@ -1,0 +1,95 @@
+"""Stories on virtual time: `@story(nodes=4) async def test_…(play)` runs as a client of a simulated cluster without faults."""
+
+import asyncio
+import random
+
+from msgspec.structs import replace
+
+from loggos.app.build import Parts
+from loggos.app.data import KIND
+from loggos.app.simulation.recorder import LogRecorder
+from loggos.files.blocks import extents
+from loggos.files.namespace import paths
+from loggos.node.members.machine import Place
+from loggos.sim.world import SimWorld
+from tests.files.simulation.disks import Disks
+from tests.files.simulation.kit import SECTION, Client, FilesCluster, SmallFiles
+
+
+def data(size, seed=0):
+    return random.Random(size + seed).randbytes(size)
+
+
+class Play(Client):
+    """Requests go to node 1, whose cell must stay up."""
+
+    def __init__(self, ports, cluster):
+        super().__init__(ports, cluster)
+        self.disks = Disks(self)
+
+    @property
+    def machine(self):
+        return self.cluster.nodes["n1"].services[2].machine
+
+    def host(self, node):
+        return self.cluster.hosts[node - 1]
+
+    def process(self, node):
+        return self.host(node).children[KIND]
+
+    def blocks(self, path):
+        file = self.machine.tree.walk(paths.split(path)).node
+        return [self.machine.blocks.all[number] for number, _, _ in extents.each(file.extents)]
+
+    async def until(self, condition, within_s=60):
+        async with asyncio.timeout(within_s):
+            while not condition():  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+
+    async def do(self, *request, **parameters):
+        answer = await self.ask(*request, **parameters)
+        assert answer.is_done, answer
+        return answer
+
+    async def put(self, path, content, **parameters):
+        await self.do("PUT", path, "CREATE", content, **parameters)
+
+    async def get(self, path, **parameters):
+        return (await self.do("GET", path, "OPEN", **parameters)).body
+
+    async def nodes(self, key):
+        return [each[key] for each in (await self.do("GET", "/", "GETNODES")).json]
+
+
+def story(nodes=3, racks="", **section):
+    """`racks`: a letter for each node."""
+
+    class Cluster(FilesCluster):
+        def config(self, host):
+            config = replace(super().config(host), services={"files": SECTION | section})
+            return replace(config, place=Place(rack=racks[config.id - 1 : config.id]))
+
+    def decorate(tell):
+        def test():
+            with SimWorld(1) as world:
+                cluster = Cluster(world, nodes, Parts(services=(SmallFiles,)), LogRecorder(world.loop.time))
+
+                async def client(ports):
+                    play = Play(ports, cluster)
+                    await play.until(lambda: cluster.machine() and len(play.machine.blocks.stores) == nodes)
+                    await tell(play)
+
+                async def main():
+                    for host in cluster.hosts:
+                        cluster.start(host)
+                    told = world.host("client").start(client, "client")
+                    while not told.done() and not world.failures:  # noqa: ASYNC110
+                        await asyncio.sleep(0.5)
+
+                world.run(main(), limit_s=600)
+                for failure in world.failures:
+                    raise failure.error
+
+        return test
+
+    return decorate
