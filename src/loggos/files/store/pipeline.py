@@ -85,6 +85,7 @@ class Pipelines:
     def __init__(self, site: Site, sender: Sender, nodes: Nodes) -> None:
         self._site, self._sender, self._nodes, self._stores = site, sender, nodes, site.machine.blocks.stores
         self._room = asyncio.Semaphore(PACKETS_MAX)
+        self._first_asked_s = 0.0
 
     def needed(self, replication: int) -> int:
         """How many copies make a write safe. Nodes that are down count as the cluster's, until somebody says otherwise."""
@@ -93,8 +94,15 @@ class Pipelines:
         return max(min(DURABLE_COPIES, replication, nodes), 1)
 
     def _joining(self) -> list[int]:
-        parts = [part for part in self._site.members.parts if not part.is_fenced and address_of(self._site, part.node, BLOCKS)]
-        return [part.node for part in parts if part.node not in self._stores or self._stores[part.node].epoch != part.epoch]
+        """Nodes that are about to store. For the first writes that may be any voter of which nothing is known."""
+        site, stores = self._site, self._stores
+        parts = [part for part in site.members.parts if not part.is_fenced and address_of(site, part.node, BLOCKS)]
+        found = [part.node for part in parts if part.node not in stores or stores[part.node].epoch != part.epoch]
+        now_s = site.world.loop.time()
+        self._first_asked_s = self._first_asked_s or now_s
+        if now_s - self._first_asked_s < JOINING_MS / 1000:
+            found += [node for node in site.config.voter_ids if node not in stores and node not in found]
+        return found
 
     async def begin(self, lease: int, piece: int, replication: int) -> Pipeline:
         """A block whose holders have all made its file. Refusal."""
