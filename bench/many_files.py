@@ -65,9 +65,9 @@ class Steps:
         self.step("start without files", node.start, self.stores.is_whole)
         self.step("create them", lambda: run(lambda: fill(node.ports.zookeeper + WEBHDFS, self.count)), is_served)
         self.step("served after SIGKILL of the data process", self.processes()[1].kill, is_served)
+        self.step("fsck", lambda: None, lambda: json.loads(ask(1, "GET", "/", "FSCK")[1])["Fsck"]["files"] == self.count)
         node.kill()
         self.step("served after SIGKILL of the node", node.start, is_served)
-        self.step("fsck", lambda: None, lambda: json.loads(ask(1, "GET", "/", "FSCK")[1])["Fsck"]["files"] == self.count)
         self.step("delete: the reply", lambda: None, lambda: ask(1, "DELETE", "/many", "DELETE&recursive=true")[0] == 200)
         self.step("delete: the space is back", lambda: None, lambda: not self.blocks())
 
@@ -94,6 +94,7 @@ def main() -> None:
         result.facts |= probe.machine_facts(Path(folder))
         steps = Steps(stores, options.files)
         result.tables.append(report.Table("Resident memory above that of the empty node", COLUMNS, steps.rows))
+        result.notes.append("the node is killed in a lull; one that is killed under load applies up to 8 MB of journal, too")
         try:
             steps.run()
         finally:

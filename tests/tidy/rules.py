@@ -15,7 +15,7 @@ from typing import NamedTuple
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 PURE_FOLDERS = (
-    "consensus/", "check/", "des/", "draw/", "fleet/scheduler/",
+    "consensus/", "check/", "des/", "draw/", "fleet/scheduler/", "files/namespace/", "files/blocks/",
     "balance/types.py", "balance/policies/", "balance/filters/", "balance/guards/", "balance/balancer.py", "balance/farm/",
     "planner/types.py", "planner/maths/", "planner/fit/", "planner/forecast/",
     "planner/plan/", "planner/advise/", "planner/report/",

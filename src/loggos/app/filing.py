@@ -11,6 +11,7 @@ from loggos.base.ports import World
 from loggos.files.commands import Sweep
 from loggos.files.limits import HANDLES_MAX, HTTP_CONNECTIONS_MAX
 from loggos.files.machine import FILES, FilesMachine
+from loggos.files.replay import ReplayBound
 from loggos.files.site import BLOCKS, WEBHDFS, Section
 from loggos.node.config import Ports
 from loggos.node.controller import Controller
@@ -38,7 +39,9 @@ class Files(DataService):
     CONNECTIONS_MAX = HTTP_CONNECTIONS_MAX
 
     def attach(self, replica: Replica) -> None:
-        unreferred = cast(FilesMachine, self.machine).tree.unreferred
+        machine = cast(FilesMachine, self.machine)
+        replica.follow(FILES, ReplayBound(self.site.world.loop, machine, replica.keeper.maker.make))
+        unreferred = machine.tree.unreferred
         sweep = lambda changed, cell_ms: ([Sweep()] if len(unreferred) else [], None)
         self._controller = Controller(self.site.world, replica, FILES, (unreferred,), sweep)
 

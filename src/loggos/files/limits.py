@@ -28,6 +28,9 @@ BATCH_CHANGES_MAX: Final = 64  # of one entry: about 2 ms to apply
 BATCH_CHANGES_BYTES: Final = 256 << 10  # more begin another entry
 CHANGE_PATIENCE_MS: Final = 20_000  # then the client is told that the cell does not answer
 RETRY_MS: Final = 100
+REPLAY_BYTES: Final = 1 << 20  # of changes in the journal, that a restart applies in about 0.2 s: worth a snapshot in a lull
+REPLAY_BUSY_TIMES: Final = 8  # so many times that are worth one at any time
+LULL_MS: Final = 1_000
 
 # --- blocks ---
 REPLICATION_MAX: Final = 512  # as HDFS
@@ -37,7 +40,7 @@ DURABLE_COPIES: Final = 2  # before a write is acknowledged, where the file and 
 PIPELINE_PACKETS: Final = 4  # of one upload, sent and not acknowledged
 PACKETS_MAX: Final = 64  # the same of all uploads of a process
 PLACING_MS: Final = 10_000  # that a write waits for enough nodes: one that restarts is back by then
-JOINING_MS: Final = 2_000  # that it waits for a node that serves and is still counting its blocks
+JOINING_MS: Final = 3_000  # that it waits for a node that is starting
 REPLACING_MS: Final = 60_000  # that an upload waits for a second copy of a block whose pipeline shrank to one node
 PACK_IDLE_MS: Final = 300_000  # then a pack is closed, so that its space can come back
 PACKS_OPEN_MAX: Final = 8  # packs are kept apart by replication up to this; beyond, repair adds the further copies

@@ -54,7 +54,7 @@ from loggos.node.remote.codec import (
     decode_greeting,
     unpack,
 )
-from loggos.node.remote.copies import Copies
+from loggos.node.remote.copies import Chunks, Copies
 from loggos.node.remote.mirror import Followed
 from loggos.node.wire import FrameReader, frame
 
@@ -95,7 +95,7 @@ class RemoteLog:
         self._stream: _Stream | None = None
         self._connection = self._epoch = 0
         self._states = 0  # begun or given up: work on an earlier one ends
-        self._chunks: dict[int, deque[bytes]] = {}
+        self._chunks: dict[int, Chunks] = {}
         self._place = Index(0), Stamps(0, 0, NO_LEVEL)
         self._backlog: deque[tuple[Type, bytes]] = deque()
         self._backlog_bytes = 0
@@ -308,7 +308,7 @@ class RemoteLog:
     def _give_up_state(self) -> None:
         self.synced = False
         self._states += 1
-        self._chunks = {machine: deque() for machine in self._copies.machines}
+        self._chunks = {machine: Chunks() for machine in self._copies.machines}
         self._copies.give_up_news()
 
     def _on_begin(self, body: bytes) -> None:

@@ -6,6 +6,7 @@ of that reaches this process (client.py).
 
 from __future__ import annotations
 
+import mmap
 from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -13,12 +14,33 @@ from typing import Any
 from loggos.base.errors import PeerError
 from loggos.base.events import Event
 from loggos.base.ids import Index, Stamps
+from loggos.base.limits import SNAPSHOT_SLICE_BYTES
 from loggos.base.machine import LAPSED, Outcome
 from loggos.base.ports import Follower, HearsEvents, HearsLapses
 from loggos.node.followers import each_of, joined
 from loggos.node.levels import NO_LEVEL
 from loggos.node.remote.codec import Item, ItemKind
 from loggos.node.remote.mirror import Followed
+
+
+class Chunks:
+    """Of one machine's state, until they are restored. Large ones wait in pages of their own, which go back to the system one
+    chunk at a time: the heap would keep their place for good, half as much again as the state."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[bytes | mmap.mmap] = deque()
+
+    def append(self, chunk: bytes) -> None:
+        if len(chunk) < SNAPSHOT_SLICE_BYTES // 2:
+            self._waiting.append(chunk)
+            return
+        pages = mmap.mmap(-1, len(chunk), mmap.MAP_PRIVATE)
+        pages.write(chunk)
+        self._waiting.append(pages)
+
+    def taken(self) -> Iterator[bytes]:
+        while self._waiting:
+            yield self._waiting.popleft()[:]
 
 
 class Copies:
@@ -35,12 +57,12 @@ class Copies:
         assert machine in self.machines, machine
         self.followers[machine] = joined(self.followers.get(machine), follower)
 
-    def restoring(self, place: tuple[Index, Stamps], chunks: Mapping[int, deque[bytes]]) -> Iterator[None]:
+    def restoring(self, place: tuple[Index, Stamps], chunks: Mapping[int, Chunks]) -> Iterator[None]:
         """Make the state beside the present one in steps, then put all of it in its place. The chunks are used up."""
         replacements = []
         for machine, followed in self.machines.items():
             if followed.mirror is not None:
-                replacements.append((yield from followed.mirror.restoring(_taken(chunks[machine]))))
+                replacements.append((yield from followed.mirror.restoring(chunks[machine].taken())))
         for replace in replacements:
             replace()
         self.index, self.stamps = place
@@ -107,9 +129,3 @@ class Copies:
             for follower in each_of(self.followers.get(machine)):
                 if isinstance(follower, HearsEvents):
                     follower.heard(index, event)
-
-
-def _taken(chunks: deque[bytes]) -> Iterator[bytes]:
-    """Each is given away: what is restored need not lie here a second time."""
-    while chunks:
-        yield chunks.popleft()
