@@ -14,7 +14,9 @@ import pytest
 from loggos.testing.cluster import Cluster, Server, preload, unload
 from loggos.testing.fixtures import CLUSTERS, Scope, cluster_fixture
 
-NAMES: Final = (b"loggos_cluster", b"zookeeper_hosts", b"kafka_cluster", b"kafka_bootstrap_servers")
+NAMES: Final = (
+    b"loggos_cluster", b"zookeeper_hosts", b"kafka_cluster", b"kafka_bootstrap_servers", b"files_cluster", b"webhdfs_url"
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -74,3 +76,12 @@ kafka_cluster = cluster_fixture(nodes=1, scope="function", kafka=True)
 def kafka_bootstrap_servers(kafka_cluster: Cluster) -> str:
     """A Kafka of this test's own: "host:port", for every client."""
     return kafka_cluster.kafka
+
+
+files_cluster = cluster_fixture(nodes=1, scope="function", files=True)
+
+
+@pytest.fixture
+def webhdfs_url(files_cluster: Cluster) -> str:
+    """A WebHDFS of this test's own: "http://host:port", for every client."""
+    return files_cluster.webhdfs[0]
