@@ -67,7 +67,7 @@ def inherited(parent: Folder, mode: int, unmasked: int | None, is_folder: bool) 
     """Of what is made in a folder: its defaults, as far as the mode that was asked for allows."""
     default = _parsed(parent.acl)[1] if parent.acl else None
     if not default:
-        return mode, ()
+        return mode if is_folder else mode & ~STICKY, ()  # as in HDFS
     mode, access = mode if unmasked is None else unmasked, dict(default)
     for whom, shift in ((OWNER, 6), (MASK if MASK in access else GROUP, 3), (OTHER, 0)):
         access[whom] &= mode >> shift

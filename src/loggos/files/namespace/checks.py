@@ -84,8 +84,13 @@ def entry_change(by: Caller, trail: Trail) -> None:
         return
     parent, where, node = trail.folders[-1], trail.path_at(len(trail.folders) - 1), trail.node
     access(by, parent, where, WRITE)
-    if node is not None and parent.mode & STICKY and by.user not in (parent.owner, node.owner):
-        what = f"path={_shown(node, trail.path)}, parent={_shown(parent, where)}"
+    if node is not None:
+        sticky(by, parent, node, trail.path)
+
+
+def sticky(by: Caller, parent: Folder, node: Node, path: str) -> None:
+    if parent.mode & STICKY and not by.is_super and by.user not in (parent.owner, node.owner):
+        what = f"path={_shown(node, path)}, parent={_shown(parent, paths.parent(path))}"
         raise Refusal(Kind.DENIED, f"Permission denied by sticky bit: user={by.user}, {what}")
 
 

@@ -86,6 +86,7 @@ class Names:
         if is_lenient and isinstance(target.node, Folder) and source.names:
             target = checks.reach(tree, by, paths.child(change.target, source.names[-1]))
         if is_lenient and source.node is not None and source.names and source.names == target.names:
+            checks.entry_change(by, source)
             return 1
         if (obstacle := _obstacle(source, target, change.onto is Onto.OVERWRITE)) is not None:
             if is_lenient:

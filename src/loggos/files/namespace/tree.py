@@ -160,14 +160,19 @@ class Tree:
             return replace(folder, leaves=(self._leaf(new),))
         place = bisect_right(folder.bounds, begin)
         folder, leaf = self._own_leaf(folder, place)
-        entries = _spliced(leaf.entries, *_span(leaf, begin), *new)
-        is_heavy = new and len(new[0]) > LEAF_BYTES_MAX // LEAF_ENTRIES_MAX and sum(map(len, entries)) > LEAF_BYTES_MAX
-        if len(entries) > (1 if is_heavy else self.LEAF_ENTRIES):
-            entries, rest = entries[: len(entries) // 2], entries[len(entries) // 2 :]
-            leaves = _spliced(folder.leaves, place + 1, place + 1, self._leaf(rest))
-            folder = replace(folder, leaves=leaves, bounds=_spliced(folder.bounds, place, place, prefix_of(rest[0])))
+        entries, *rest = self._halved(_spliced(leaf.entries, *_span(leaf, begin), *new))
+        if rest:
+            leaves = _spliced(folder.leaves, place + 1, place + 1, *map(self._leaf, rest))
+            bounds = _spliced(folder.bounds, place, place, *[prefix_of(part[0]) for part in rest])
+            folder = replace(folder, leaves=leaves, bounds=bounds)
         self.leaves.put(Leaf(leaf.key, entries))
         return self._tidied(folder, place) if node is None else folder
+
+    def _halved(self, entries: tuple[bytes, ...]) -> list[tuple[bytes, ...]]:
+        """Until each part fits a leaf."""
+        if len(entries) <= (self.LEAF_ENTRIES if sum(map(len, entries)) <= LEAF_BYTES_MAX else 1):
+            return [entries]
+        return self._halved(entries[: len(entries) // 2]) + self._halved(entries[len(entries) // 2 :])
 
     def _tidied(self, folder: Folder, place: int) -> Folder:
         """A leaf that has lost an entry goes if it is empty, or joins a neighbour if both are small."""

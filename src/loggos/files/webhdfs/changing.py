@@ -6,7 +6,7 @@ from loggos.files.commands import Concat, Delete, MakeFolders, Onto, Rename, Set
 from loggos.files.errors import Kind, Refusal
 from loggos.files.limits import CONCAT_SOURCES_MAX, REPLICATION_MAX
 from loggos.files.namespace import checks, paths, walks
-from loggos.files.namespace.records import Folder
+from loggos.files.namespace.records import STICKY, Folder
 from loggos.files.site import paced
 from loggos.files.webhdfs.call import EMPTY, SHORT_MAX, Call, Operations, boolean, invalid
 from loggos.files.webhdfs.http import Reply
@@ -48,7 +48,7 @@ async def delete(call: Call) -> Reply:
 
 
 async def _check_deletable(call: Call) -> None:
-    """Every folder that holds something must be open to the caller."""
+    """Every folder that holds something must be open to the caller, and no sticky bit may protect what it holds."""
     if call.by.is_super:
         return
     await call.files.current()
@@ -58,6 +58,8 @@ async def _check_deletable(call: Call) -> None:
         async for path, node in paced(walks.below(call.machine.tree, call.path, trail.node, for_folders=True)):
             if isinstance(node, Folder) and node.children:
                 checks.access(call.by, node, path, checks.READ | checks.WRITE | checks.EXECUTE)
+                async for name, child in paced(walks.children(call.machine.tree, node) if node.mode & STICKY else ()):
+                    checks.sticky(call.by, node, child, paths.child(path, name))
 
 
 async def truncate(call: Call) -> Reply:

@@ -1,0 +1,67 @@
+"""A machine with tiny leaves that one node has joined, and what must hold of its tables at all times."""
+
+from collections import Counter
+
+import msgspec
+
+from loggos.base.events import PartLive
+from loggos.base.ids import Stamps
+from loggos.files.blocks import extents
+from loggos.files.commands import Allocate, Batch, Caller, Commit, Creation, Join
+from loggos.files.ids import ROOT
+from loggos.files.machine import PART, FilesMachine
+from loggos.files.namespace.records import File, Usage, prefix_of, usage
+from loggos.files.namespace.tree import Tree
+
+SUPER = Caller("root", is_super=True)
+NEW = Creation(0o644, 1, 4, overwrite=True)
+STAMPS = Stamps(1, 1, FilesMachine.LEVEL)
+
+
+class TinyTree(Tree):
+    LEAF_ENTRIES = 4
+
+
+class Joined(FilesMachine):
+    TREE = TinyTree
+
+    def __init__(self):
+        super().__init__()
+        self.hear(1, STAMPS, PartLive(1, PART, 1, 0))
+        self.do(Join("", "root"))
+
+    def do(self, change):
+        """What its rule gave, or the kind of its refusal, which must have changed nothing."""
+        before, receipt = [list(table) for table in self.tables[1:]], self.receipts[1]
+        batch = Batch(1, receipt.epoch, receipt.done[1] + 1, (msgspec.Raw(change.encoded()),))
+        assert self.apply(1, STAMPS, batch.encoded(), True).is_done
+        if isinstance(result := self.receipts[1].results[0], int):
+            return result
+        assert [list(table) for table in self.tables[1:]] == before, change
+        return result[0]
+
+    def stored(self, lease, size):
+        block = self.do(Allocate(lease, 512, 1, (1,)))
+        self.do(Commit(block, size, (1,), True))
+        return extents.one(block, 0, size)
+
+    def check(self):
+        tree, uses = self.tree, Counter()
+        referred = Counter([ROOT, *tree.unreferred.keys(), *[each.key for each in self.snapshots.all]])
+        for folder in tree.folders:
+            referred.update(folder.leaves)
+            entries = [each for key in folder.leaves for each in tree.leaves[key].entries]
+            assert entries == sorted(entries) and len(entries) == folder.children
+            assert all(each in tree.leaf_of(folder, prefix_of(each)).entries for each in entries)
+            parts = Usage(folders=1), *[usage(tree.node_of(each)) for each in entries]
+            assert usage(folder) == tuple(map(sum, zip(*parts, strict=True)))
+        for node in [tree.node_of(each) for leaf in tree.leaves for each in leaf.entries]:
+            if isinstance(node, File):
+                assert node.length == extents.length(node.extents)
+                for block, _, size in extents.each(node.extents):
+                    uses[block, node.replication] += size
+            else:
+                referred[node.key] += 1
+        assert referred == {row.key: row.shares + 1 for row in (*tree.folders, *tree.leaves)}
+        assert uses == {(block.id, copies): size for block in self.blocks.all for copies, size in block.uses}
+        assert all(block.uses or block.lease in self.leases.all for block in self.blocks.all)

@@ -1,0 +1,31 @@
+"""Single requests to any WebHDFS."""
+
+import getpass
+import json
+from contextlib import closing
+from http.client import HTTPConnection
+from urllib.parse import urlencode, urlsplit
+
+from loggos.files.webhdfs.door import OPERATIONS
+
+SUPERUSER = getpass.getuser()
+METHODS = {op: method for method, op in OPERATIONS}
+
+
+def request(method, url, body=None, follows=True):
+    """Status, body (as a value if it is JSON) and Location."""
+    parts = urlsplit(url)
+    with closing(HTTPConnection(parts.netloc, timeout=120)) as connection:
+        connection.request(method, f"{parts.path}?{parts.query}", body)
+        reply = connection.getresponse()
+        text, location = reply.read().decode(), reply.getheader("Location")
+    if follows and reply.status == 307:
+        return request(method, location, body)
+    return reply.status, json.loads(text) if text.startswith("{") else text, location
+
+
+def ask(server, op, path, user=SUPERUSER, **parameters):
+    """Status, and the body or the exception's name. An upload has three bytes."""
+    url = f"{server}/webhdfs/v1{path}?{urlencode({'op': op, 'user.name': user, **parameters})}"
+    status, body, _ = request(METHODS[op], url, b"abc" if op in ("CREATE", "APPEND") else None)
+    return status, body if status < 400 else body["RemoteException"]["exception"]

@@ -1,0 +1,89 @@
+"""The same random operations of several users on Apache Hadoop and on Loggos."""
+
+import random
+import shutil
+
+import pytest
+
+from loggos.app.bench.hadoop import Hadoop, Hdfs
+from loggos.app.clusters import free_base_port
+from loggos.testing import start_cluster
+from tests.files.webhdfs.asking import SUPERUSER, ask
+from tests.interop import maven
+
+ENTRIES = [scope + whom for scope in ("", "default:") for whom in ("user:ann:", "user:bob:", "group::", "mask::", "other::")]
+
+
+def drawn(rng, top):
+    path, other = (top + "".join(rng.choices(("/a", "/b"), k=rng.choice((1, 1, 2, 2, 3)))) for _ in range(2))
+    mode = {"permission": rng.choice((777, 777, 1777, 755, 750, 666))}
+    acl = ",".join(whom + rng.choice(("rwx", "r-x", "---")) for whom in rng.sample(ENTRIES, 2))
+    acl = acl.replace("default:mask", "default:user:eve:r--,default:mask")  # Hadoop drops a default mask that stands alone
+    op, given = rng.choice([
+        *[("MKDIRS", mode), ("CREATE", mode | {"overwrite": rng.choice(("true", "false")), "replication": 1})] * 2,
+        ("SETPERMISSION", mode), ("SETOWNER", {"owner": "ann"}), ("DELETE", {"recursive": rng.choice(("true", "false"))}),
+        ("RENAME", {"destination": other}), ("RENAME", {"destination": other, "renameoptions": "OVERWRITE"}),
+        ("MODIFYACLENTRIES", {"aclspec": acl}), ("REMOVEACLENTRIES", {"aclspec": rng.choice(ENTRIES)}), ("REMOVEACL", {}),
+        ("SETXATTR", {"xattr.name": "user.a", "xattr.value": "b", "flag": "CREATE"}), ("CONCAT", {"sources": other}),
+        ("SETQUOTA", {"namespacequota": 3}), ("CHECKACCESS", {"fsaction": "rw-"}),
+    ])  # fmt: skip
+    return op, path, rng.choice((SUPERUSER, "ann", "bob")), given
+
+
+def state(server, path):
+    found = {}
+    for each in ask(server, "LISTSTATUS", path)[1]["FileStatuses"]["FileStatus"]:
+        child = f"{path}/{each['pathSuffix']}"
+        acl = ask(server, "GETACLSTATUS", child)[1]["AclStatus"]["entries"]
+        found[child] = each["owner"], each["permission"], each["length"], acl, ask(server, "LISTXATTRS", child)
+        found |= state(server, child) if each["type"] == "DIRECTORY" else {}
+    return found
+
+
+def changed(server, top):
+    report = ask(server, "GETSNAPSHOTDIFF", top, oldsnapshotname="half", snapshotname="")[1]["SnapshotDiffReport"]
+    return {(each["type"], each["sourcePath"], each.get("targetPath")) for each in report["diffList"]}
+
+
+def steps(servers, seed):
+    """Each operation with both answers, and both states after it."""
+    rng, top = random.Random(seed), f"/{seed}"
+    for server in servers:
+        ask(server, "MKDIRS", top, permission=777)
+        ask(server, "ALLOWSNAPSHOT", top)
+    for number in range(40):
+        for server in servers if number == 20 else ():
+            ask(server, "CREATESNAPSHOT", top, snapshotname="half")
+        op, path, user, given = step = drawn(rng, top)
+        yield step, [ask(server, op, path, user, **given) for server in servers], [state(server, top) for server in servers]
+
+
+def outcome(answer):
+    """Hadoop says "denied" below a file, and before it looks whether a change is possible at all; Loggos names the obstacle."""
+    alike = "AccessControl", "FileNotFound", "ParentNotDirectory", "PathIsNotEmpty", "FileAlreadyExists", "IO", "HadoopIllegal"
+    return "not done" if answer[1] == {"boolean": False} or str(answer[1]).startswith(alike) else answer
+
+
+@pytest.fixture
+def servers(tmp_path):
+    if not (jars := shutil.which("java") and maven.class_path(maven.HADOOP)):
+        pytest.skip("Apache Hadoop is missing, or java and mvn to fetch it")
+    with start_cluster(1, files=True) as cluster:
+        hdfs = Hdfs(Hadoop(jars.removesuffix("/*"), tmp_path), free_base_port(), datanodes=1)
+        try:
+            hdfs.start()
+            yield hdfs.webhdfs[0], cluster.webhdfs[0]
+        finally:
+            hdfs.stop()
+
+
+@pytest.mark.full
+@pytest.mark.interop
+def test_both_do_the_same(servers):
+    for seed in range(105, 120):
+        for step, (theirs, ours), states in steps(servers, seed):
+            is_vague = theirs[1] in ("AccessControlException", "ParentNotDirectoryException")
+            assert theirs == ours or (is_vague and outcome(ours) == "not done"), (seed, step)
+            assert states[0] == states[1], (seed, step)
+        for look, path in ((changed, f"/{seed}"), (state, f"/{seed}/.snapshot/half")):
+            assert look(servers[0], path) == look(servers[1], path), seed
