@@ -19,7 +19,6 @@ from typing import IO, Any, Final
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.files.connections import Body
 from loggos.client.files.limits import LOST_ANSWERS_MAX, PIECE_BYTES
-from loggos.client.files.refusals import failure
 from loggos.client.files.webhdfs import WebHdfs
 
 _HIDDEN: Final = re.compile(r"\.loggos-[0-9a-f]{24}\._COPYING_")
@@ -68,12 +67,7 @@ class Draft:
     def publish(self) -> None:
         assert self._first, self._path
         with self._or_discarded():
-            try:
-                self._api.rename(self._first, self._path, self._overwrite)
-            except OSError as error:
-                if error.errno == errno.EIO and (self._api.look(self._path) or {}).get("type") == "DIRECTORY":
-                    raise failure(errno.EISDIR, self._path) from None
-                raise
+            self._api.rename(self._first, self._path, self._overwrite)
         self._names.remove(self._first)
         self.discard()
 

@@ -162,7 +162,13 @@ class WebHdfs:
         def is_done() -> bool | None:
             return False if self._identity(old) == identity else self._identity(new) == identity or None
 
-        self.settled("RENAME", old, is_done, destination=new, renameoptions="OVERWRITE" if overwrite else "NONE")
+        try:
+            self.settled("RENAME", old, is_done, destination=new, renameoptions="OVERWRITE" if overwrite else "NONE")
+        except OSError as error:
+            if not str(error.strerror).endswith("must both be directories"):  # a plain IOException
+                raise
+            unlike = errno.EISDIR if self.status(old)["type"] == "FILE" else errno.ENOTDIR
+            raise failure(unlike if overwrite else errno.EEXIST, new) from None
 
     def delete(self, path: str, recursive: bool = False) -> None:
         if path == "/":

@@ -1,0 +1,58 @@
+"""Fixtures for all tests of clients of files: one Loggos for each module, and in the full run an Apache HDFS beside it."""
+
+from __future__ import annotations
+
+import shutil
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from loggos.app.bench.hadoop import Hadoop, Hdfs
+from loggos.app.clusters import free_base_port
+from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.testing import start_cluster
+from loggos.testing.cluster import Cluster
+from tests.interop import maven
+
+MB = 1 << 20
+
+
+def hadoop_in(directory: Path) -> Hadoop:
+    jars = maven.class_path(maven.HADOOP) if shutil.which("java") else None
+    if jars is None:
+        pytest.skip("Apache Hadoop cannot be had: it needs java and mvn")
+    return Hadoop(jars.removesuffix("/*"), directory)
+
+
+@pytest.fixture(scope="module")
+def cell() -> Iterator[Cluster]:
+    with start_cluster(1, files=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def hdfs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hdfs]:
+    servers = Hdfs(hadoop_in(tmp_path_factory.mktemp("hdfs")), free_base_port(), datanodes=1)
+    try:
+        servers.start()
+        yield servers
+    finally:
+        servers.stop()
+
+
+@pytest.fixture(params=["cell", pytest.param("hdfs", marks=[pytest.mark.full, pytest.mark.interop])])
+def either(request: pytest.FixtureRequest) -> Cluster | Hdfs:
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def fs(either: Cluster | Hdfs) -> LoggosFileSystem:
+    return LoggosFileSystem(either.hosts) if isinstance(either, Cluster) else LoggosFileSystem(webhdfs=either.webhdfs[0])
+
+
+@pytest.fixture
+def top() -> str:
+    """A folder of the test's own; it does not exist yet."""
+    return f"/t{uuid.uuid4().hex}"
