@@ -6,7 +6,7 @@
         held.check()  # LockLost as soon as the lock is not surely held
 
 `connect()` gives all recipes; `connect_async()` has them for asyncio. `loggos.balance` and `loggos.testing` stand beside it.
-The manuals are docs/CLIENT.md and docs/RECIPES.md.
+The manuals are docs/CLIENT.md and docs/RECIPES.md; that of `@loggos.job` is docs/JOBS.md.
 """
 
 # All that `loggos.client` names can be had from here. This module must stay cheap to import, so the client is loaded when it is
@@ -24,11 +24,15 @@ if TYPE_CHECKING:
     from typing import Any
 
     from loggos.client import *  # noqa: F403
+    from loggos.jobs.model import job as job
+    from loggos.jobs.records import JobError as JobError
 else:
 
     def __getattr__(name: str) -> Any:
         if name == "__all__":
             return ["__version__", *import_module("loggos.client").__all__]
+        if name in ("job", "JobError"):
+            return getattr(import_module("loggos.jobs.model"), name)
         if not name.startswith("__") and name in (client := import_module("loggos.client")).__all__:
             return getattr(client, name)
         raise AttributeError(f"module 'loggos' has no attribute {name!r}")

@@ -1,0 +1,39 @@
+"""Where attempts run. An engine decides nothing, and keeps nothing that a job needs to go on."""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Collection
+
+from loggos.jobs.records import Done, Failure, Task
+from loggos.jobs.scheduler import Key
+
+Ended = list[tuple[Key, Done | Failure]]
+
+
+class Engine(ABC):
+    """`shuffles`: it is given whole steps."""
+
+    shuffles = False
+
+    @abstractmethod
+    def free(self) -> list[tuple[str, Collection[str]]]:
+        """For each attempt that it has room for: a worker, and the names of its machine."""
+
+    @abstractmethod
+    def start(self, task: Task, worker: str) -> str:
+        """Gives who runs it, for people."""
+
+    @abstractmethod
+    def wait(self, seconds: float) -> Ended: ...
+
+    @abstractmethod
+    def stop(self, key: Key) -> None: ...
+
+    @abstractmethod
+    def close(self) -> None:
+        """It may be called twice."""
+
+    def now_s(self) -> float:
+        return time.monotonic()

@@ -1,0 +1,31 @@
+"""An engine by its name. Light to import, so that a worker can start while the rest is being loaded."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from loggos.jobs.engines import Engine
+from loggos.jobs.records import JobError
+
+_DASK: Final = re.compile(r"dask(?:://([^?]*))?(?:\?shuffle=(p2p|files))?")
+
+
+def engine_of(name: str, workers: int) -> Engine:
+    if workers < 0:
+        raise JobError(f"{workers} workers were asked for: give 1 or more")
+    if name == "local":
+        from loggos.jobs.engines.local import Local
+
+        return Local(workers)
+    if name == "inline":
+        from loggos.jobs.engines.inline import Inline
+
+        return Inline()
+    if (match := _DASK.fullmatch(name)) is None:
+        raise JobError(f"there is no engine {name!r}: give local, inline, dask, or dask://HOST:PORT[?shuffle=files]")
+    try:
+        from loggos.jobs.engines.dask import Dask
+    except ImportError:
+        raise JobError("this engine needs Dask: pip install 'loggos[dask]'") from None
+    return Dask(match[1] or "", match[2] != "files", workers)

@@ -1,0 +1,153 @@
+"""A Dask cluster. Its workers need Loggos installed, and must reach the job's input and folder.
+
+With its P2P shuffle a step is one graph and one commit: frames cross as an Arrow column, in the bytes that files would have had.
+Dask may run a task twice; counters travel with the data, so they count once. With `shuffle=files` each task is sent by itself, as
+on the local engine: a lost scheduler then costs less, and tasks go where their blocks are.
+"""
+
+from __future__ import annotations
+
+import logging
+import pickle
+import time
+from collections.abc import Collection, Iterable
+from concurrent.futures import CancelledError
+from contextlib import suppress
+from itertools import groupby
+from typing import Any, Final
+
+import distributed
+
+from loggos.jobs.attempt import Attempt
+from loggos.jobs.engines import Ended, Engine
+from loggos.jobs.limits import CONNECT_S, SKIPPED_KEPT
+from loggos.jobs.planning import maps_of, reduce_of
+from loggos.jobs.records import WHOLE, Done, Failure, JobError, Task, summed
+from loggos.jobs.scheduler import Key, key_of
+
+_RESULT: Final = -1  # in the place of a run's number: the row has its task's result
+Row = tuple[int, int, int, int, bytes]  # partition, map, run, frame, payload
+
+
+class _Failed(Exception):
+    """Carries a Failure out of a graph."""
+
+
+def _attempt(task: bytes) -> Done | Failure:
+    return Attempt(pickle.loads(task)).run()
+
+
+def _done(attempt: Attempt) -> Done:
+    if isinstance(result := attempt.run(), Failure):
+        raise _Failed(result)
+    return result
+
+
+def _frame(rows: list[Row]) -> Any:
+    import pandas as pd
+    import pyarrow as pa
+
+    kinds = {**dict.fromkeys(("part", "map", "run", "frame"), "int64"), "payload": pd.ArrowDtype(pa.large_binary())}
+    return pd.DataFrame({name: pd.Series([row[at] for row in rows], dtype=kind) for at, (name, kind) in enumerate(kinds.items())})
+
+
+def _map(pickled: bytes) -> Any:
+    task, rows = pickle.loads(pickled), list[Row]()
+
+    def spill(partition: int, payloads: Iterable[bytes]) -> None:
+        run = len(rows)
+        rows.extend([(partition, task.number, run, number, payload) for number, payload in enumerate(payloads)])
+
+    done = _done(Attempt(task, spill=spill))
+    return _frame([*rows, (0, task.number, _RESULT, 0, pickle.dumps(done))])
+
+
+def _reduce(frame: Any, task: bytes) -> list[Done]:
+    places = sorted(zip(frame["map"], frame["run"], frame["frame"], range(len(frame)), strict=True))
+    payload = frame["payload"].array.__getitem__
+    runs = [(run, [place[3] for place in own]) for (_, run), own in groupby(places, lambda place: place[:2])]
+    maps = [pickle.loads(payload(rows[0])) for run, rows in runs if run == _RESULT]
+    return [*maps, _done(Attempt(pickle.loads(task), runs=[map(payload, rows) for run, rows in runs if run != _RESULT]))]
+
+
+def _together(*parts: list[Done]) -> Done:
+    all = [done for part in parts for done in part]
+    skipped = tuple([failure for done in all for failure in done.skipped][:SKIPPED_KEPT])
+    return Done(summed([done.counters for done in all]), tuple([made for done in all for made in done.made]), skipped=skipped)
+
+
+def _graph(whole: Task) -> Any:
+    import dask.dataframe
+
+    with dask.config.set({"dataframe.convert-string": False}):
+        mapped = dask.dataframe.from_map(_map, list(map(pickle.dumps, maps_of(whole))), meta=_frame([]))
+        parts = mapped.set_index("part", divisions=list(range(whole.plan.reducers + 1)), shuffle_method="p2p").to_delayed()
+    assert len(parts) == whole.plan.reducers
+    reduced = [dask.delayed(_reduce)(part, pickle.dumps(reduce_of(whole, number))) for number, part in enumerate(parts)]
+    return dask.delayed(_together)(*reduced)
+
+
+class Dask(Engine):
+    """Without an `address` it starts a LocalCluster."""
+
+    def __init__(self, address: str, shuffles: bool, workers: int = 0) -> None:
+        self._address, self.shuffles, self._workers = address, shuffles, workers
+        self._futures: dict[Key, tuple[Any, str]] = {}
+        self._client = self._connected()
+
+    def _connected(self) -> Any:
+        own = {"n_workers": self._workers or None, "threads_per_worker": 1, "dashboard_address": "127.0.0.1:0"}
+        try:
+            if not self._address:
+                return distributed.Client(set_as_default=False, silence_logs=logging.CRITICAL, **own)
+            return distributed.Client(self._address, timeout=CONNECT_S, set_as_default=False)
+        except (OSError, ValueError):
+            raise JobError(f"no Dask scheduler answers at {self._address}: start it, or name another --engine") from None
+
+    def free(self) -> list[tuple[str, Collection[str]]]:
+        """A scheduler that was lost is waited for."""
+        with suppress(OSError, CancelledError, AttributeError):  # the last: a client that has just lost it has none
+            if self._client.status == "running":
+                busy, threads = [worker for _, worker in self._futures.values()], self._client.nthreads()
+                free = [worker for worker, count in threads.items() for _ in range(count - busy.count(worker))]
+                return [(worker, (distributed.comm.get_address_host(worker),)) for worker in free]
+        if not self._futures:
+            self._client.close()
+            self._client = self._connected()
+        return []
+
+    def start(self, task: Task, worker: str) -> str:
+        client, future = self._client, None
+        with suppress(OSError, distributed.client.ClosedClientError):
+            if task.kind == WHOLE:
+                future = client.compute(_graph(task))
+            else:
+                future = client.submit(_attempt, pickle.dumps(task), workers=[worker], allow_other_workers=True, pure=False)
+        self._futures[key_of(task)] = future, worker
+        return "dask" if task.kind == WHOLE else worker
+
+    def wait(self, seconds: float) -> Ended:
+        until_s = time.monotonic() + seconds
+        while True:
+            is_lost = self._client.status != "running"
+            ended = [key for key, (future, _) in self._futures.items() if is_lost or future is None or future.done()]
+            if ended or time.monotonic() > until_s:
+                return [(key, self._result(key, self._futures.pop(key)[0], is_lost)) for key in ended]
+            time.sleep(0.01)
+
+    def _result(self, key: Key, future: Any, is_lost: bool) -> Done | Failure:
+        result: Done | Failure = Failure("the Dask scheduler was lost", key[0], is_passing=True)
+        try:
+            result = result if is_lost or future is None else future.result(CONNECT_S)
+        except _Failed as failed:
+            result = failed.args[0]
+        except Exception as error:
+            result = Failure(f"Dask says {type(error).__name__}: {error}", key[0], is_passing=True)
+        return result
+
+    def stop(self, key: Key) -> None:
+        self._futures.pop(key, None)  # Dask gives up what nobody refers to
+
+    def close(self) -> None:
+        self._futures.clear()
+        self._client.close()

@@ -1,0 +1,65 @@
+"""What passes between tasks: frames (size u32, CRC-32C u32, payload). A *run* is frames whose records are in order.
+
+Unpickling runs code, and others may be able to write where a job works: so what is pickled is signed, and checked first.
+"""
+
+from __future__ import annotations
+
+import hmac
+import io
+import pickle
+import struct
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import cloudpickle
+from crc32c import crc32c
+
+from loggos.jobs.records import JobError
+
+SIGNATURE_BYTES: Final = 32
+_HEAD: Final = struct.Struct(">II")
+Run = Iterator[bytes]  # payloads
+
+
+def head(payload: bytes) -> bytes:
+    return _HEAD.pack(len(payload), crc32c(payload))
+
+
+def payloads(read: Callable[[int, int], bytes], start: int, end: int, what: str) -> Run:
+    """One read for each, and no file kept open: a reducer has thousands of runs."""
+    ahead = read(start, start + _HEAD.size) if start < end else b""
+    while start < end:
+        size, crc = _HEAD.unpack(ahead) if len(ahead) == _HEAD.size else (0, -1)
+        start += _HEAD.size + size
+        got = read(start - size, min(start + _HEAD.size, end))
+        payload, ahead = got[:size], got[size:]
+        if not size or crc32c(payload) != crc:
+            raise JobError(f"{what} is damaged before byte {start}: check that disk, and run the job anew")
+        yield payload
+
+
+def signed(secret: bytes, data: bytes) -> bytes:
+    return hmac.digest(secret, data, "sha256") + data
+
+
+def checked(secret: bytes, data: bytes) -> memoryview:
+    body = memoryview(data)[SIGNATURE_BYTES:]
+    if not hmac.compare_digest(data[:SIGNATURE_BYTES], hmac.digest(secret, body, "sha256")):
+        advice = "only who started it can go on with it; on another machine, copy job.key from $LOGGOS_JOBS there"
+        raise JobError(f"what this job has stored was not written with your key: {advice}")
+    return body
+
+
+def pickled(secret: bytes, value: object) -> bytes:
+    pickler = pickle.Pickler(out := io.BytesIO(), 5)
+    pickler.fast = True  # without its memo it is several times as fast
+    try:
+        pickler.dump(value)
+    except (pickle.PicklingError, AttributeError, ValueError):  # of a class that the job's own file defines, or with cycles
+        return signed(secret, cloudpickle.dumps(value))
+    return signed(secret, out.getvalue())
+
+
+def unpickled(secret: bytes, payload: bytes) -> Any:
+    return pickle.loads(checked(secret, payload))

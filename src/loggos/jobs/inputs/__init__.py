@@ -1,0 +1,1 @@
+"""From URLs to splits, and from a split to records."""

@@ -1,0 +1,130 @@
+"""From the URLs that a job was given to its splits: large files are cut, small ones share one. They depend on the input and the
+settings alone, and so does the output. Names that begin with _ or . are left out, as in Hadoop, unless they are named."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from glob import has_magic
+from typing import Any, NamedTuple
+
+from loggos.base.errors import InputError
+from loggos.jobs.inputs import formats, text, topics
+from loggos.jobs.limits import FILE_COST_BYTES, HEAD_BYTES, MAPS_MAX
+from loggos.jobs.places import Folder, resolved, speaks
+from loggos.jobs.records import JobError, Range, Spec, Split
+
+
+class _File(NamedTuple):
+    url: str
+    info: dict[str, Any]
+
+
+def _version(info: dict[str, Any]) -> str:
+    return "/".join([str(info[name]) for name in ("size", "mtime", "modificationTime", "ETag", "generation") if name in info])
+
+
+def refuse_changed(where: Range) -> None:
+    if where.version and _version(resolved(where.url)[0].info(where.path)) != where.version:
+        raise InputError(f"{where.path} has changed since the job began: run it anew, with --snapshot on loggos://")
+
+
+def _fixed_part(fs: Any, path: str) -> str:
+    """Up to its first name that is a pattern."""
+    while has_magic(path) and not fs.exists(path):
+        path = posixpath.dirname(path)
+    return path
+
+
+def _above(path: str) -> list[str]:
+    return [path] if path == "/" else [path, *_above(posixpath.dirname(path))]
+
+
+def _pinned(fs: Any, path: str, job: str) -> str:
+    """The same in a snapshot of the nearest folder that allows them; failing that, its own folder is made one."""
+    if not speaks(fs, "loggos"):
+        raise JobError(f"{path} is not on loggos://, and has no snapshots: leave --snapshot out; a change fails the job")
+    own = fixed if fs.info(fixed := _fixed_part(fs, path))["type"] == "directory" else posixpath.dirname(fixed)
+    top = next((folder for folder in _above(own) if fs.exists(posixpath.join(folder, ".snapshot"))), None)
+    if top is None:
+        fs.allow_snapshots(top := own)
+    if not fs.exists(snapshot := posixpath.join(top, ".snapshot", job)):
+        fs.create_snapshot(top, job)
+    return snapshot + path.removeprefix(top.rstrip("/")).rstrip("/")
+
+
+def unpin(spec: Spec) -> None:
+    for fs, path in [resolved(url) for url in spec.inputs if spec.settings.snapshot and url.startswith("loggos://")]:
+        for folder in _above(path):
+            with suppress(NotADirectoryError):
+                if fs.exists(posixpath.join(folder, ".snapshot", spec.id)):
+                    fs.delete_snapshot(folder, spec.id)
+
+
+def _files(spec: Spec, url: str) -> Iterator[_File]:
+    fs, path = resolved(url)
+    try:
+        path = _pinned(fs, path, spec.id) if spec.settings.snapshot else path
+        top = _fixed_part(fs, path)
+        named = [fs.info(path)] if top == path else list(fs.glob(path, detail=True).values())
+    except FileNotFoundError:
+        named = []
+    if not named:
+        raise JobError(f"there is nothing at {url}: correct the input's path or pattern")
+    found: dict[str, Any] = {}
+    for info in named:
+        found |= fs.find(info["name"], detail=True, on_error="raise") if info["type"] == "directory" else {info["name"]: info}
+    for name, info in sorted(found.items()):
+        if not any(part.startswith(("_", ".")) for part in name.lstrip("/").removeprefix(top.lstrip("/")).split("/")):
+            info = {**(fs.info(name) if info.get("islink") else info), "name": name}
+            if info["type"] != "file" or info["size"] is None:
+                raise JobError(f"{name} is a pipe, a link to a folder, or of unknown size: name files, which can be read again")
+            yield _File(url, info)
+
+
+def _within_reach(file: _File, work: Folder, number: int) -> _File:
+    """What is in this process's memory, workers read from a copy."""
+    fs = resolved(file.url)[0]
+    if not speaks(fs, "memory"):
+        return file
+    name = f"input/{number}{file.info['name']}"
+    work.make(posixpath.dirname(name))
+    work.copy_in(name, fs, file.info["name"])
+    return _File(work.url, {**work.fs.info(work.at(name)), "name": work.at(name)})
+
+
+def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[Range]:
+    """A line end may stand inside a field, so CSV is not cut."""
+    fs, path, size = resolved(file.url)[0], file.info["name"], file.info["size"]
+    if size > step and format != "parquet":
+        head = fs.cat_file(path, start=0, end=min(HEAD_BYTES, size))
+        if format == "csv" or text.packing_of(head) or (format in formats.LINES and not text.form_of(head, encoding).can_be_cut):
+            step = size
+    blocks = fs.block_locations(path) if size > FILE_COST_BYTES and hasattr(fs, "block_locations") else []
+    for start in range(0, size, step):
+        hosts = next((block.hosts for block in blocks if start < block.offset + block.length), ())
+        yield Range(file.url, path, start, min(start + step, size), size, _version(file.info), hosts)
+
+
+def grouped(ranges: Iterable[Range], split_bytes: int) -> list[Split]:
+    splits, room = list[list[Range]](), 0
+    for each in ranges:
+        if (cost := max(each.end - each.start, FILE_COST_BYTES)) > room:
+            splits.append([])
+            room = split_bytes
+        splits[-1].append(each)
+        room -= cost
+    return list(map(tuple, splits))
+
+
+def of(spec: Spec, format: str, work: Folder) -> tuple[Split, ...]:
+    settings = spec.settings
+    formats.check(format, settings.encoding)
+    if format not in formats.LINES and any(map(topics.is_topic, spec.inputs)):
+        raise JobError(f"a topic's records cannot be read as {format}: give text, bytes or jsonl")
+    urls = [url for url in spec.inputs if not topics.is_topic(url)]
+    files = [_within_reach(file, work, number) for number, url in enumerate(urls) for file in _files(spec, url)]
+    step = max(settings.split_bytes, sum([file.info["size"] for file in files]) // MAPS_MAX)
+    splits = grouped((each for file in files for each in _ranges(file, format, settings.encoding, step)), step)
+    return (*splits, *[(each,) for url in filter(topics.is_topic, spec.inputs) for each in topics.ranges(url, step)])

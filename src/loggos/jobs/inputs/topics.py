@@ -1,0 +1,71 @@
+"""A topic as input: kafka://HOST:PORT/NAME?from=OFFSET&to=OFFSET&partition=N. Its offsets are fixed when the job is planned;
+records of aborted transactions and those without a value are left out."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+from loggos.base.errors import InputError
+from loggos.jobs.limits import BLOCK_ROWS, CONNECT_S, TOPIC_RECORD_BYTES
+from loggos.jobs.records import JobError, Range
+
+
+def is_topic(url: str) -> bool:
+    return url.startswith("kafka://")
+
+
+@contextmanager
+def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
+    """And the client's module."""
+    try:
+        import confluent_kafka as kafka
+    except ImportError:
+        raise JobError("topics need a Kafka client: pip install 'loggos[streams]'") from None
+    settings = {"bootstrap.servers": urlsplit(url).netloc, "group.id": "loggos-job", "enable.auto.commit": False, "log_level": 0}
+    settings |= {"enable.partition.eof": True, "auto.offset.reset": "error", "isolation.level": "read_committed"}
+    try:
+        with closing(kafka.Consumer(settings)) as consumer:
+            yield consumer, kafka
+    except kafka.KafkaException as error:
+        raise InputError(f"{url} cannot be read: {error.args[0].str()}; check its name, its offsets and the brokers") from None
+
+
+def ranges(url: str, split_bytes: int) -> Iterator[Range]:
+    topic, asked = urlsplit(url).path.strip("/"), dict(parse_qsl(urlsplit(url).query))
+    if not all(name in ("from", "to", "partition") and value.isdecimal() for name, value in asked.items()):
+        raise JobError(f"{url}: a topic takes from, to and partition, each with a number")
+    step = max(split_bytes // TOPIC_RECORD_BYTES, 1)
+    with _consumer(url) as (consumer, kafka):
+        found = consumer.list_topics(topic, timeout=CONNECT_S).topics[topic]
+        if found.error is not None:
+            raise kafka.KafkaException(found.error)
+        for partition in [int(asked["partition"])] if "partition" in asked else sorted(found.partitions):
+            low, high = consumer.get_watermark_offsets(kafka.TopicPartition(topic, partition), timeout=CONNECT_S)
+            start, end = int(asked.get("from", low)), min(int(asked.get("to", high)), high)
+            yield from (Range(url, f"{topic}/{partition}", at, min(at + step, end)) for at in range(start, end, step))
+
+
+def values(where: Range) -> Iterator[list[bytes]]:
+    """In blocks that do not depend on how they were fetched."""
+    (topic, _, partition), block = where.path.rpartition("/"), list[bytes]()
+    with _consumer(where.url) as (consumer, kafka):
+        consumer.assign([kafka.TopicPartition(topic, int(partition), where.start)])
+        heard_s = time.monotonic()
+        while time.monotonic() - heard_s < CONNECT_S:
+            for message in (messages := consumer.consume(BLOCK_ROWS, 0.1)):
+                if (error := message.error()) is not None and error.name() != "_PARTITION_EOF":
+                    raise kafka.KafkaException(error)
+                if message.offset() >= where.end:
+                    yield from [block] if block else []
+                    return
+                if error is None and message.value() is not None:
+                    block.append(message.value())
+                if len(block) == BLOCK_ROWS:
+                    yield block
+                    block = []
+            heard_s = time.monotonic() if messages else heard_s
+    raise InputError(f"{where.path} gave nothing for {CONNECT_S:.0f} s before offset {where.end}: check the brokers")

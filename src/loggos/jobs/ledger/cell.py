@@ -1,0 +1,103 @@
+"""The book in coordination's tree, so on the replicated log: a node for each entry, /loggos/jobs/ID/PLACE. Apache ZooKeeper does
+as well. No session is relied on, so a coordinator sits out a restart of the whole cell."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from kazoo.client import KazooClient
+from kazoo.exceptions import ConnectionLoss, KazooException, NodeExistsError, NoNodeError, SessionExpiredError
+from kazoo.handlers.threading import KazooTimeoutError
+
+from loggos.jobs.limits import CELL_PATIENCE_S, LOOK_S
+from loggos.jobs.records import JobError
+
+ROOT: Final = "/loggos/jobs"
+_QUIET: Final = logging.Logger(__name__, logging.CRITICAL)
+_AT_ONCE: Final = 500  # reads
+
+
+class CellBook:
+    def __init__(self, cluster: str, connect_s: float = 10) -> None:
+        self.cluster = cluster
+        self._attended: tuple[str, object] | None = None  # the job, and the session that shows it
+        try:
+            self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET)
+            self._client.start(connect_s)
+        except (KazooTimeoutError, ValueError):
+            raise JobError(f"no cluster answers at {cluster}: start one (loggos up), or name yours with --cluster") from None
+
+    def _ask(self, request: Callable[..., Any], *given: Any, **named: Any) -> Any:
+        until_s = time.monotonic() + CELL_PATIENCE_S
+        while (left_s := until_s - time.monotonic()) > 0:
+            try:
+                return request(*given, **named).get(timeout=left_s)
+            except (ConnectionLoss, SessionExpiredError, KazooTimeoutError):
+                time.sleep(LOOK_S)
+            except (NodeExistsError, NoNodeError):
+                raise
+            except KazooException as error:
+                raise JobError(f"the cluster refuses {given[0]} ({type(error).__name__}): check its ACL and disks") from None
+        raise JobError(f"the cluster at {self.cluster} has not answered for {CELL_PATIENCE_S:.0f} s: bring it back")
+
+    def _children(self, path: str) -> list[str]:
+        try:
+            return list(self._ask(self._client.get_children_async, path))
+        except NoNodeError:
+            return []
+
+    def jobs(self) -> list[str]:
+        return self._children(ROOT)
+
+    def read(self, job: str, first: int) -> list[bytes]:
+        if not first:
+            self._ask(self._client.sync_async, ROOT)
+        if self._attended not in (None, (job, self._client.client_id)):
+            self.attend(job)
+        found: list[bytes] = []
+        with suppress(NoNodeError):
+            while True:
+                paths = [f"{ROOT}/{job}/{first + len(found) + more}" for more in range(min(len(found) + 1, _AT_ONCE))]
+                for path, asked in [(path, self._client.get_async(path)) for path in paths]:
+                    is_there = asked.wait(LOOK_S) and asked.successful()
+                    found.append((asked.value if is_there else self._ask(self._client.get_async, path))[0])
+        return found
+
+    def write(self, job: str, place: int, data: bytes) -> bool:
+        path = f"{ROOT}/{job}/{place}"
+        try:
+            self._ask(self._client.create_async, path, data, makepath=not place)
+        except NodeExistsError:  # perhaps by a first try whose answer was lost
+            return bool(self._ask(self._client.get_async, path)[0] == data)
+        except NoNodeError:
+            raise JobError(f"the job {job} was removed from the cluster: run it anew") from None
+        return True
+
+    def attend(self, job: str) -> None:
+        self._ask(self._client.create_async, f"{ROOT}/{job}/by-", ephemeral=True, sequence=True, makepath=True)
+        self._attended = job, self._client.client_id
+
+    def is_attended(self, job: str) -> bool:
+        return any(name.startswith("by-") for name in self._children(f"{ROOT}/{job}"))
+
+    def forget(self, job: str) -> None:
+        """The last entry first: what is left is a job all the same."""
+        names = sorted(self._children(f"{ROOT}/{job}"), key=lambda name: (len(name), name), reverse=True)
+        for path in [*[f"{ROOT}/{job}/{name}" for name in names], f"{ROOT}/{job}"]:
+            with suppress(NoNodeError):
+                self._ask(self._client.delete_async, path)
+
+    def kafka(self) -> str:
+        """Where the cell speaks Kafka's protocol."""
+        for line in self._client.command(b"conf").splitlines():
+            if line.startswith("kafka="):
+                return str(line.removeprefix("kafka="))
+        raise JobError(f"the cluster at {self.cluster} serves no topics: name brokers, as in kafka://HOST:9092/NAME")
+
+    def close(self) -> None:
+        self._client.stop()
+        self._client.close()

@@ -1,0 +1,115 @@
+"""The entries of a job, and its state as their sum. Of two commits of a task the first counts, and only commits have counters."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+from loggos.jobs.records import WHOLE, Counters, Done, Failure, Spec, summed, task_name
+
+
+class Status(StrEnum):
+    RUNNING = "running"
+    PUBLISHING = "publishing"  # too late for a kill
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    KILLED = "killed"
+
+
+class _Entry(msgspec.Struct, frozen=True, tag=True):
+    """Named by its class, so that name is for good."""
+
+
+class Claimed(_Entry, frozen=True):
+    """A coordinator begins, or goes on; any other stops when it reads this."""
+
+    spec: Spec
+    by: str
+    at_ms: int
+    nonce: str
+
+
+class Planned(_Entry, frozen=True):
+    """`file`: in the job's folder, with the Plan."""
+
+    step: int
+    name: str
+    file: str
+    maps: int
+    reducers: int
+
+
+class Began(_Entry, frozen=True):
+    task: str
+    worker: str
+
+
+class Committed(_Entry, frozen=True):
+    task: str
+    done: Done
+
+
+class Failed(_Entry, frozen=True):
+    failure: Failure
+
+
+class Became(_Entry, frozen=True):
+    status: Status
+    at_ms: int
+    why: str = ""
+
+
+Entry = Claimed | Planned | Began | Committed | Failed | Became
+
+
+class State:
+    """`claim`: the last. `is_decided`: publishing has begun at some time."""
+
+    claim: Claimed
+
+    def __init__(self) -> None:
+        self.status, self.why, self.is_decided = Status.RUNNING, "", False
+        self.began_ms = self.ended_ms = self.attempts = 0
+        self.plans: dict[int, Planned] = {}
+        self.commits: dict[str, Done] = {}
+        self.failures: list[Failure] = []
+
+    @property
+    def spec(self) -> Spec:
+        return self.claim.spec
+
+    def apply(self, entry: Entry) -> None:
+        match entry:
+            case Claimed():
+                self.claim, self.began_ms, self.why, self.ended_ms = entry, self.began_ms or entry.at_ms, "", 0
+                self.status = Status.RUNNING if self.status is Status.FAILED else self.status
+            case Planned():
+                self.plans[entry.step] = entry
+            case Began():
+                self.attempts += 1
+            case Committed():
+                self.commits.setdefault(entry.task, entry.done)
+            case Failed():
+                self.failures.append(entry.failure)
+            case Became():
+                self.status, self.why, self.ended_ms = entry.status, entry.why, entry.at_ms
+                self.is_decided |= entry.status is Status.PUBLISHING
+
+    def of(self, step: int, kind: str = "") -> list[Done]:
+        """Its commits in order. One of the whole step stands for all."""
+        if (whole := self.commits.get(task_name(step, WHOLE, 0))) is not None:
+            return [whole]
+        names = sorted([name for name in self.commits if name.startswith(f"{step + 1}-{kind}")], key=lambda n: (len(n), n))
+        return [self.commits[name] for name in names]
+
+    def progress(self, step: int) -> tuple[int, int]:
+        """Tasks that are committed, and all."""
+        total = self.plans[step].maps + self.plans[step].reducers
+        return total if task_name(step, WHOLE, 0) in self.commits else len(self.of(step)), total
+
+    def all(self) -> list[Done]:
+        return [done for step in self.plans for done in self.of(step)]
+
+    def counters(self) -> Counters:
+        return summed([done.counters for done in self.all()])

@@ -1,0 +1,64 @@
+"""The book of jobs that need no cluster: one SQLite file in the user's folder. It also notes in which cluster the others are."""
+
+from __future__ import annotations
+
+import fcntl
+import sqlite3
+from contextlib import ExitStack
+from typing import Any
+
+from loggos.jobs.ledger.ledger import home
+from loggos.jobs.limits import CONNECT_S
+from loggos.jobs.records import JobError
+
+
+class LocalBook:
+    cluster = ""
+
+    def __init__(self) -> None:
+        self._home, self._open = home(), ExitStack()
+        self._base = sqlite3.connect(self._home / "ledger.db", CONNECT_S, isolation_level=None)
+        self._open.callback(self._base.close)
+        self._do("PRAGMA journal_mode = PERSIST")
+        self._do("CREATE TABLE IF NOT EXISTS entries (job TEXT, place INTEGER, data BLOB, PRIMARY KEY (job, place))")
+        self._do("CREATE TABLE IF NOT EXISTS elsewhere (job TEXT PRIMARY KEY, cluster TEXT)")
+
+    def _do(self, statement: str, *values: Any) -> sqlite3.Cursor:
+        try:
+            return self._base.execute(statement, values)
+        except sqlite3.Error as error:
+            raise JobError(f"{self._home}/ledger.db cannot be used: {error}; free space there, or set LOGGOS_JOBS") from None
+
+    def jobs(self) -> list[str]:
+        return [job for (job,) in self._do("SELECT job FROM entries WHERE place = 0")]
+
+    def read(self, job: str, first: int) -> list[bytes]:
+        return [data for (data,) in self._do("SELECT data FROM entries WHERE job = ? AND place >= ? ORDER BY place", job, first)]
+
+    def write(self, job: str, place: int, data: bytes) -> bool:
+        return self._do("INSERT OR IGNORE INTO entries VALUES (?, ?, ?)", job, place, data).rowcount == 1
+
+    def attend(self, job: str) -> None:
+        fcntl.flock(self._open.enter_context((self._home / f"{job}.lock").open("a")), fcntl.LOCK_SH)
+
+    def is_attended(self, job: str) -> bool:
+        with (self._home / f"{job}.lock").open("a") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return True
+        return False
+
+    def forget(self, job: str) -> None:
+        self._do("DELETE FROM entries WHERE job = ?", job)
+        self._do("DELETE FROM elsewhere WHERE job = ?", job)
+        (self._home / f"{job}.lock").unlink(missing_ok=True)
+
+    def note_cluster(self, job: str, cluster: str) -> None:
+        self._do("INSERT OR REPLACE INTO elsewhere VALUES (?, ?)", job, cluster)
+
+    def elsewhere(self) -> dict[str, str]:
+        return dict(self._do("SELECT job, cluster FROM elsewhere ORDER BY rowid").fetchall())
+
+    def close(self) -> None:
+        self._open.close()

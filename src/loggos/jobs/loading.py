@@ -1,0 +1,46 @@
+"""A job from what names it: FILE.py:NAME, "sort", or the words of a streaming command."""
+
+from __future__ import annotations
+
+import os
+import runpy
+import sys
+import traceback
+from collections.abc import Sequence
+
+from loggos.jobs import model
+from loggos.jobs.model import Job
+from loggos.jobs.records import JobError
+
+
+def loaded(code: Sequence[str]) -> Job:
+    """What a file defines is sent to workers whole, for they cannot import it; they import what it imports."""
+    if not code:
+        raise JobError("this job has no name at the top of a file: let its program call run(…, id=…) again")
+    if len(code) > 1:
+        from loggos.jobs.streaming import parsed
+
+        return parsed(code).job
+    if code[0] == "sort":
+        return model.sort
+    file, _, name = code[0].rpartition(":") if not os.path.isfile(code[0]) else (code[0], "", "")
+    if not os.path.isfile(file):
+        raise JobError(f"there is no file {file or code[0]}: name a job as FILE.py:NAME")
+    file = os.path.abspath(file)
+    jobs = {each: value for each, value in _names(file).items() if isinstance(value, Job)}
+    if (name := name or ("".join(jobs) if len(jobs) == 1 else "")) not in jobs:
+        raise JobError(f"{file} has the jobs {', '.join(jobs) or '(none)'}: name one of @loggos.job as FILE.py:NAME")
+    return jobs[name].named(f"{file}:{name}")
+
+
+def _names(file: str) -> dict[str, object]:
+    sys.path.append(os.path.dirname(file))
+    model.LOADING.append(file)
+    try:
+        return runpy.run_path(file, run_name="__job__")
+    except JobError:
+        raise
+    except Exception as error:
+        raise JobError(f"{file} cannot be loaded:\n{''.join(traceback.format_exception(error, limit=-1)).rstrip()}") from None
+    finally:
+        model.LOADING.pop()

@@ -1,0 +1,97 @@
+"""What users write.
+
+    @loggos.job
+    class words:
+        def map(self, line):
+            for word in line.split():
+                yield word, 1
+
+        combine = sum
+
+    words.run("texts/*.txt", "counts")
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from loggos.jobs import running
+from loggos.jobs.attempt import Step
+from loggos.jobs.coordinator import Stage
+from loggos.jobs.records import Counters, JobError
+from loggos.jobs.steps.functions import Functions
+from loggos.jobs.steps.sorting import Sorting
+
+Url = str | os.PathLike[str]
+LOADING: Final[list[str]] = []  # the file that is being read for its jobs, which must not run one meanwhile
+
+
+@dataclass(frozen=True)
+class Job:
+    """`code`: as in Spec."""
+
+    stages: tuple[Stage, ...]
+    code: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, step: Step, code: tuple[str, ...] = ()) -> Job:
+        return cls((Stage((step,)),), code)
+
+    def _functions(self) -> tuple[Functions, ...]:
+        steps = [step for stage in self.stages for step in stage.steps]
+        if len(found := tuple([step for step in steps if isinstance(step, Functions)])) < len(steps):
+            raise JobError("only jobs of @loggos.job can be chained: run a sort or a command on the output of the other")
+        return found
+
+    def then(self, other: Job) -> Job:
+        """A job in which the other's records are what this one gives."""
+        (both := Job(self.stages + other.stages))._functions()
+        return both
+
+    def repeat(self, times: int, until: Callable[[Counters], bool] | None = None) -> Job:
+        """A job that does this one on its own output, at most so often. `until` sees the counters of each round. Every round is
+        committed, so a job that is stopped goes on from the last."""
+        if times < 1 or any(stage.times > 1 for stage in self.stages):
+            raise JobError("repeat takes 1 or more times, and a job that does not repeat itself")
+        return Job((Stage(self._functions(), times, until),))
+
+    @property
+    def whole(self) -> tuple[Stage, ...]:
+        """No round knows that it is the last, so one more step writes it out."""
+        if self.stages[-1].until is None:
+            return self.stages
+        last = type("output", (), {"map": lambda self, record: [record], "output": self._functions()[-1].output})
+        return (*self.stages, Stage((Functions(last),)))
+
+    def run(self, input: Url | Sequence[Url], output: Url, **options: Any) -> running.Result:
+        """To its end, or JobError. `options`: `id`, `cluster`, `engine`, `workers`, `told`, and the settings of docs/JOBS.md.
+        With the `id` of a job that was stopped, that one goes on."""
+        if LOADING:
+            raise JobError(f'{LOADING[0]} runs a job when it is imported: do that under `if __name__ == "__main__":`')
+        inputs = [os.fspath(each) for each in ([input] if isinstance(input, str | os.PathLike) else input)]
+        return running.run(self.whole, self.code or self._found(), inputs, os.fspath(output), **options)
+
+    def _found(self) -> tuple[str, ...]:
+        """Its name at the top of a file, if it has one."""
+        for module in [sys.modules.get(name) for name in ("__main__", self._functions()[0].kind.__module__)]:
+            names = [name for name, value in getattr(module, "__dict__", {}).items() if value is self]
+            if names and (file := getattr(module, "__file__", None)):
+                return (f"{os.path.abspath(file)}:{names[0]}",)
+        return ()
+
+    def named(self, code: str) -> Job:
+        return replace(self, code=(code,))
+
+
+def job(kind: type) -> Job:
+    """Makes a job of a class with `map`, and perhaps `combine`, `partition`, `sort` and `reduce` (docs/JOBS.md)."""
+    if not isinstance(kind, type):
+        raise JobError("@loggos.job stands before a class with `def map(self, record)`")
+    return Job.of(Functions(kind))
+
+
+sort: Final = Job.of(Sorting(), ("sort",))

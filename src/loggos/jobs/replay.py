@@ -1,0 +1,36 @@
+"""One task of a job again, in this process, with the code as it is by now. It is not committed, and skips nothing."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from loggos.jobs.attempt import Attempt
+from loggos.jobs.coordinator import turns
+from loggos.jobs.ledger.entries import Status
+from loggos.jobs.ledger.ledger import Ledger
+from loggos.jobs.loading import loaded
+from loggos.jobs.planning import Planner
+from loggos.jobs.records import MAP, REDUCE, Failure, JobError
+
+
+def replayed(ledger: Ledger, name: str, debugs: bool = False) -> Failure | None:
+    state = ledger.state
+    if state.status in (Status.SUCCEEDED, Status.KILLED) or not state.plans:
+        raise JobError(f"the job {ledger.job} has no folder with its tasks: only one that has failed or runs is replayed")
+    planner = Planner(ledger, replace(state.spec, settings=replace(state.spec.settings, skip=0)))
+    turn = next((each for each in turns(loaded(state.spec.code).whole, ledger) if each.number == max(state.plans)), None)
+    tasks = {task.name: task for kind in (MAP, REDUCE) for task in planner.tasks(turn, kind)} if turn else {}
+    if turn is None or name not in tasks:
+        raise JobError(f"the job's present step has no task {name}: `loggos job show {ledger.job}` names those that failed")
+    if tasks[name].kind == REDUCE and len(state.of(turn.number, MAP)) < state.plans[turn.number].maps:
+        raise JobError(f"what task {name} reads is not stored, as with Dask's own shuffle: `loggos job retry {ledger.job}` first")
+    attempt = Attempt(replace(tasks[name], is_careful=True))
+    try:
+        attempt.work(turn.step)
+    except (Exception, SystemExit) as error:
+        if debugs:
+            import pdb
+
+            pdb.post_mortem(error.__traceback__)
+        return attempt.failure(error)
+    return None

@@ -1,0 +1,83 @@
+"""Which attempt goes to a free worker, for the tasks of one phase. Pure: it is told the time.
+
+First what waits, and of that what lies on the worker's host; then a second attempt at a straggler. A task that has failed is
+tried again carefully, so that even a death names its record; a record that kills twice is left out, if the job allows that.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections import Counter
+from collections.abc import Collection, Iterable
+
+from msgspec.structs import replace
+
+from loggos.jobs.limits import RETRY_S, STRAGGLER_S, STRAGGLER_TIMES
+from loggos.jobs.records import MAP, Failure, Settings, Task
+
+Key = tuple[str, int]  # of an attempt: its task's name, and its number
+
+
+def key_of(task: Task) -> Key:
+    return task.name, task.attempt
+
+
+class Scheduler:
+    """`left`: the tasks that are not committed."""
+
+    def __init__(self, tasks: Iterable[Task], settings: Settings) -> None:
+        self.left, self._settings = {task.name: task for task in tasks}, settings
+        self._waiting = dict.fromkeys(self.left, 0.0)  # not before
+        self._hosts = {name: task.plan.splits[0][0].hosts for name, task in self.left.items() if task.kind == MAP}
+        self._running: dict[Key, float] = {}  # since
+        self._tries, self._failures = Counter[str](), Counter[str]()
+        self._deaths = Counter[tuple[str, int]]()  # by task and record
+        self._took_s: list[float] = []
+
+    def next(self, hosts: Collection[str], now_s: float) -> Task | None:
+        """`hosts`: the names of the worker's machine."""
+        ready = [name for name, at_s in self._waiting.items() if at_s <= now_s]
+        near = (name for name in ready if any(host in hosts for host in self._hosts.get(name, ())))
+        if (name := next(near, ready[0]) if ready else self._straggler(now_s)) is None:
+            return None
+        self._waiting.pop(name, None)
+        self._tries[name] += 1
+        self._running[name, self._tries[name]] = now_s
+        return replace(self.left[name], attempt=self._tries[name])
+
+    def _straggler(self, now_s: float) -> str | None:
+        if not self._settings.speculate or not self._took_s:
+            return None
+        long_s = max(STRAGGLER_TIMES * self._took_s[len(self._took_s) // 2], STRAGGLER_S)
+        return next((name for (name, _), at_s in self._running.items() if now_s - at_s > long_s and self._tries[name] == 1), None)
+
+    def counts(self, key: Key) -> bool:
+        """Does anybody wait for this attempt?"""
+        return key in self._running
+
+    def done(self, key: Key, now_s: float) -> list[Key]:
+        """Gives its rivals, which are to be stopped."""
+        insort(self._took_s, now_s - self._running.pop(key))
+        del self.left[key[0]]
+        rivals = [other for other in self._running if other[0] == key[0]]
+        for other in rivals:
+            del self._running[other]
+        return rivals
+
+    def failed(self, key: Key, failure: Failure, now_s: float) -> bool:
+        """Gives whether there is hope for its task."""
+        del self._running[key]
+        name, task = key[0], self.left[key[0]]
+        self._failures[name] += 1
+        if failure.is_death and failure.number and task.kind == MAP and len(task.deadly) < self._settings.skip:
+            self._deaths[name, failure.number] += 1
+            if self._deaths[name, failure.number] == 2:
+                task, self._failures[name] = replace(task, deadly=(*task.deadly, failure)), 0
+        self.left[name] = replace(task, is_careful=True)
+        if any(other == name for other, _ in self._running):
+            return True
+        if self._failures[name] >= self._settings.attempts:
+            del self.left[name]
+            return False
+        self._waiting[name] = now_s + (RETRY_S * 2 ** self._failures[name] if failure.is_passing else 0)
+        return True

@@ -1,0 +1,1 @@
+"""The kinds of step: Python functions, commands as in Hadoop Streaming, a sort."""

@@ -1,0 +1,194 @@
+"""A step of commands, as in Hadoop Streaming: lines in and out, counters on stderr, settings in the environment, side files in
+the working directory. Commands are split into words, and no shell sees them."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import os
+import re
+import shlex
+import subprocess
+import tarfile
+import tempfile
+import zipfile
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO, Any, Final
+from zlib import crc32
+
+from loggos.jobs.attempt import Attempt, Step
+from loggos.jobs.frames import Run
+from loggos.jobs.limits import BLOCK_BYTES, RECORD_BYTES_MAX, TRACE_LETTERS
+from loggos.jobs.records import MAP, JobError
+from loggos.jobs.steps.keys import Keyed, by_fields
+from loggos.jobs.steps.lines import Order, gathered
+
+_COUNTER: Final = re.compile(r"reporter:counter:([^,]*),([^,]*),\s*(-?\d+)\s*")
+_LAST_LINES: Final = 30  # of stderr, shown when it fails
+COMPRESS: Final = "mapreduce.output.fileoutputformat.compress"
+
+
+@dataclass
+class Commands(Step):
+    """A command that is "" passes its lines on. `conf`: Hadoop's -D. `partitioning`, `comparing`: options by fields."""
+
+    name: str
+    mapper: str
+    combiner: str = ""
+    reducer: str = ""
+    reducers: int | None = 1
+    conf: dict[str, str] = field(default_factory=dict)
+    environment: dict[str, str] = field(default_factory=dict)
+    archives: tuple[str, ...] = ()
+    partitioning: str = ""
+    comparing: str = ""
+    format = "bytes"
+
+    def _keyed(self, side: str) -> Keyed:
+        separator = self.conf.get(f"stream.{side}.output.field.separator") or "\t"
+        return Keyed(separator.encode(), int(self.conf.get(f"stream.num.{side}.output.key.fields", 1)))
+
+    def _by(self, options: str) -> Callable[[bytes], list[Any]]:
+        fields = by_fields(options, (self.conf.get("mapreduce.map.output.key.field.separator") or "\t").encode())
+        key = self._keyed("map").key
+        return lambda line: fields(key(line))
+
+    def _order(self) -> Order:
+        """Lines of one key are in the order of their bytes, so that the output depends on nothing else."""
+        by = self._by(self.comparing)
+        return Order(key=(lambda line: (by(line), line)) if self.comparing else None)
+
+    def map(self, attempt: Attempt) -> None:
+        keyed, order = self._keyed("map"), self._order()
+        with self._room(attempt) as room:
+            given = (block for where in attempt.ranges() for block in room.piped(self.mapper, attempt.reader.blocks(where)))
+            if not attempt.task.plan.reducers:
+                self._give(attempt, map(keyed.with_tab, given))
+            for data in gathered(map(keyed.with_tab, given), attempt.settings.spill_bytes // 16):
+                for partition, part in enumerate(map(order.sorted, self._parts(data, attempt.task.plan.reducers))):
+                    if part and self.combiner:
+                        part = order.sorted(b"".join(map(keyed.with_tab, room.piped(self.combiner, [part]))))
+                    attempt.spill(partition, order.frames(part, 0, len(part)))
+
+    def _parts(self, data: bytes, count: int) -> list[bytes]:
+        if count == 1:
+            return [data]
+        parts, by, key = [list[bytes]() for _ in range(count)], self._by(self.partitioning), self._keyed("map").key
+        for line in data.split(b"\n")[:-1]:
+            parts[crc32(repr(by(line)).encode() if self.partitioning else key(line)) % count].append(line)
+        return [b"\n".join([*lines, b""]) for lines in parts]
+
+    def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
+        with self._room(attempt) as room:
+            self._give(attempt, map(self._keyed("reduce").with_tab, room.piped(self.reducer, self._order().merged(runs))))
+
+    def _give(self, attempt: Attempt, blocks: Iterable[bytes]) -> None:
+        sink, packs = attempt.sink(), self.conf.get(COMPRESS, "").lower() == "true"
+        for block in blocks:
+            attempt.count("loggos:output records", block.count(b"\n"))
+            sink.write(gzip.compress(block, 6, mtime=0) if packs else block)
+        if packs:
+            sink.write(gzip.compress(b"", mtime=0))  # so that an empty part is a gzip file, too
+            sink.name += ".gz"
+
+    @contextmanager
+    def _room(self, attempt: Attempt) -> Iterator[_Room]:
+        with tempfile.TemporaryDirectory(prefix="loggos-task-") as directory:
+            for name in attempt.settings.side_files:
+                _lay_down(Path(directory, name), attempt.side(name), name in self.archives)
+            yield _Room(self, attempt, directory)
+
+
+def _lay_down(path: Path, content: bytes, is_archive: bool) -> None:
+    if not is_archive:
+        path.write_bytes(content)
+        path.chmod(0o700)
+    elif zipfile.is_zipfile(io.BytesIO(content)):
+        zipfile.ZipFile(io.BytesIO(content)).extractall(path)
+    else:
+        with tarfile.open(fileobj=io.BytesIO(content)) as archive:
+            archive.extractall(path, filter="tar")
+
+
+class _Room:
+    """Where one task's commands run."""
+
+    def __init__(self, step: Commands, attempt: Attempt, directory: str) -> None:
+        self._step, self._attempt, self._directory = step, attempt, directory
+
+    def _environment(self) -> dict[str, str]:
+        task, file = self._attempt.task, self._attempt.file
+        own = {
+            "mapreduce.job.id": task.spec.id, "mapreduce.job.reduces": task.plan.reducers, "mapreduce.task.id": task.name,
+            "mapreduce.task.partition": task.number, "mapreduce.task.ismap": str(task.kind == MAP).lower(),
+            **({"mapreduce.map.input.file": file, "map.input.file": file} if file else {}),
+        }  # fmt: skip
+        conf = {re.sub(r"[^A-Za-z0-9]", "_", name): str(value) for name, value in {**self._step.conf, **own}.items()}
+        return {**os.environ, **conf, **self._step.environment}
+
+    def _start(self, command: str) -> subprocess.Popen[bytes]:
+        words, pipe = shlex.split(command), subprocess.PIPE
+        if os.path.isfile(shipped := os.path.join(self._directory, os.path.basename(words[0]))):
+            words[0] = shipped
+        try:
+            return subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, cwd=self._directory, env=self._environment())
+        except OSError as error:
+            advice = "ship a script with -files, and begin it with a #! line that ends without a carriage return"
+            raise JobError(f"`{command}` cannot be started: {error.strerror}; {advice}") from None
+
+    def piped(self, command: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
+        """What it makes of these, in blocks of whole lines."""
+        if not command:
+            yield from blocks
+            return
+        process = self._start(command)
+        assert process.stdin and process.stdout and process.stderr
+        threads = ThreadPoolExecutor(2)
+        fed, heard = threads.submit(self._feed, process.stdin, blocks), threads.submit(self._hear, process.stderr)
+        try:
+            while block := process.stdout.read(BLOCK_BYTES) + process.stdout.readline(RECORD_BYTES_MAX):
+                if len(block) == BLOCK_BYTES + RECORD_BYTES_MAX:
+                    raise JobError(f"`{command}` wrote a line of more than {RECORD_BYTES_MAX >> 20} MiB: {block[-80:]!r}")
+                self._attempt.beat(None)
+                yield (block.removesuffix(b"\n") + b"\n").replace(b"\r\n", b"\n")
+            status, (counts, said), _ = process.wait(), heard.result(), fed.result()
+        finally:
+            process.kill()
+            process.wait()
+            process.stdout.close()
+            threads.shutdown(wait=False)
+        if status and self._step.conf.get("stream.non.zero.exit.is.failure", "").lower() != "false":
+            raise JobError(f"`{command}` ended with the status {status}\n{said[-TRACE_LETTERS // 2 :]}".rstrip())
+        for name, count in counts.items():
+            self._attempt.count(name, count)
+
+    def _feed(self, pipe: IO[bytes], blocks: Iterable[bytes]) -> None:
+        """A command need not read all."""
+        try:
+            for block in blocks:
+                try:
+                    pipe.write(block)
+                except BrokenPipeError:
+                    return
+                self._attempt.beat(None)
+        finally:
+            with suppress(BrokenPipeError):
+                pipe.close()
+
+    def _hear(self, pipe: IO[bytes]) -> tuple[dict[str, int], str]:
+        counts, last = dict[str, int](), deque[str](maxlen=_LAST_LINES)
+        with pipe:
+            while line := pipe.readline(BLOCK_BYTES).decode(errors="replace"):
+                if match := _COUNTER.fullmatch(line):
+                    name = f"{match[1]}:{match[2]}"
+                    counts[name] = counts.get(name, 0) + int(match[3])
+                if line.startswith("reporter:"):
+                    self._attempt.beat(None)
+                else:
+                    last.append(line)
+        return counts, "".join(last)

@@ -1,0 +1,202 @@
+"""A step that a user wrote as a class (model.py): calls its functions, and knows at each moment for which record."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain, islice
+from operator import length_hint
+from types import GeneratorType
+from typing import Any, Final
+
+from loggos.base.errors import InputError
+from loggos.jobs import frames
+from loggos.jobs.attempt import Attempt, Step
+from loggos.jobs.frames import Run
+from loggos.jobs.inputs.rows import Bad
+from loggos.jobs.limits import FRAME_VALUES, REDUCERS_MAX
+from loggos.jobs.outputs import ENCODERS
+from loggos.jobs.records import MAP, JobError
+from loggos.jobs.steps.pairs import Collector, merged, stable
+
+_MAPPERS: Final = ("map", "map_keys", "map_block", "map_batch")
+_SHUFFLING: Final = ("map_keys", "combine", "partition", "sort", "reduce", "reducers")
+_GIVEN: Final = ("count", "write", "side", "params", "round", "file")
+
+
+class Functions(Step):
+    def __init__(self, kind: type) -> None:
+        self.kind, self.name, self.format = kind, kind.__name__, getattr(kind, "format", "text")
+        self.output = getattr(kind, "output", "text")
+        self.reducers = getattr(kind, "reducers", None) if any(hasattr(kind, name) for name in _SHUFFLING) else 0
+        mappers = [name for name in _MAPPERS if hasattr(kind, name)]
+        self.mapper = mappers[0] if mappers else ""
+        faults = {
+            f"has {' and '.join(mappers)}: keep one": len(mappers) > 1,
+            "has neither map nor reduce: write `def map(self, record)`": not mappers and self.reducers == 0,
+            f"has the output {self.output!r}: give one of {', '.join(ENCODERS)}": self.output not in ENCODERS,
+            f"must have 1 to {REDUCERS_MAX} reducers": getattr(kind, "reducers", 1) not in range(1, REDUCERS_MAX + 1),
+            "has map_keys, which counts: leave combine out": "map_keys" in mappers and getattr(kind, "combine", sum) is not sum,
+            **{f"has {name}, which is not called: name it {name[:-1].replace('mappe', 'map')}": hasattr(kind, name)
+               for name in ("mapper", "reducer", "combiner")},
+            **{f"has {name}, which every job is given: rename it": hasattr(kind, name) for name in _GIVEN},
+        }  # fmt: skip
+        if found := [why for why, holds in faults.items() if holds]:
+            raise JobError(f"the job {self.name} {found[-1]}")
+
+    def map(self, attempt: Attempt) -> None:
+        _Work(self, attempt).map()
+
+    def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
+        _Work(self, attempt).reduce(runs)
+
+
+def _is_table(given: object) -> bool:
+    return hasattr(given, "num_columns")
+
+
+def _items(given: Any) -> Any:
+    """What a function gave, as something to go through; a table stays one."""
+    if type(given) in (GeneratorType, list) or _is_table(given):
+        return given
+    if isinstance(given, Mapping):
+        return given.items()
+    if isinstance(given, str | bytes | tuple):
+        raise JobError(f"a function returned {given!r:.80}: yield that, or return a list")
+    return () if given is None else given
+
+
+class _Work:
+    """One task of it."""
+
+    def __init__(self, step: Functions, attempt: Attempt) -> None:
+        self._step, self._attempt, self._job = step, attempt, step.kind()
+        self._written: list[tuple[str, Any]] = []  # to named outputs, and not yet in their files
+        self._seen = 0
+        self._deadly = {failure.number: failure for failure in attempt.task.deadly}
+        write = lambda output, item: self._written.append((output, item))
+        given = attempt.count, write, attempt.side, attempt.settings.params, attempt.task.round, ""
+        vars(self._job).update(zip(_GIVEN, given, strict=True))
+        self._combine: Any = sum if step.mapper == "map_keys" else getattr(self._job, "combine", None)
+        getattr(self._job, "setup", lambda: None)()
+
+    def map(self) -> None:
+        attempt, mapper = self._attempt, self._step.mapper
+        function = getattr(self._job, mapper) if mapper else lambda record: [record]
+        collector = Collector(attempt, self._combine, getattr(self._job, "partition", None))
+        take = self._give if self._step.reducers == 0 else collector.take_keys if mapper == "map_keys" else collector.take
+        for records in self._blocks():
+            if mapper in ("map_block", "map_batch"):
+                tables: list[Any] = []
+                take(self._apart(self._each(function, records), tables))
+                for table in tables:
+                    collector.take_table(table)
+            else:
+                take(self._each(function, records))
+            self._flush()
+        collector.spill()
+        attempt.count("loggos:map calls", self._seen)
+
+    def _blocks(self) -> Iterator[list[Any]]:
+        reader, mapper = self._attempt.reader, self._step.mapper
+        for where in self._attempt.ranges():
+            self._job.file = self._attempt.file
+            if mapper in ("map_block", "map_batch"):
+                yield from ([each] for each in (reader.blocks if mapper == "map_block" else reader.batches)(where))
+            else:
+                yield from reader.records(where)
+
+    def _apart(self, given: Iterator[Any], tables: list[Any]) -> Iterator[Any]:
+        """Tables that are to be shuffled stay columns."""
+        for each in given:
+            if not _is_table(each):
+                yield each
+            elif self._step.reducers == 0:
+                yield zip(*[column.to_pylist() for column in each.columns], strict=True)
+            elif each.num_columns == 2:
+                tables.append(each)
+            else:
+                raise JobError(f"a batch of {each.num_columns} columns was given: give two, keys and values")
+
+    def reduce(self, runs: list[Run]) -> None:
+        reduce, order, combine = getattr(self._job, "reduce", None), getattr(self._job, "sort", None), self._combine
+
+        def function(group: tuple[Any, Any]) -> Any:
+            key, values = group[0], [group[1]] if combine else group[1]
+            if order is not None:
+                values.sort(key=order)
+            return reduce(key, values) if reduce else [(key, value) for value in values]
+
+        for groups in merged(runs, self._attempt.task.secret, combine):
+            self._attempt.count("loggos:keys", len(groups))
+            self._give([groups] if combine and not reduce else self._each(function, groups))
+            self._flush()
+
+    def _each(self, function: Callable[[Any], Any], records: list[Any]) -> Iterator[Any]:
+        """What it gives for each. The iterator's own place says which record that is, which costs nothing until it is asked."""
+        attempt, left, is_map = self._attempt, iter(records), self._attempt.task.kind == MAP
+        self._seen += len(records)
+
+        def current() -> tuple[int, Any]:
+            record = records[-1 - length_hint(left)]
+            return self._seen - length_hint(left), record if is_map else record[0]
+
+        attempt.current = current
+        if attempt.task.is_careful or (is_map and (attempt.settings.skip or Bad in map(type, records))):
+            for record in left:
+                yield self._carefully(function, record, current()[0])
+        else:
+            for record in left:
+                given = function(record)
+                yield given if type(given) is GeneratorType else _items(given)
+        attempt.current = None
+        attempt.beat(None)
+
+    def _carefully(self, function: Callable[[Any], Any], record: Any, number: int) -> Any:
+        """All that it gives, counts and writes; or nothing of that, if it is skipped."""
+        attempt = self._attempt
+        if number in self._deadly and attempt.skips(self._deadly[number]):
+            return ()
+        if attempt.task.is_careful:
+            attempt.beat(attempt.blame(""))
+        counters, written = dict(attempt.counters), len(self._written)
+        try:
+            if isinstance(record, Bad):
+                raise InputError(f"a record cannot be read: {record.why}")
+            given = _items(function(record))
+            return given if _is_table(given) else self._checked(list(given))
+        except (Exception, SystemExit) as error:
+            attempt.counters = counters
+            del self._written[written:]
+            if attempt.task.kind != MAP or not attempt.skips(attempt.failure(error)):
+                raise
+            return ()
+
+    def _checked(self, items: list[Any]) -> list[Any]:
+        if self._attempt.task.kind == MAP and self._step.reducers != 0 and self._step.mapper != "map_keys":
+            for item in items:
+                if not isinstance(item, tuple | list) or len(item) != 2:
+                    raise JobError(f"the mapper gave {item!r:.80}: yield key, value")
+                stable(item[0])
+                if self._combine is sum:
+                    sum(item[1:])
+        return items
+
+    def _give(self, given: Iterable[Iterable[Any]]) -> None:
+        """To the main output."""
+        attempt, items = self._attempt, chain.from_iterable(given)
+        while some := list(islice(items, FRAME_VALUES)):
+            if attempt.task.is_last:
+                attempt.count("loggos:output records", len(some))
+                attempt.sink().write(ENCODERS[self._step.output](some))
+            else:
+                payload = frames.pickled(attempt.task.secret, some)
+                attempt.sink().write(frames.head(payload) + payload)
+
+    def _flush(self) -> None:
+        by_output: dict[str, list[Any]] = {}
+        for output, item in self._written:
+            by_output.setdefault(output, []).append(item)
+        self._written.clear()
+        for output, items in by_output.items():
+            self._attempt.sink(output or "?").write(ENCODERS[self._step.output](items))
+        self._attempt.beat(None)

@@ -1,0 +1,60 @@
+"""What the key of a line is in Hadoop Streaming, and how its partitioner and comparator by fields read their -k options."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+from loggos.jobs.records import JobError
+
+_SPEC: Final = re.compile(r"-k ?([1-9]\d*)(?:\.(\d+))?([nr]*)(?:,([1-9]\d*)(?:\.(\d+))?([nr]*))?|-([nr]+)|(\S+)")
+_NUMBER: Final = re.compile(rb"-?\d+(?:\.\d*)?|-?\.\d+")
+_BACKWARD: Final = bytes(range(255, -1, -1))
+
+
+def by_fields(options: str, separator: bytes) -> Callable[[bytes], list[Any]]:
+    """As sort(1) has them: -kFIELD[.LETTER][nr][,FIELD[.LETTER][nr]], and -n, -r for all that do not say."""
+    found = list(_SPEC.finditer(options))
+    if strange := [match[8] for match in found if match[8]]:
+        raise JobError(f"{strange[0]!r} in {options!r} is no key option: write them as in -k1,1 -k2,2nr")
+    common = "".join([match[7] or "" for match in found])
+    specs = [
+        (int(each[1]), int(each[2] or 1), int(each[4] or 0), int(each[5] or 0), each[3] + (each[6] or "") or common)
+        for each in found
+        if each[1]
+    ]
+
+    def part(fields: list[bytes], first: int, skip: int, last: int, letters: int, flags: str) -> Any:
+        taken = fields[first - 1 : last or None]
+        if letters and taken:
+            taken[-1] = taken[-1][:letters]
+        text = separator.join(taken)[max(skip - 1, 0) :]
+        if "n" not in flags:
+            return text.translate(_BACKWARD) + b"\xff" if "r" in flags else text
+        digits = match[0] if (match := _NUMBER.match(text)) else b"0"
+        return (float(digits) if b"." in digits else int(digits)) * (-1 if "r" in flags else 1)
+
+    return lambda key: [part(key.split(separator), *spec) for spec in specs or [(1, 1, 0, 0, common)]]
+
+
+class Keyed:
+    """Lines of a command whose key is their first `count` fields."""
+
+    def __init__(self, separator: bytes, count: int) -> None:
+        self._separator, self._count = separator, count
+        self._is_plain = (separator, count) == (b"\t", 1)
+
+    def with_tab(self, block: bytes) -> bytes:
+        """A tab behind each key, even where no value follows."""
+        lines, count, join = block.split(b"\n")[:-1], self._count, self._separator.join
+        if self._is_plain:
+            return b"\n".join([*[line if b"\t" in line else line + b"\t" for line in lines], b""])
+        split = [line.split(self._separator, count) for line in lines]
+        return b"".join([b"%b\t%b\n" % (join(fields[:count]), join(fields[count:])) for fields in split])
+
+    def key(self, line: bytes) -> bytes:
+        """Of a line that has its tab."""
+        if self._is_plain or self._separator != b"\t":
+            return line.partition(b"\t")[0]
+        return b"\t".join(line.split(b"\t", self._count)[:-1])

@@ -1,0 +1,186 @@
+"""The shuffle of keys and values: gathered in a dict, combined, spilled as runs in the order of keys, and merged a window at a
+time.
+
+A frame is a list of keys and a list of what belongs to each: its values, or one value where there is a combiner. Values keep the
+order of split and record. When to spill depends on counts alone, so even sums of floats are the same on every engine.
+"""
+
+from __future__ import annotations
+
+import datetime
+import numbers
+import operator
+from bisect import bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from decimal import Decimal
+from enum import Enum
+from itertools import accumulate, chain
+from typing import Any, Final
+from uuid import UUID
+from zlib import crc32
+
+from loggos.jobs import frames
+from loggos.jobs.attempt import Attempt
+from loggos.jobs.frames import Run
+from loggos.jobs.inputs.formats import arrow
+from loggos.jobs.limits import BLOCK_BYTES, FRAME_VALUES, PAIR_BYTES
+from loggos.jobs.records import JobError
+
+Combine = Callable[[list[Any]], Any]
+Partition = Callable[[Any, int], int]
+Columns = tuple[list[Any], list[Any]]
+_FOLDS: Final[dict[Any, Callable[[Any, Any], Any]]] = {sum: operator.add, min: min, max: max}
+
+
+def stable(key: Any) -> bytes:
+    """Equal for equal keys, in every process."""
+    if isinstance(key, str):
+        return key.encode(errors="surrogatepass")
+    if isinstance(key, bytes):
+        return key
+    if isinstance(key, tuple):
+        return b"\0".join(map(stable, key))
+    if isinstance(key, numbers.Real | Decimal) and key == key:
+        return b"%d" % hash(key)  # Python defines that of numbers
+    if isinstance(key, datetime.datetime):
+        return (key.astimezone(datetime.UTC) if key.tzinfo else key).isoformat().encode()
+    if key is None or isinstance(key, datetime.date | UUID | Enum):
+        return str(key).encode()
+    raise JobError(f"{key!r:.80} cannot be a key: use text, bytes, numbers but NaN, dates, or tuples of these")
+
+
+def _ordered(keys: Iterable[Any]) -> list[Any]:
+    try:
+        return sorted(keys)
+    except TypeError as error:
+        raise JobError(f"keys cannot be put in order ({error}): give keys of one kind, and no None among others") from None
+
+
+def _join(held: dict[Any, Any], later: dict[Any, Any], combine: Combine | None) -> None:
+    """Without a step of the interpreter for each key, unless the user's combiner needs one."""
+    both = list(filter(held.__contains__, later))
+    sides = map(held.__getitem__, both), map(later.__getitem__, both)
+    if combine is None or combine in _FOLDS:
+        folded = list(map(_FOLDS.get(combine, operator.iadd), *sides))
+    else:
+        folded = [combine([one, other]) for one, other in zip(*sides, strict=True)]
+    held.update(later)
+    held.update(zip(both, folded, strict=True))
+
+
+class Collector:
+    """A mapper's side. Each block has a small dict of its own, which stays in the processor's cache."""
+
+    def __init__(self, attempt: Attempt, combine: Combine | None, partition: Partition | None) -> None:
+        self._attempt, self._combine, self._partition = attempt, combine, partition
+        self._held: dict[Any, Any] = {}
+        self._tables: list[Any] = []
+        self._bytes = 0  # beside the keys that are held
+
+    def take(self, given: Iterable[Iterable[tuple[Any, Any]]]) -> None:
+        """What each record of a block gave."""
+        if self._combine is sum:
+            sums: dict[Any, Any] = {}
+            get = sums.get
+            for pairs in given:
+                for key, value in pairs:
+                    sums[key] = get(key, 0) + value
+            self._keep(sums)
+            return
+        lists: dict[Any, list[Any]] = defaultdict(list)
+        for pairs in given:
+            for key, value in pairs:
+                lists[key].append(value)
+        if self._combine is None:
+            self._bytes += BLOCK_BYTES + PAIR_BYTES * sum(map(len, lists.values()))
+        self._keep(lists if self._combine is None else {key: self._combine(values) for key, values in lists.items()})
+
+    def take_keys(self, given: Iterable[Iterable[Any]]) -> None:
+        """Each counts 1."""
+        self._keep(Counter(chain.from_iterable(given)))
+
+    def take_table(self, table: Any) -> None:
+        """Arrow's, of keys and values."""
+        if self._combine not in _FOLDS:
+            self.take([zip(table[0].to_pylist(), table[1].to_pylist(), strict=True)])
+            return
+        self._tables.append(arrow().table({"key": table[0], "value": table[1]}))
+        self._bytes += 3 * table.nbytes
+        self._keep({})
+
+    def _keep(self, block: dict[Any, Any]) -> None:
+        _join(self._held, block, self._combine)
+        if self._bytes + PAIR_BYTES * len(self._held) > self._attempt.settings.spill_bytes:
+            self.spill()
+
+    def spill(self) -> None:
+        if self._tables and self._combine is not None:
+            how = self._combine.__name__
+            whole = arrow().concat_tables(self._tables, promote_options="permissive")
+            table = whole.group_by("key", use_threads=False).aggregate([("value", how)]).sort_by("key")
+            self._write(_ordered(table["key"].to_pylist()), table[f"value_{how}"].to_pylist())
+        keys = _ordered(self._held)
+        self._write(keys, list(map(self._held.__getitem__, keys)))
+        self._held, self._tables, self._bytes = {}, [], 0
+
+    def _write(self, keys: list[Any], values: list[Any]) -> None:
+        parts: dict[int, Columns] = defaultdict(lambda: ([], []))
+        for number, key, value in zip(self._partitions(keys), keys, values, strict=True):
+            own_keys, own_values = parts[number]
+            own_keys.append(key)
+            own_values.append(value)
+        for number, columns in parts.items():
+            if number not in range(count := self._attempt.task.plan.reducers):
+                raise JobError(f"partition gave {number!r:.80} for {columns[0][0]!r:.80}: give a number from 0 to {count - 1}")
+            self._attempt.spill(int(number), self._frames(*columns))
+
+    def _partitions(self, keys: list[Any]) -> list[int]:
+        count = self._attempt.task.plan.reducers
+        if self._partition is not None:
+            return [self._partition(key, count) for key in keys]
+        try:
+            return [crc % count for crc in map(crc32, map(str.encode, keys))]
+        except (TypeError, UnicodeError):
+            return [crc % count for crc in map(crc32, map(stable, keys))]
+
+    def _frames(self, keys: list[Any], values: list[Any]) -> Iterator[bytes]:
+        before = range(len(keys) + 1) if self._combine else list(accumulate(map(len, values), initial=0))
+        start = 0
+        while start < len(keys):
+            end = bisect_right(before, before[start] + FRAME_VALUES)
+            yield frames.pickled(self._attempt.task.secret, (keys[start:end], values[start:end]))
+            start = end
+
+
+class _Head:
+    """What is read of a run and not yet merged."""
+
+    def __init__(self, run: Run, secret: bytes) -> None:
+        self._run, self._secret = run, secret
+        self.keys: list[Any] = []
+        self._values: list[Any] = []
+        self._low = 0
+
+    def fill(self) -> bool:
+        if len(self.keys) <= self._low and (payload := next(self._run, None)) is not None:
+            keys, values = frames.unpickled(self._secret, payload)
+            self.keys, self._values, self._low = self.keys + keys, self._values + values, len(keys) // 2
+        return bool(self.keys)
+
+    def up_to(self, bound: Any) -> dict[Any, Any]:
+        end = len(self.keys) if self.keys[-1] == bound else bisect_right(self.keys, bound)
+        taken = dict(zip(self.keys[:end], self._values, strict=False))
+        del self.keys[:end], self._values[:end]
+        return taken
+
+
+def merged(runs: list[Run], secret: bytes, combine: Combine | None) -> Iterator[list[tuple[Any, Any]]]:
+    """A reducer's side: each key once, in order, with all that belongs to it."""
+    heads = [_Head(run, secret) for run in runs]
+    while heads := [head for head in heads if head.fill()]:
+        bound, window = _ordered({head.keys[-1] for head in heads})[0], dict[Any, Any]()
+        for head in heads:
+            _join(window, head.up_to(bound), combine)
+        keys = _ordered(window)
+        yield list(zip(keys, map(window.__getitem__, keys), strict=True))
