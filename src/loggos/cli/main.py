@@ -18,21 +18,23 @@ from loggos import __version__
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.cli.fleet import fleet_app
+from loggos.cli.job.commands import job_app
 from loggos.cli.plan import plan_app
 from loggos.cli.topic import group_app, topic_app
 
 app = typer.Typer(
     name="loggos",
-    help="Coordination and streams on one replicated log; balancing, scheduling and planning beside them.",
+    help="Coordination, streams, files and jobs on one replicated log; balancing, scheduling and planning beside them.",
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
 )
 bench_app = typer.Typer(help="Side by side with a peer on this machine: ratios and percentiles.", no_args_is_help=True)
-app.add_typer(bench_app, name="bench", short_help="Measure beside Apache ZooKeeper and Kafka")
+app.add_typer(bench_app, name="bench", short_help="Measure beside Apache ZooKeeper, Kafka and Hadoop")
 app.add_typer(fleet_app, name="fleet", short_help="What runs where, and what if")
 app.add_typer(topic_app, name="topic", short_help="Topics, of Loggos or of any Kafka")
 app.add_typer(group_app, name="group", short_help="Consumer groups, and how far they are")
+app.add_typer(job_app, name="job", short_help="MapReduce that resumes")
 app.add_typer(plan_app, name="plan", short_help="How many machines, and which services")
 
 DEFAULT_CLUSTER = "127.0.0.1:2181"
@@ -175,7 +177,7 @@ def tour(
     chapter: Annotated[int | None, typer.Option(help="Only this chapter")] = None,
     report: Annotated[Path, typer.Option(help="Where the report goes")] = Path("tour-report.html"),
     source: Annotated[
-        Path | None, typer.Option("--input", help="Text for the topic of chapter 3; Python's own sources unless told")
+        Path | None, typer.Option("--input", help="Text for chapters 3 and 4; Python's own sources unless told")
     ] = None,
 ) -> None:
     """The guided main job: a real three-node cluster on this machine, faults included."""
@@ -185,36 +187,36 @@ def tour(
     raise typer.Exit(run_tour(chapter=chapter, report=report, sizes=Sizes(source=source)))
 
 
-@bench_app.command("coordination", context_settings=PASS_ON, add_help_option=False)
-def bench_coordination(context: typer.Context) -> None:
-    """Throughput, latency, memory and cold start beside Apache ZooKeeper."""
+@app.command(context_settings=PASS_ON, add_help_option=False, short_help="Files, in the manner of `hdfs dfs`")
+def fs(context: typer.Context) -> None:
+    from loggos.cli.fs.main import main as run_fs
+
+    raise typer.Exit(run_fs(context.args))
+
+
+@app.command(context_settings=PASS_ON, add_help_option=False, short_help="The command `hadoop`, for scripts and mrjob")
+def hadoop(context: typer.Context) -> None:
+    from loggos.cli.job.hadoop import main as run_hadoop
+
+    raise typer.Exit(run_hadoop(context.args))
+
+
+def bench(context: typer.Context) -> None:
     from loggos.app.bench.main import main as run_bench
 
-    raise typer.Exit(run_bench(["coordination", *context.args]))
+    raise typer.Exit(run_bench([str(context.info_name), *context.args]))
 
 
-@bench_app.command("streams", context_settings=PASS_ON, add_help_option=False)
-def bench_streams(context: typer.Context) -> None:
-    """Records per second, latency, CPU, memory and fail-over beside Apache Kafka."""
-    from loggos.app.bench.main import main as run_bench
-
-    raise typer.Exit(run_bench(["streams", *context.args]))
-
-
-@bench_app.command("failover", context_settings=PASS_ON, add_help_option=False)
-def bench_failover(context: typer.Context) -> None:
-    """The longest gap between acknowledged writes when the leader dies, beside Apache ZooKeeper."""
-    from loggos.app.bench.main import main as run_bench
-
-    raise typer.Exit(run_bench(["failover", *context.args]))
-
-
-@bench_app.command("recovery", context_settings=PASS_ON, add_help_option=False)
-def bench_recovery(context: typer.Context) -> None:
-    """Seconds and memory that a node needs to come back: restarted, wiped, left behind."""
-    from loggos.app.bench.main import main as run_bench
-
-    raise typer.Exit(run_bench(["recovery", *context.args]))
+BENCHMARKS = {
+    "coordination": "Throughput, latency, memory and cold start beside Apache ZooKeeper.",
+    "streams": "Records per second, latency, CPU, memory and fail-over beside Apache Kafka.",
+    "files": "CPU for large and small files, and memory, beside Apache HDFS.",
+    "jobs": "CPU for word count and sort beside Hadoop, Spark, Dask, mrjob and coreutils.",
+    "failover": "The longest gap between acknowledged writes when the leader dies, beside Apache ZooKeeper.",
+    "recovery": "Seconds and memory that a node needs to come back: restarted, wiped, left behind.",
+}
+for benchmark, about in BENCHMARKS.items():
+    bench_app.command(benchmark, context_settings=PASS_ON, add_help_option=False, help=about)(bench)
 
 
 def prepare_streams() -> None:

@@ -19,7 +19,7 @@ def show(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> N
             table.add_column(column)
         for row in rows:
             table.add_row(*row)
-        Console().print(table)
+        Console(markup=False).print(table)
         return
     widths = [max(len(str(row[i])) for row in (columns, *rows)) for i in range(len(columns))]
     print(title)

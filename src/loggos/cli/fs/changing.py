@@ -1,0 +1,184 @@
+"""Verbs that change names and attributes."""
+
+from __future__ import annotations
+
+import errno
+import posixpath
+import re
+import time
+from typing import Any, Final
+
+from loggos.base.errors import ConfigError
+from loggos.cli.fs.copying import in_cluster
+from loggos.cli.fs.shell import Shell, is_folder, number, verb
+from loggos.client.files.refusals import failure
+from loggos.client.files.webhdfs import Status
+
+_WHO: Final = {"u": 0o700, "g": 0o070, "o": 0o1007, "a": 0o1777}
+
+
+@verb("mkdir", "[-p] PATHS...")
+def _mkdir(shell: Shell, given: Any) -> None:
+    """Make folders. -p with their parents, and no complaint if they exist."""
+    for path in map(shell.path, given.paths):
+        with shell.trying(path):
+            shell.fs.makedirs(path, exist_ok=True) if given.p else shell.fs.mkdir(path, create_parents=False)
+
+
+@verb("touch touchz", "PATHS...")
+def _touch(shell: Shell, given: Any) -> None:
+    """Make empty files, or renew their time."""
+    for path in map(shell.path, given.paths):
+        with shell.trying(path):
+            shell.fs.touch(path, truncate=False)
+
+
+@verb("mv", "SOURCES... TARGET")
+def _mv(shell: Shell, given: Any) -> None:
+    """Rename, each in one step. Nothing is replaced."""
+    for source, target in in_cluster(shell, [path for path, _ in shell.each(given.sources)], given.target):
+        with shell.trying(source):
+            shell.fs.rename_atomically(source, target)
+
+
+@verb("rm rmr", "[-r] [-R] [-f] [-skipTrash] PATHS...")
+def _rm(shell: Shell, given: Any) -> None:
+    """Delete, into the trash if the cluster keeps one. -r folders too, -f no complaint about what is not there."""
+    trash = "" if given.skipTrash or not shell.api.get("GETSERVERDEFAULTS")["trashInterval"] else shell.api.get("GETTRASHROOT")
+
+    def remove(path: str, status: Status) -> None:
+        if is_folder(status) and not (given.r or given.R or shell.name == "rmr"):
+            raise failure(errno.EISDIR, path)
+        if not trash or f"{path}/".startswith(f"{trash}/") or path == "/":
+            shell.api.delete(path, recursive=True)
+            print(f"Deleted {path}")
+            return
+        shell.api.set("MKDIRS", posixpath.dirname(kept := f"{trash}/Current{path}"), permission=700)
+        kept += str(time.time_ns() // 1_000_000) if shell.fs.exists(kept) else ""
+        shell.fs.rename_atomically(path, kept)
+        print(f"Moved: '{path}' to trash at: {kept}")
+
+    if paths := [text for text in given.paths if not given.f or shell.matches(text)]:
+        shell.for_each(paths, remove)
+
+
+@verb("rmdir", "PATHS...")
+def _rmdir(shell: Shell, given: Any) -> None:
+    """Delete folders that are empty."""
+    shell.for_each(given.paths, lambda path, _: shell.fs.rmdir(path))
+
+
+@verb("expunge", "[-immediate]")
+def _expunge(shell: Shell, given: Any) -> None:
+    """With -immediate, empty your trash. What has expired the cluster deletes by itself."""
+    for path, _ in shell.matches(shell.api.get("GETTRASHROOT")) if given.immediate else ():
+        shell.api.delete(path, recursive=True)
+
+
+@verb("truncate", "[-w] LENGTH PATHS...")
+def _truncate(shell: Shell, given: Any) -> None:
+    """Cut files to a length."""
+    shell.for_each(given.paths, lambda path, _: shell.fs.truncate(path, number(given.length)))
+
+
+@verb("concat", "TARGET SOURCES...")
+def _concat(shell: Shell, given: Any) -> None:
+    """Move the bytes of other files of its folder to a file's end."""
+    shell.fs.concat(shell.path(given.target), list(map(shell.path, given.sources)))
+
+
+def _mode(text: str, status: Status) -> int:
+    if re.fullmatch("[01]?[0-7]{3}", text):
+        return int(text, 8)
+    mode = int(status["permission"], 8)
+    for clause in text.split(","):
+        if (match := re.fullmatch("([ugoa]*)([-+=])([rwxXt]*)", clause)) is None:
+            raise ConfigError(f"{text!r} is no mode: write it as 750, or as u+w,go-rx")
+        what = {"r": 0o444, "w": 0o222, "x": 0o111, "t": 0o1000, "X": 0o111 if is_folder(status) or mode & 0o111 else 0}
+        who = min(sum({_WHO[letter] for letter in match[1] or "a"}), _WHO["a"])
+        bits = who & sum({what[letter] for letter in match[3]})
+        mode = {"+": mode | bits, "-": mode & ~bits, "=": mode & ~who | bits}[match[2]]
+    return mode
+
+
+@verb("chmod", "[-R] MODE PATHS...")
+def _chmod(shell: Shell, given: Any) -> None:
+    """Set permissions, as 750 or u+w,go-rx."""
+    shell.for_each(given.paths, lambda path, status: shell.fs.chmod(path, _mode(given.mode, status)), deep=given.R)
+
+
+@verb("chown chgrp", "[-R] OWNER PATHS...")
+def _chown(shell: Shell, given: Any) -> None:
+    """Set OWNER, OWNER:GROUP or :GROUP."""
+    owner, _, group = (f":{given.owner}" if shell.name == "chgrp" else given.owner).partition(":")
+    shell.for_each(given.paths, lambda path, _: shell.fs.chown(path, owner or None, group or None), deep=given.R)
+
+
+@verb("setrep", "[-R] [-w] COUNT PATHS...")
+def _setrep(shell: Shell, given: Any) -> None:
+    """Set the replication of all files below. -w waits until they have it."""
+    count = number(given.count)
+    shell.for_each(given.paths, lambda path, status: shell.api.set("SETREPLICATION", path, replication=count), deep=True)
+    for path, _ in shell.each(given.paths) if given.w else ():
+        while shell.api.get("FSCK", path)["underReplicated"]:
+            if count > sum([node["live"] and node["mode"] == "service" for node in shell.api.get("GETNODES")]):
+                raise ConfigError(f"fewer than {count} nodes serve: the replication is set, and is reached when there are more")
+            time.sleep(0.5)
+
+
+@verb("setfacl", "[-R] [-b] [-k] [-m ENTRIES] [-x ENTRIES] [--set ENTRIES] PATHS...")
+def _setfacl(shell: Shell, given: Any) -> None:
+    """Change ACLs, as with -m user:bob:rw-. -x removes entries, -k the defaults, -b all."""
+    edits = {"b": "REMOVEACL", "k": "REMOVEDEFAULTACL", "m": "MODIFYACLENTRIES", "x": "REMOVEACLENTRIES", "set": "SETACL"}
+    if len(chosen := [flag for flag in edits if vars(given)[flag]]) != 1:
+        raise ConfigError("setfacl takes one of -b, -k, -m, -x and --set")
+    entries = (given.m or given.x or given.set or "").split(",")
+    entries = [each + ":" * (2 - each.removeprefix("default:").count(":")) for each in entries] if given.x else entries
+
+    def edit(path: str, status: Status) -> None:
+        if own := [each for each in entries if is_folder(status) or not given.R or not each.startswith("default:")]:
+            shell.api.set(edits[chosen[0]], path, aclspec=",".join(own) or None)
+
+    shell.for_each(given.paths, edit, deep=given.R)
+
+
+@verb("getfacl", "[-R] PATHS...")
+def _getfacl(shell: Shell, given: Any) -> None:
+    """Show ACLs."""
+    for path, status in shell.each(given.paths, deep=given.R):
+        entries, digits = shell.api.get("GETACLSTATUS", path)["entries"], map(int, status["permission"].zfill(3)[-3:])
+        user, group, other = ("-r"[bits >> 2] + "-w"[bits >> 1 & 1] + "-x"[bits & 1] for bits in digits)
+        access = [each for each in entries if not each.startswith("default:")]
+        lines = [
+            f"user::{user}",
+            *access,
+            f"{'mask' if access else 'group'}::{group}",
+            f"other::{other}",
+            *entries[len(access) :],
+        ]
+        print(f"# file: {path}", f"# owner: {status['owner']}", f"# group: {status['group']}", *lines, "", sep="\n")
+
+
+@verb("setfattr", "[-n NAME] [-v VALUE] [-x NAME] PATHS...")
+def _setfattr(shell: Shell, given: Any) -> None:
+    """Set an extended attribute, as with -n user.colour -v red. -x removes one."""
+    options = {"xattr.name": given.x or given.n, "xattr.value": given.v, "flag": "CREATE,REPLACE"}
+    shell.for_each(given.paths, lambda path, _: shell.api.once("REMOVEXATTR" if given.x else "SETXATTR", path, **options))
+
+
+@verb("getfattr", "[-R] [-d] [-n NAME] [-e ENCODING] PATHS...")
+def _getfattr(shell: Shell, given: Any) -> None:
+    """Show extended attributes. As text, hex or base64."""
+    for path, _ in shell.each(given.paths, deep=given.R):
+        found = shell.api.get("GETXATTRS", path, encoding=given.e or "text", **{"xattr.name": given.n})
+        lines = [each["name"] + (f"={each['value']}" if each["value"] else "") for each in found]
+        print(f"# file: {path}", *[line if line.isprintable() else repr(line)[1:-1] for line in lines], sep="\n")
+
+
+@verb("quota", "[--names COUNT] [--space BYTES] PATHS...")
+def _quota(shell: Shell, given: Any) -> None:
+    """Limit folders. Space counts all replicas; `none` lifts a quota; `count -q` shows them."""
+    names, space = (None if text is None else -1 if text == "none" else number(text) for text in (given.names, given.space))
+    if names is None and space is None:
+        raise ConfigError("quota takes --names, --space or both; `count -q` shows them")
+    shell.for_each(given.paths, lambda path, _: shell.api.set("SETQUOTA", path, namespacequota=names, storagespacequota=space))

@@ -1,0 +1,158 @@
+"""What all verbs share: their table, their options, paths and globs, and how they complain."""
+
+from __future__ import annotations
+
+import argparse
+import errno
+import json
+import posixpath
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from glob import has_magic
+from typing import Any, Final, NamedTuple
+
+from fsspec.callbacks import Callback
+
+from loggos.base.errors import ConfigError
+from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.client.files.refusals import failure
+from loggos.client.files.webhdfs import Status
+
+Found = tuple[str, Status]
+_URL: Final = re.compile(r"(\w+)://([^/]*)(.*)")
+_WORD: Final = re.compile(r"\[(-[\w-]+)(?: (\w+))?\]|(\[)?([A-Z]+)(\.\.\.)?\]?")
+
+
+class Verb(NamedTuple):
+    """`usage` is its grammar, too: [-f], [-t VALUE], NAME, [NAME], NAMES..."""
+
+    names: list[str]
+    usage: str
+    run: Callable[[Shell, Any], object]
+
+    def parser(self, program: str) -> argparse.ArgumentParser:
+        parser = argparse.ArgumentParser(program, f"%(prog)s {self.usage}", self.run.__doc__, add_help=False, allow_abbrev=False)
+        parser.add_argument("--help", action="help", help=argparse.SUPPRESS)
+        parser.add_argument("--cluster", default="", metavar="HOST:PORT", help="of any node; else $LOGGOS_CLUSTER")
+        for flag, value, optional, name, many in _WORD.findall(self.usage):
+            if flag:
+                parser.add_argument(flag, action="store" if value else "store_true", help=argparse.SUPPRESS)
+            elif many or optional:
+                parser.add_argument(name.lower(), nargs="?" if not many else "*" if optional else "+", help=argparse.SUPPRESS)
+            else:
+                parser.add_argument(name.lower(), help=argparse.SUPPRESS)
+        return parser
+
+
+VERBS: Final[dict[str, Verb]] = {}
+
+
+def verb(names: str, usage: str = "") -> Callable[[Callable[[Shell, Any], object]], None]:
+    """The first name is ours, the others are Hadoop's."""
+    return lambda run: VERBS.update(dict.fromkeys(names.split(), Verb(names.split(), usage, run)))
+
+
+def size_text(size: int, for_people: bool = True) -> str:
+    power = min(max(size.bit_length() - 1, 0) // 10, 6) if for_people else 0
+    return f"{size / 1024**power:.1f} {' KMGTPE'[power]}" if power else str(size)
+
+
+def number(text: str) -> int:
+    """With k, m, g or t behind it, if need be."""
+    if (match := re.fullmatch(r"(\d+)([kmgt]?)(?:i?b)?", text.lower())) is None:
+        raise ConfigError(f"{text!r} is no whole number: write it as 3, 4096 or 10g")
+    return int(match[1]) << 10 * " kmgt".index(match[2] or " ")
+
+
+def is_folder(status: Status | None) -> bool:
+    return status is not None and bool(status["type"] == "DIRECTORY")
+
+
+class _Bar(Callback):  # type: ignore[misc]
+    def __init__(self, show: Callable[..., None]) -> None:
+        super().__init__()
+        self._show = show
+
+    def call(self, *_: Any, **__: Any) -> None:
+        self._show(total=self.size, completed=self.value)
+
+
+@contextmanager
+def progress(name: str) -> Iterator[Any]:
+    """A callback of fsspec's, which is a bar on a terminal."""
+    if not sys.stderr.isatty():
+        yield Callback()
+        return
+    from rich import progress as bars
+    from rich.console import Console
+
+    title = bars.TextColumn("{task.description}", markup=False)
+    columns = title, bars.BarColumn(), bars.DownloadColumn(), bars.TransferSpeedColumn(), bars.TimeRemainingColumn()
+    with bars.Progress(*columns, console=Console(stderr=True), transient=True) as bar:
+        task = bar.add_task(name[-30:])
+        yield _Bar(lambda **values: bar.update(task, **values))
+
+
+class Shell:
+    """One command. It goes on with the next path when one fails, and then ends with `code` 1."""
+
+    def __init__(self, name: str, cluster: str, as_json: bool) -> None:
+        self.name, self.code, self._as_json = name, 0, as_json
+        self.fs = LoggosFileSystem(cluster)
+        self.api = self.fs.api
+
+    def path(self, text: str) -> str:
+        """One that is relative lies in the user's home."""
+        if url := _URL.fullmatch(text):
+            if url[1] not in ("loggos", "hdfs") or url[2] not in ("", self.fs.cluster):
+                raise ConfigError(f"{text} is not in the cluster at {self.fs.cluster}: use put, get or mirror between the two")
+            text = url[3] or "/"
+        if not text:
+            raise ConfigError("a path is empty: write . for your home")
+        return "/" + posixpath.normpath(posixpath.join(f"/user/{self.api.user}", text)).lstrip("/")
+
+    def complain(self, error: OSError, path: str = "") -> None:
+        self.code, path = 1, error.filename or path
+        print(f"{self.name}: " + (f"`{path}': " if path else "") + str(error.strerror or error), file=sys.stderr)
+
+    @contextmanager
+    def trying(self, path: str) -> Iterator[None]:
+        try:
+            yield
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            self.complain(error, path)
+
+    def matches(self, text: str) -> list[Found]:
+        """A name that exists is itself, even if it could be a pattern."""
+        if (status := self.api.look(path := self.path(text))) is not None:
+            return [(path, status)]
+        return [(each, self.api.status(each)) for each in self.fs.glob(path)] if has_magic(path) else []
+
+    def each(self, texts: list[str], *, deep: bool = False) -> Iterator[Found]:
+        for text in texts or ["."]:
+            with self.trying(text):
+                if not (found := self.matches(text)):
+                    raise failure(errno.ENOENT, text if text != "." else self.path(text))
+                for path, status in found:
+                    yield path, status
+                    yield from self.below(path, deep=True) if deep and is_folder(status) else ()
+
+    def below(self, folder: str, *, deep: bool = False) -> Iterator[Found]:
+        with self.trying(folder):
+            for path, status in self.api.listing(folder):
+                yield path, status
+                yield from self.below(path, deep=True) if deep and is_folder(status) else ()
+
+    def for_each(self, texts: list[str], do: Callable[[str, Status], object], *, deep: bool = False) -> None:
+        for path, status in self.each(texts, deep=deep):
+            with self.trying(path):
+                do(path, status)
+
+    def say(self, text: str, value: object = None) -> None:
+        """With --json, the value on a line of its own."""
+        if not self._as_json or value is not None:
+            print(json.dumps(value) if self._as_json else text)

@@ -1,0 +1,1 @@
+"""`loggos job` and `loggos hadoop`."""

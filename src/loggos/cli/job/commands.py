@@ -1,0 +1,155 @@
+"""`loggos job`: the commands and their options. A job that has not succeeded ends its command with 1."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from typing import Annotated, Any
+
+import typer
+from typer import Argument, Option
+
+job_app = typer.Typer(help="MapReduce that resumes: on this machine's cores, or on Dask.", no_args_is_help=True)
+PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True}
+
+Id = Annotated[str, Argument(help="As `loggos job ls` shows it")]
+Cluster = Annotated[str, Option(envvar="LOGGOS_CLUSTER", help="HOST:PORT[,…] of the cell that keeps the job's state")]
+Json = Annotated[bool, Option("--json", help="JSON for programs")]
+Engine = Annotated[str, Option(envvar="LOGGOS_ENGINE", help="local, inline, dask, or dask://HOST:PORT[?shuffle=files]")]
+Workers = Annotated[int, Option(min=0, show_default=False, help="Processes; one for each core unless told")]
+Attempts = Annotated[int | None, Option(min=1, help="Of one task; 4 unless told")]
+Skip = Annotated[int | None, Option(min=0, help="So many records may fail, and are left out")]
+Timeout = Annotated[float | None, Option(min=0, help="Seconds without progress; 600 unless told, 0 for no limit")]
+Memory = Annotated[int | None, Option(min=1, help="Of one worker; its share of the machine's unless told")]
+Encoding = Annotated[str | None, Option(help="Of text that is not UTF-8, -16 or -32")]
+
+
+def _given(**settings: Any) -> dict[str, Any]:
+    told = {name: value for name, value in settings.items() if value not in (None, {})}
+    return {name.replace("_mb", "_bytes"): value << 20 if name.endswith("_mb") else value for name, value in told.items()}
+
+
+@job_app.command()
+def run(
+    job: Annotated[str, Argument(metavar="FILE.py:NAME", help="Or `sort`")],
+    input: Annotated[list[str], Option(help="A file, folder, pattern or URL; topic://NAME. May be repeated")],
+    output: Annotated[str, Option(help="A folder that does not exist")],
+    id: Annotated[str, Option(help="Your own name for it; run again, it goes on")] = "",
+    format: Annotated[str | None, Option(help="text, bytes, jsonl, csv, parquet, records:SIZE; else the job's")] = None,
+    reducers: Annotated[int | None, Option(min=1, help="One for each 128 MiB of input unless told")] = None,
+    side_file: Annotated[list[str] | None, Option(metavar="URL[#NAME]", help="For self.side(NAME)")] = None,
+    param: Annotated[list[str] | None, Option(metavar="NAME=VALUE", help="For self.params")] = None,
+    snapshot: Annotated[bool | None, Option("--snapshot", help="Read loggos:// input as it is at the start")] = None,
+    speculate: Annotated[bool | None, Option(help="A second attempt at a slow task; on unless told")] = None,
+    split_mb: Annotated[int | None, Option(min=1, help="Input for one task; 64 unless told")] = None,
+    spill_mb: Annotated[int | None, Option(min=1, help="What a mapper gathers; 128 unless told")] = None,
+    engine: Engine = "local",
+    workers: Workers = 0,
+    attempts: Attempts = None,
+    skip: Skip = None,
+    timeout: Timeout = None,
+    memory_mb: Memory = None,
+    encoding: Encoding = None,
+    cluster: Cluster = "",
+    as_json: Json = False,
+) -> None:
+    """Run a job to its end."""
+    from loggos.jobs.engines.choosing import engine_of
+
+    side = {name or os.path.basename(url): url for url, _, name in (each.partition("#") for each in side_file or ())}
+    params = {name: value for name, _, value in (each.partition("=") for each in param or ())}
+    settings = _given(format=format, reducers=reducers, side_files=side, params=params, snapshot=snapshot, speculate=speculate)
+    settings |= _given(attempts=attempts, skip=skip, timeout_s=timeout, memory_mb=memory_mb, encoding=encoding)
+    settings |= _given(split_mb=split_mb, spill_mb=spill_mb, id=id, cluster=cluster)
+    with closing(engine_of(engine, workers)) as started:
+        from loggos.cli.job.watching import watched
+        from loggos.jobs.loading import loaded
+
+        raise typer.Exit(watched(loaded([job]), input, output, {**settings, "engine": started}, as_json))
+
+
+@job_app.command(context_settings=PASS_ON)
+def stream(
+    context: typer.Context, engine: Engine = "local", workers: Workers = 0, cluster: Cluster = "", as_json: Json = False
+) -> None:
+    """Commands as a job: -input PATH -output FOLDER -mapper CMD -combiner CMD -reducer CMD, and more of Hadoop Streaming's."""
+    from loggos.cli.job.watching import watched
+    from loggos.jobs.streaming import parsed
+
+    job, inputs, output, settings = parsed(context.args)
+    raise typer.Exit(watched(job, inputs, output, settings | _given(cluster=cluster, engine=engine, workers=workers), as_json))
+
+
+@job_app.command()
+def retry(
+    id: Id,
+    engine: Engine = "local",
+    workers: Workers = 0,
+    attempts: Attempts = None,
+    skip: Skip = None,
+    timeout: Timeout = None,
+    memory_mb: Memory = None,
+    encoding: Encoding = None,
+    cluster: Cluster = "",
+    as_json: Json = False,
+) -> None:
+    """Go on with a job that failed or was interrupted, with its code as it is by now."""
+    from loggos.cli.job.keeping import opened
+    from loggos.cli.job.watching import watched
+    from loggos.jobs.loading import loaded
+
+    with opened(id, cluster, is_trusted=True) as ledger:
+        spec, cluster = ledger.state.spec, ledger.book.cluster
+    settings = _given(attempts=attempts, skip=skip, timeout_s=timeout, memory_mb=memory_mb, encoding=encoding)
+    settings |= _given(id=id, cluster=cluster, engine=engine, workers=workers)
+    raise typer.Exit(watched(loaded(spec.code), list(spec.inputs), spec.output, settings, as_json))
+
+
+@job_app.command()
+def replay(
+    id: Id, task: str, pdb: Annotated[bool, Option("--pdb", help="Debug where it raises")] = False, cluster: Cluster = ""
+) -> None:
+    """Run one task in this process, and keep nothing of it."""
+    from loggos.cli.job import keeping
+
+    raise typer.Exit(keeping.replay(id, cluster, task, pdb))
+
+
+@job_app.command()
+def ls(cluster: Cluster = "", as_json: Json = False) -> None:
+    """The jobs of this machine, and of the cluster that is named or was used last."""
+    from loggos.cli.job import keeping
+
+    keeping.listed(cluster, as_json)
+
+
+@job_app.command()
+def show(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
+    """Steps, failures and skipped records."""
+    from loggos.cli.job import keeping
+
+    keeping.shown(id, cluster, as_json)
+
+
+@job_app.command()
+def counters(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
+    """Of the tasks that are committed."""
+    from loggos.cli.job import keeping
+
+    keeping.counted(id, cluster, as_json)
+
+
+@job_app.command()
+def kill(id: Id, cluster: Cluster = "") -> None:
+    """End a job for good: it will have no output."""
+    from loggos.cli.job import keeping
+
+    keeping.killed(id, cluster)
+
+
+@job_app.command()
+def rm(id: Id, cluster: Cluster = "") -> None:
+    """Forget a job that does not run, and remove its own folder. Its output stays."""
+    from loggos.cli.job import keeping
+
+    keeping.removed(id, cluster)

@@ -1,0 +1,102 @@
+"""`loggos hadoop`: as much of the command `hadoop` as streaming scripts and mrjob use, with the lines that they parse.
+
+pip installs no `hadoop`, which would hide a real one: `install FOLDER` makes a HADOOP_HOME.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from loggos import __version__
+from loggos.base.errors import ConfigError
+
+if TYPE_CHECKING:
+    from loggos.jobs.ledger.entries import Entry, State
+
+VERSION: Final = "3.5.0"  # whose behaviour it has
+USAGE: Final = "usage: loggos hadoop version | fs … | jar hadoop-streaming.jar … | install FOLDER"
+_MARK: Final = "# Loggos in the place of Hadoop"
+
+
+def _log(level: str, text: str, source: str = "mapreduce.Job") -> None:
+    print(f"{time.strftime('%Y-%m-%d %H:%M:%S')},{time.time_ns() // 10**6 % 1000:03} {level} {source}: {text}", file=sys.stderr)
+
+
+def _told(entry: Entry, state: State) -> None:
+    from loggos.jobs.ledger.entries import Claimed, Committed, Failed, Planned
+
+    number = state.spec.id.removeprefix("job_")
+    if isinstance(entry, Claimed):
+        _log("INFO", f"Submitted application application_{number}", "impl.YarnClientImpl")
+        _log("INFO", f"Running job: job_{number}")
+    elif isinstance(entry, Failed):
+        _, kind, task = entry.failure.task.split("-")
+        earlier = sum([each.task == entry.failure.task for each in state.failures]) - 1
+        _log("INFO", f"Task Id : attempt_{number}_{kind}_{int(task):06}_{earlier}, Status : FAILED\nError: {entry.failure.why}")
+    elif isinstance(entry, Planned | Committed):
+        plan, done = state.plans[0], state.progress(0)[0]
+        mapped, reduced = min(done / plan.maps, 1) if plan.maps else 1, max(done - plan.maps, 0) / max(plan.reducers, 1)
+        _log("INFO", f" map {int(100 * mapped)}% reduce {int(100 * reduced)}%")
+
+
+def _stream(words: list[str]) -> int:
+    from loggos.jobs.records import JobError
+    from loggos.jobs.streaming import in_cluster, parsed
+
+    try:
+        job, inputs, output, settings = parsed(words)
+        engine = os.environ.get("LOGGOS_ENGINE") or "local"
+        result = job.run(list(map(in_cluster, inputs)), in_cluster(output), told=_told, engine=engine, **settings)
+    except (JobError, OSError) as error:
+        _log("ERROR", f"Job not successful! {error}\nStreaming Command Failed!", "streaming.StreamJob")
+        return 1
+    groups: dict[str, str] = {}
+    for counter, count in result.counters.items():
+        group, _, name = counter.partition(":")
+        groups[group] = groups.get(group, f"\n\t{group}") + f"\n\t\t{name}={count}"
+    _log("INFO", f"Job {result.id} completed successfully")
+    _log("INFO", f"Counters: {len(result.counters)}{''.join(groups.values())}")
+    _log("INFO", f"Output directory: {output}", "streaming.StreamJob")
+    return 0
+
+
+def _install(home: Path) -> int:
+    """The jars are empty: tools look for them by name."""
+    scripts, jars = [home / "bin" / name for name in ("hadoop", "hdfs", "mapred")], home / "share/hadoop/tools/lib"
+    try:
+        if any(script.exists() and _MARK.encode() not in script.read_bytes() for script in scripts):
+            raise ConfigError(f"{home} has a Hadoop, which is left as it is: name another folder")
+        for folder in (home / "bin", jars):
+            folder.mkdir(parents=True, exist_ok=True)
+        (jars / f"hadoop-streaming-{VERSION}.jar").touch()
+        for script in scripts:
+            script.write_text(f'#!/bin/sh\n{_MARK}\nexec {shlex.quote(sys.executable)} -P -m loggos hadoop "$@"\n')
+            script.chmod(0o755)
+    except OSError as error:
+        raise ConfigError(f"{home} cannot be written: {error.strerror}; name another folder") from None
+    print(f'export HADOOP_HOME={shlex.quote(str(home))} PATH={shlex.quote(str(home / "bin"))}:"$PATH"')
+    return 0
+
+
+def main(words: list[str]) -> int:
+    match words:
+        case ["version"]:
+            print(f"Hadoop {VERSION}\nThis is Loggos {__version__} in its place")
+            return 0
+        case ["fs" | "dfs", *rest]:
+            from loggos.cli.fs.main import main as fs
+
+            return fs(rest, "hadoop fs")
+        case ["jar", jar, *_] if "streaming" not in os.path.basename(jar):
+            raise ConfigError(f"Not a valid JAR: {jar}: only streaming is here, and no Java is run")
+        case ["jar", _, *rest] | ["streaming", *rest]:
+            return _stream(rest)
+        case ["install", folder]:
+            return _install(Path(folder).absolute())
+    print(USAGE)
+    return 0 if words in ([], ["--help"]) else 2
