@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from loggos.app.bench import coordination, failover, recovery, report
+from loggos.app.bench import coordination, failover, recovery, report, workspace
 from loggos.app.bench.populate import ZNODES_PER_PARENT
 from loggos.base.errors import LoggosError
 
@@ -71,6 +71,18 @@ def parser() -> argparse.ArgumentParser:
     records.add_argument("--record", type=Path, metavar="RESULTS.md", help="write the section of this command in this file anew")
     records.add_argument("--seconds", type=seconds, default=3.0, help="of one round")
     records.add_argument("--repeats", type=number, default=3, help="rounds that count, after a warm-up")
+    stored = commands.add_parser("files", help="CPU for large and small files, and memory, beside Apache HDFS")
+    stored.add_argument("--peer", choices=("hadoop", "none"), default="hadoop", help="what to compare with ($HADOOP_HOME)")
+    stored.add_argument("--only", choices=("large", "small"))
+    batch = commands.add_parser("jobs", help="CPU for word count and sort, beside Hadoop, Spark, Dask, mrjob and coreutils")
+    batch.add_argument("--peer", choices=("all", "none"), default="all", help="none: only plain Python and coreutils")
+    batch.add_argument("--only", choices=("words", "sort"))
+    for each in (stored, batch):
+        each.add_argument("--percent", type=number, default=100, help="of the usual sizes")
+        each.add_argument("--repeats", type=number, default=3, help="rounds that count")
+        each.add_argument("--data", type=Path, help="where the data is kept (a real disk)")
+        each.add_argument("--json", action="store_true", help="print one JSON object instead of tables")
+        each.add_argument("--record", type=Path, metavar="RESULTS.md", help="write this command's section in this file anew")
     return top
 
 
@@ -94,6 +106,12 @@ def measure(options: argparse.Namespace) -> report.Report:
     """Run the benchmark that was asked for."""
     if options.benchmark == "streams":
         return measure_streams(options)
+    if options.benchmark in ("files", "jobs"):
+        from loggos.app.bench.files import run as files
+        from loggos.app.bench.jobs import run as jobs
+
+        asked = workspace.Asked(options.peer != "none", options.only, options.percent / 100, options.repeats, options.data, say)
+        return files.run(asked) if options.benchmark == "files" else jobs.run(asked)
     if options.benchmark == "coordination":
         return coordination.run(
             coordination.Options(

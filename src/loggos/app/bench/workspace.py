@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,6 +25,18 @@ class Systems:
     peer: str = "zookeeper"
     loggos: bool = True
     data: Path | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """Of the benchmarks of files and jobs. `only`: one of its parts. `share`: of its usual sizes."""
+
+    has_peers: bool
+    only: str | None
+    share: float
+    repeats: int
+    data: Path | None
+    say: Callable[[str], None]
 
 
 def check_disk(parent: Path, kind: str) -> None:

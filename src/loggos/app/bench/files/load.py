@@ -1,0 +1,64 @@
+"""Load on any WebHDFS, as stock clients make it: a kept connection for the first step, and another each time for the second."""
+
+from __future__ import annotations
+
+import asyncio
+import getpass
+import random
+import re
+from typing import Final
+
+from loggos.app.clusters import ClusterError
+
+MB: Final = 1_000_000
+_BYTES: Final = random.Random(1).randbytes(MB)
+_LOCATION: Final = re.compile(r"(?i)\nlocation: http://[^/]*:(\d+)(\S+)")
+Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+async def _connected(port: int) -> Streams:
+    return await asyncio.open_connection("127.0.0.1", port, limit=MB)
+
+
+async def _asked(streams: Streams, port: int, method: str, target: str, size: int, status: int) -> str:
+    """Sends so many bytes, and gives the head of the reply."""
+    reader, writer = streams
+    head = f"{method} {target} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nContent-Length: {size}\r\n\r\n".encode()
+    writer.write(head + _BYTES[:size])
+    for at in range(MB, size, MB):
+        writer.write(_BYTES[: size - at])
+        await writer.drain()
+    while (reply := (await reader.readuntil(b"\r\n\r\n")).decode()).startswith("HTTP/1.1 100"):
+        pass
+    if not reply.startswith(f"HTTP/1.1 {status}"):
+        raise ClusterError(f"{method} {target}: {reply.splitlines()[0]} {await reader.read(300)!r}")
+    return reply
+
+
+def _target(path: str, op: str) -> str:
+    return f"/webhdfs/v1{path}?op={op}&user.name={getpass.getuser()}"
+
+
+async def transfer(port: int, op: str, paths: list[str], size: int, clients: int) -> None:
+    """CREATE or OPEN; every byte that is read is compared."""
+    left, method = iter(paths), "PUT" if op == "CREATE" else "GET"
+
+    async def client() -> None:
+        kept = await _connected(port)
+        for path in left:
+            there, target = _LOCATION.findall(await _asked(kept, port, method, _target(path, op), 0, 307))[0]
+            reader, writer = second = await _connected(int(there))
+            await _asked(second, int(there), method, target, *((size, 201) if op == "CREATE" else (0, 200)))
+            for at in range(0, size if op == "OPEN" else 0, MB):
+                if await reader.readexactly(min(MB, size - at)) != _BYTES[: size - at]:
+                    raise ClusterError(f"{path} does not hold what was written")
+            writer.close()
+        kept[1].close()
+
+    await asyncio.gather(*[client() for _ in range(clients)])
+
+
+async def delete(port: int, path: str) -> None:
+    streams = await _connected(port)
+    await _asked(streams, port, "DELETE", _target(path, "DELETE&recursive=true"), 0, 200)
+    streams[1].close()

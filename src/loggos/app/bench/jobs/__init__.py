@@ -1,0 +1,1 @@
+"""`loggos bench jobs`."""

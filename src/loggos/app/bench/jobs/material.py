@@ -1,0 +1,57 @@
+"""What jobs are measured on, and what their results are compared by."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import sysconfig
+import zipfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from crc32c import crc32c
+
+_PRINTABLE: Final = bytes([byte if 32 <= byte < 127 or byte == 10 else 32 for byte in range(256)])
+_KEYS: Final = bytes([32 + byte * 95 // 256 for byte in range(256)])
+
+
+def _sources() -> Iterator[bytes]:
+    library = Path(sysconfig.get_path("stdlib"))
+    yield from (path.read_bytes() for path in sorted(library.rglob("*.py")) if "site-packages" not in path.parts)
+    for path in filter(Path.exists, sorted(Path("/usr/lib/jvm").glob("*/lib/src.zip"))):
+        with zipfile.ZipFile(path) as archive:
+            yield from (archive.read(name) for name in archive.namelist() if name.endswith(".java"))
+
+
+def text(path: Path, size: int) -> Path:
+    """Python's library, then that of a JDK if it is here, and again if that is too little."""
+    with path.open("wb") as file:
+        for source in itertools.cycle(_sources()):
+            if not (size := size - file.write(source.translate(_PRINTABLE)[:size])):
+                break
+    return path
+
+
+def records(path: Path, size: int) -> Path:
+    """Lines of 100 bytes that begin with 10 random ones, as in the sort benchmark."""
+    chance = random.Random(1)
+    with path.open("wb") as file:
+        file.writelines(b"%b  %032X  %b\n" % (chance.randbytes(10).translate(_KEYS), at, b"." * 53) for at in range(size // 100))
+    return path
+
+
+def counted(folder: Path) -> tuple[int, int]:
+    """Different words, and all."""
+    counts = [int(line.rpartition(b"\t")[2]) for part in folder.glob("part-*") for line in part.read_bytes().splitlines()]
+    return len(counts), sum(counts)
+
+
+def summed(folder: Path) -> tuple[int, int]:
+    """Size and checksum of the parts in order."""
+    size = crc = 0
+    for part in sorted(folder.glob("part-*")):
+        with part.open("rb") as file:
+            while block := file.read(1 << 20):
+                size, crc = size + len(block), crc32c(block, crc)
+    return size, crc

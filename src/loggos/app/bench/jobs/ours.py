@@ -1,0 +1,34 @@
+"""Word count, in the three ways in which a user may write it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from loggos.jobs.model import job
+
+
+@job
+class records:
+    combine = sum
+
+    def map(self, line: str) -> Iterator[tuple[str, int]]:
+        for word in line.split():
+            yield word, 1
+
+
+@job
+class keys:
+    map_keys = staticmethod(str.split)
+
+
+@job
+class batches:
+    combine = sum
+
+    def map_block(self, block: bytes) -> Any:
+        import pyarrow as pa
+        import pyarrow.compute as pc
+
+        words = pc.ascii_split_whitespace(pa.array([block.strip()], pa.string())).flatten()
+        return pa.RecordBatch.from_struct_array(words.value_counts()) if block.strip() else None
