@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import ClassVar
 
 from loggos.base.errors import NotReadyError, OverloadedError
-from loggos.base.ids import Index
 from loggos.files.blocks import extents
 from loggos.files.blocks.records import Block
 from loggos.files.commands import Caller
@@ -16,6 +15,7 @@ from loggos.files.errors import Kind, Refusal
 from loggos.files.limits import CHANGE_PATIENCE_MS, PACKS_OPEN_MAX
 from loggos.files.machine import HOLDER, lock_lost
 from loggos.files.namespace.records import File
+from loggos.files.rounds import Barriers
 from loggos.files.sender import NO_CELL, Sender
 from loggos.files.site import Site, settle
 from loggos.files.store.nodes import Nodes
@@ -42,6 +42,7 @@ class FileService:
         self.site, self.machine, self.world, self.node = site, site.machine, site.world, site.config.id
         self.superuser = Caller(superuser, is_super=True)
         self.has_joined = asyncio.Event()
+        self._barriers = Barriers(site.world.loop, site.log)
         self.sender = Sender(site)
         self.shelf = self.SHELF(site.world.disk)
         self.nodes = Nodes(site, self.shelf)
@@ -68,9 +69,7 @@ class FileService:
 
     async def current(self) -> None:
         """Until this copy of the state has all that was acknowledged anywhere. Refusal: that cannot be known."""
-        passed: asyncio.Future[Index | None] = self.world.loop.create_future()
-        self.site.log.read_barrier(lambda index: settle(passed, index))
-        if await passed is None:
+        if not await self._barriers.next():
             raise _no_cell()
 
     async def bind(self, lock: bytes, token: int) -> None:

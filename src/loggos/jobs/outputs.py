@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 from collections.abc import Callable
+from itertools import chain
 from typing import IO, Any, Final
 
 import msgspec
@@ -40,10 +41,9 @@ _PLAIN: Final = {str, int, float}
 
 def _text(items: list[Any]) -> bytes:
     """A line for each; a tuple's fields with tabs between them."""
-    if {*map(type, items)} == {tuple} and {*map(len, items)} == {2}:
-        keys, values = zip(*items, strict=True)
-        if {*map(type, keys), *map(type, values)} <= _PLAIN:
-            return "".join([f"{key}\t{value}\n" for key, value in items]).encode(errors="surrogateescape")
+    is_pairs = {*map(type, items)} == {tuple} and {*map(len, items)} == {2}
+    if is_pairs and {*map(type, fields := tuple(chain.from_iterable(items)))} <= _PLAIN:
+        return ("%s\t%s\n" * len(items) % fields).encode(errors="surrogateescape")
     return "\n".join([*map(_field, items), ""]).encode(errors="surrogateescape")
 
 

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
+import time
 import uuid
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from loggos.app.bench.hadoop import Hadoop, Hdfs
 from loggos.app.clusters import free_base_port
+from loggos.app.processes import child_environment
+from loggos.client.errors import ConnectError
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.testing import start_cluster
 from loggos.testing.cluster import Cluster
@@ -56,3 +62,22 @@ def fs(either: Cluster | Hdfs) -> LoggosFileSystem:
 def top() -> str:
     """A folder of the test's own; it does not exist yet."""
     return f"/t{uuid.uuid4().hex}"
+
+
+@pytest.fixture(scope="module")
+def with_trash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The HOST:PORT of the WebHDFS of a node that keeps a trash."""
+    home, port = tmp_path_factory.mktemp("node"), free_base_port()
+    (home / "node.toml").write_text(f"[files]\nport = {port + 2}\ntrash_minutes = 1440\n")
+    words = f"node --config node.toml --id 1 --data data --base-port {port} --voter 1=127.0.0.1:{port + 4}".split()
+    with subprocess.Popen([sys.executable, "-m", "loggos.cli.main", *words], cwd=home, env=child_environment()) as node:
+        try:
+            while node.poll() is None:
+                with suppress(ConnectError):
+                    LoggosFileSystem(webhdfs=f"127.0.0.1:{port + 2}").ls("/")
+                    break
+                time.sleep(0.05)
+            assert node.poll() is None
+            yield f"127.0.0.1:{port + 2}"
+        finally:
+            node.terminate()

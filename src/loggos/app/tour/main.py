@@ -164,6 +164,25 @@ def stream_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> T
     return in_directory(screen, play)
 
 
+def job_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> Told:
+    from loggos.app.tour import job_story
+    from loggos.app.tour.job_chapter import JobChapter
+    from loggos.app.tour.text import lines
+
+    screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
+    text = lines(sizes.source, sizes.lines)
+    screen.line(f"  {len(text):,} lines of {sizes.source or 'the Python standard library'}, stored, counted and indexed", "dim")
+
+    def play(directory: Path) -> Played:
+        story = JobChapter(directory, text, screen).run()
+        screen.line()
+        for proof in (proofs := job_story.prove(story)):
+            screen.verdict(proof.holds, proof.title, proof.evidence)
+        return proofs, job_story.job_body(story, proofs)
+
+    return in_directory(screen, play)
+
+
 def software() -> dict[str, str]:
     """What ran, for the report."""
     return {
@@ -207,4 +226,5 @@ CHAPTERS: Final[dict[int, tuple[str, Callable[[int, Screen, Facts, Sizes], Told]
     1: ("a lock that survives", lock_chapter),
     2: ("deciding well", deciding_chapter),
     3: ("text through a topic", stream_chapter),
+    4: ("files and jobs", job_chapter),
 }

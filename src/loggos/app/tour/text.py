@@ -1,4 +1,4 @@
-"""What the streams chapter sends: lines of real text. The Python standard library on this machine, or a file or folder of the
+"""What the tour sends and stores: lines of real text. The Python standard library on this machine, or a file or folder of the
 user's."""
 
 from __future__ import annotations

@@ -25,12 +25,20 @@ def _mkdir(shell: Shell, given: Any) -> None:
             shell.fs.makedirs(path, exist_ok=True) if given.p else shell.fs.mkdir(path, create_parents=False)
 
 
-@verb("touch touchz", "PATHS...")
+@verb("touch touchz", "[-m] [-t TIME] PATHS...")
 def _touch(shell: Shell, given: Any) -> None:
-    """Make empty files, or renew their time."""
+    """Make empty files, or set when they were modified. TIME is as 20250131:235959."""
+    try:
+        at_s = time.mktime(time.strptime(given.t, "%Y%m%d:%H%M%S")) if given.t else None
+    except ValueError:
+        raise ConfigError(f"{given.t!r} is no time: write it as 20250131:235959") from None
     for path in map(shell.path, given.paths):
         with shell.trying(path):
+            if shell.name == "touchz" and (shell.api.look(path) or {}).get("length"):
+                raise failure(errno.EINVAL, path, "Not a zero-length file")
             shell.fs.touch(path, truncate=False)
+            if at_s is not None:
+                shell.api.set("SETTIMES", path, modificationtime=int(at_s) * 1000)
 
 
 @verb("mv", "SOURCES... TARGET")
@@ -70,15 +78,22 @@ def _rmdir(shell: Shell, given: Any) -> None:
 
 @verb("expunge", "[-immediate]")
 def _expunge(shell: Shell, given: Any) -> None:
-    """With -immediate, empty your trash. What has expired the cluster deletes by itself."""
-    for path, _ in shell.matches(shell.api.get("GETTRASHROOT")) if given.immediate else ():
-        shell.api.delete(path, recursive=True)
+    """Make a checkpoint of your trash, which the cluster deletes in time. -immediate empties it."""
+    for trash, _ in shell.matches(shell.api.get("GETTRASHROOT")):
+        for path, _ in list(shell.below(trash)):
+            if given.immediate:
+                shell.api.delete(path, recursive=True)
+            elif path == f"{trash}/Current":
+                shell.fs.rename_atomically(path, f"{trash}/{time.strftime('%y%m%d%H%M%S', time.gmtime())}")
 
 
 @verb("truncate", "[-w] LENGTH PATHS...")
 def _truncate(shell: Shell, given: Any) -> None:
     """Cut files to a length."""
-    shell.for_each(given.paths, lambda path, _: shell.fs.truncate(path, number(given.length)))
+    for path, _ in shell.each(given.paths):
+        with shell.trying(path):
+            shell.fs.truncate(path, length := number(given.length))
+            print(f"Truncated {path} to length: {length}")
 
 
 @verb("concat", "TARGET SOURCES...")
@@ -118,7 +133,10 @@ def _chown(shell: Shell, given: Any) -> None:
 def _setrep(shell: Shell, given: Any) -> None:
     """Set the replication of all files below. -w waits until they have it."""
     count = number(given.count)
-    shell.for_each(given.paths, lambda path, status: shell.api.set("SETREPLICATION", path, replication=count), deep=True)
+    for path, _ in shell.each(given.paths, deep=True):
+        with shell.trying(path):
+            if shell.api.set("SETREPLICATION", path, replication=count):
+                print(f"Replication {count} set: {path}")
     for path, _ in shell.each(given.paths) if given.w else ():
         while shell.api.get("FSCK", path)["underReplicated"]:
             if count > sum([node["live"] and node["mode"] == "service" for node in shell.api.get("GETNODES")]):
@@ -142,13 +160,18 @@ def _setfacl(shell: Shell, given: Any) -> None:
     shell.for_each(given.paths, edit, deep=given.R)
 
 
+def _masked(entry: str, mask: str) -> str:
+    left = "".join([letter if letter in mask else "-" for letter in entry[-3:]])
+    return entry if entry.endswith(left) else f"{entry}\t#effective:{left}"
+
+
 @verb("getfacl", "[-R] PATHS...")
 def _getfacl(shell: Shell, given: Any) -> None:
     """Show ACLs."""
     for path, status in shell.each(given.paths, deep=given.R):
         entries, digits = shell.api.get("GETACLSTATUS", path)["entries"], map(int, status["permission"].zfill(3)[-3:])
         user, group, other = ("-r"[bits >> 2] + "-w"[bits >> 1 & 1] + "-x"[bits & 1] for bits in digits)
-        access = [each for each in entries if not each.startswith("default:")]
+        access = [_masked(each, group) for each in entries if not each.startswith("default:")]
         lines = [
             f"user::{user}",
             *access,

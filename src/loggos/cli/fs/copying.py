@@ -9,6 +9,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
+from itertools import chain
 from typing import Any
 
 from loggos.cli.fs.shell import Shell, is_folder, number, progress, size_text, verb
@@ -84,13 +85,13 @@ def _cp(shell: Shell, given: Any) -> None:
         _copy_tree(shell, source, target, lambda to: not given.f and shell.fs.exists(to), shell.fs.cp_file)
 
 
-@verb("getmerge", "SOURCES... TARGET")
+@verb("getmerge", "[-nl] SOURCES... TARGET")
 def _getmerge(shell: Shell, given: Any) -> None:
-    """The files of folders, one after another, as one local file."""
+    """The files of folders, one after another, as one local file. -nl ends each with a line end."""
     paths = [path for top, _ in shell.each(given.sources) for path, status in shell.below(top) if not is_folder(status)]
     if not shell.code:
         with open(_local(given.target), "wb") as file:
-            file.writelines(piece for path in paths for piece in shell.fs.stream(path))
+            file.writelines(piece for path in paths for piece in chain(shell.fs.stream(path), [b"\n"] * given.nl))
 
 
 @verb("append appendToFile", "SOURCES... TARGET")

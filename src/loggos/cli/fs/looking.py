@@ -5,6 +5,7 @@ from __future__ import annotations
 import fnmatch
 import posixpath
 import re
+import shutil
 import stat
 import sys
 from datetime import UTC, datetime
@@ -63,6 +64,14 @@ def _cat(shell: Shell, given: Any) -> None:
     _show(shell, given.paths)
 
 
+@verb("text", "PATHS...")
+def _text(shell: Shell, given: Any) -> None:
+    """As cat, and unpacked where a name ends as .gz or .bz2 do."""
+    for path, _ in shell.each(given.paths):
+        with shell.trying(path), shell.fs.open(path, compression="infer") as file:
+            shutil.copyfileobj(file, sys.stdout.buffer)
+
+
 @verb("head", "PATHS...")
 def _head(shell: Shell, given: Any) -> None:
     """The first kilobyte."""
@@ -90,28 +99,35 @@ def _stat(shell: Shell, given: Any) -> None:
         shell.say("".join(parts), {"path": path, **status})
 
 
-@verb("test", "[-e] [-d] [-f] [-s] [-z] PATH")
+@verb("test", "[-e] [-d] [-f] [-s] [-z] [-r] [-w] PATH")
 def _test(shell: Shell, given: Any) -> None:
-    """Exit with 0 if it exists. And is: -d a folder, -f a file, -s not empty, -z empty."""
+    """Exit with 0 if it exists. And is: -d a folder, -f a file, -s not empty, -z empty, -r readable, -w writable."""
     found = [status for _, status in shell.matches(given.path)]
     fails = [(given.f if is_folder(each) else given.d) or (given.z if each["length"] else given.s) for each in found]
     shell.code = int(not found or any(fails))
+    for path, _ in shell.matches(given.path) if given.r or given.w else ():
+        shell.api.get("CHECKACCESS", path, fsaction=f"{'-r'[given.r]}{'-w'[given.w]}-")
 
 
-@verb("du", "[-s] [-h] [--json] [PATHS...]")
+@verb("du", "[-s] [-h] [-v] [--json] [PATHS...]")
 def _du(shell: Shell, given: Any) -> None:
-    """Size, and size with all replicas. Of each entry; -s of the whole."""
+    """Size, and size with all replicas. Of each entry; -s of the whole. -v with a heading."""
+    if given.v:
+        shell.say("SIZE  DISK_SPACE_CONSUMED_WITH_ALL_REPLICAS  FULL_PATH_NAME")
     for top in shell.each(given.paths):
         for path, _ in [top] if given.s else shell.below(top[0]):
             with shell.trying(path):
                 sums = shell.api.get("GETCONTENTSUMMARY", path)
-                sizes = [f"{size_text(sums[name], given.h):<10}" for name in ("length", "spaceConsumed")]
+                sizes = [f"{size_text(sums[name], given.h):<7}" for name in ("length", "spaceConsumed")]
                 shell.say("  ".join([*sizes, path]), {"path": path, **sums})
 
 
-@verb("count", "[-q] [-h] [--json] PATHS...")
+@verb("count", "[-q] [-h] [-v] [--json] PATHS...")
 def _count(shell: Shell, given: Any) -> None:
-    """Folders, files and bytes. With -q first the quotas for names and space, each with what is left."""
+    """Folders, files and bytes. With -q first the quotas for names and space, each with what is left. -v with a heading."""
+    if given.v:
+        names = "QUOTA REM_QUOTA SPACE_QUOTA REM_SPACE_QUOTA " * given.q + "DIR_COUNT FILE_COUNT CONTENT_SIZE"
+        shell.say(" ".join([*[f"{name:>12}" for name in names.split()], "PATHNAME"]))
     for path, _ in shell.each(given.paths):
         sums, cells = shell.api.get("GETCONTENTSUMMARY", path), []
         quotas = (sums["quota"], sums["directoryCount"] + sums["fileCount"]), (sums["spaceQuota"], sums["spaceConsumed"])

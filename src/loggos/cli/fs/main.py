@@ -20,17 +20,28 @@ def _overview(program: str) -> str:
     return "\n".join([f"usage: {program} VERB [--help] [--cluster HOST:PORT] …", "", *lines, "", ending])
 
 
+def _verb_first(words: list[str]) -> list[str]:
+    """Of Hadoop's settings, `put` takes two; the others mean nothing here."""
+    if words[:1] == ["--cluster"] and words[2:] and words[2] != "--cluster":
+        return [*_verb_first(words[2:]), *words[:2]]
+    if not words or not words[0].startswith("-D"):
+        return words
+    setting, *rest = words[1:] or [""] if words[0] == "-D" else [words[0][2:], *words[1:]]
+    rest = _verb_first(rest)
+    is_taken = setting.startswith(("dfs.replication=", "dfs.blocksize=")) and rest and rest[0].lstrip("-") in VERBS["put"].names
+    return [*rest, setting.replace("dfs.", "--")] if is_taken else rest
+
+
 def main(words: list[str], program: str = "loggos fs") -> int:
-    if words[:1] == ["--cluster"]:
-        words = words[2:] + words[:2]
+    words = _verb_first(words)
     first = words[0].lstrip("-") if words else "help"
     name, *rest = [*_SPELLED.get(first, first).split(" "), *words[1:]]
     if name not in VERBS:
         is_asked = name in ("help", "h")
         print(
-            ("" if is_asked else f"there is no verb {name!r}\n") + _overview(program), file=sys.stdout if is_asked else sys.stderr
+            ("" if is_asked else f"{name}: Unknown command\n") + _overview(program), file=sys.stdout if is_asked else sys.stderr
         )
-        return 0 if is_asked else 2
+        return 0 if is_asked else 255 if program.startswith("hadoop") else 2
     given = VERBS[name].parser(f"{program} {name}").parse_intermixed_args(rest)
     named = [word.split("/")[2] for word in rest if word.startswith("loggos://") and name != "mirror"]
     shell = Shell(name, given.cluster or next(filter(None, named), ""), getattr(given, "json", False))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import errno
 import json
+import os
 import posixpath
 import re
 import sys
@@ -22,6 +23,7 @@ from loggos.client.files.webhdfs import Status
 
 Found = tuple[str, Status]
 _URL: Final = re.compile(r"(\w+)://([^/]*)(.*)")
+_CHOICE: Final = re.compile(r"\{([^{}]*)\}")
 _WORD: Final = re.compile(r"\[(-[\w-]+)(?: (\w+))?\]|(\[)?([A-Z]+)(\.\.\.)?\]?")
 
 
@@ -115,7 +117,8 @@ class Shell:
 
     def complain(self, error: OSError, path: str = "") -> None:
         self.code, path = 1, error.filename or path
-        print(f"{self.name}: " + (f"`{path}': " if path else "") + str(error.strerror or error), file=sys.stderr)
+        why = os.strerror(errno.EEXIST) if isinstance(error, FileExistsError) else str(error.strerror or error)
+        print(f"{self.name}: " + (f"`{path}': " if path else "") + why, file=sys.stderr)
 
     @contextmanager
     def trying(self, path: str) -> Iterator[None]:
@@ -130,7 +133,10 @@ class Shell:
         """A name that exists is itself, even if it could be a pattern."""
         if (status := self.api.look(path := self.path(text))) is not None:
             return [(path, status)]
-        return [(each, self.api.status(each)) for each in self.fs.glob(path)] if has_magic(path) else []
+        if choice := _CHOICE.search(path):
+            texts = [path[: choice.start()] + each + path[choice.end() :] for each in choice[1].split(",")]
+            return sorted({name: status for each in texts for name, status in self.matches(each)}.items())
+        return [(each, self.api.status(each)) for each in self.fs.glob(path.replace("[^", "[!"))] if has_magic(path) else []
 
     def each(self, texts: list[str], *, deep: bool = False) -> Iterator[Found]:
         for text in texts or ["."]:

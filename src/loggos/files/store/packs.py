@@ -18,6 +18,7 @@ from loggos.files.commands import Release, Reserve
 from loggos.files.errors import Kind, Refusal
 from loggos.files.limits import PACK_IDLE_MS, PLACING_MS
 from loggos.files.machine import Result
+from loggos.files.rounds import gap_s
 from loggos.files.sender import Sender, given
 from loggos.files.site import Site, settle
 from loggos.files.store.pieces import Sizes
@@ -100,7 +101,7 @@ class Packer:
         return self._pack
 
     async def _write(self, pack: Pipeline) -> None:
-        batch, size = list[_Small](), 0
+        batch, size, began_s = list[_Small](), 0, self._loop.time()
         while self._queue and size < self._sizes.packet:
             batch.append(self._queue.popleft())
             size += batch[-1].size
@@ -112,3 +113,5 @@ class Packer:
             change = small.naming(extents.one(pack.block, offset, small.size))
             settle(small.sent, self._sender.send(change, is_patient=False) if pack.is_whole else None)
             offset += small.size
+        if size < self._sizes.packet:
+            await asyncio.sleep(began_s + gap_s(len(batch) + len(self._queue)) - self._loop.time())

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from loggos.files.errors import Kind, Refusal
 from loggos.files.limits import HTTP_SILENCE_MS
-from loggos.files.namespace import paths, walks
+from loggos.files.namespace import checks, paths, walks
 from loggos.files.service import FileService
 from loggos.files.site import WEBHDFS, address_of, paced
 from loggos.files.webhdfs import attributes, changing, lacking, looking, operating, snapshots, transfers
@@ -95,6 +95,7 @@ class Door:
         if method != "GET" and ("lock" in call.given or "locktoken" in call.given):
             await self._fence(call)
         if by_id := _BY_ID.fullmatch(call.path):
+            checks.superuser(call.by, "findInode")
             call.path = paths.checked((await self._path_of(int(by_id[1]))).removesuffix("/") + (by_id[2] or "/"))
         return await operation(call)
 

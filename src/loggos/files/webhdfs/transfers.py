@@ -106,6 +106,8 @@ def _block_size(call: Call) -> int:
 
 async def create(call: Call) -> Reply:
     flags = call.words("createflag", _CREATE_FLAGS)
+    if "APPEND" in flags:
+        raise Refusal(Kind.UNSUPPORTED, "createflag=APPEND is not supported: use op=APPEND")
     overwrite, parents = call.flag("overwrite") or "OVERWRITE" in flags, call.flag("createparent", True)
     mode, unmasked = call.mode("permission", 0o644), call.mode("unmaskedpermission", None)
     creation = Creation(mode, replication(call), _block_size(call), overwrite, parents, unmasked)

@@ -7,6 +7,7 @@ careful attempt what is to blame (size u32, msgpack). Its stack goes to a file w
 from __future__ import annotations
 
 import faulthandler
+import gc
 import itertools
 import mmap
 import os
@@ -23,6 +24,7 @@ from loggos.jobs.records import Failure
 
 PULSE_BYTES: Final = 64 << 10
 PULSE: Final = struct.Struct("QI")
+_COLLECTED_AFTER: Final = 200_000  # objects: more than a block or a window makes, none of which is in a cycle
 
 
 def _end_with_parent(lifeline: int) -> None:
@@ -31,6 +33,7 @@ def _end_with_parent(lifeline: int) -> None:
 
 
 def main(socket: int, lifeline: int, pulse_file: int, stack_file: int) -> None:
+    gc.set_threshold(_COLLECTED_AFTER)
     from loggos.jobs.attempt import Attempt
 
     for descriptor in (socket, lifeline):

@@ -15,7 +15,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from enum import Enum
-from itertools import accumulate, chain
+from itertools import accumulate, chain, compress, repeat
 from typing import Any, Final
 from uuid import UUID
 from zlib import crc32
@@ -30,7 +30,8 @@ from loggos.jobs.records import JobError
 Combine = Callable[[list[Any]], Any]
 Partition = Callable[[Any, int], int]
 Columns = tuple[list[Any], list[Any]]
-_FOLDS: Final[dict[Any, Callable[[Any, Any], Any]]] = {sum: operator.add, min: min, max: max}
+_IN_ARROW: Final = (sum, min, max)
+_FEW: Final = 4  # partitions, for each of which a pass in C is quicker than one pass of the interpreter
 
 
 def stable(key: Any) -> bytes:
@@ -50,23 +51,40 @@ def stable(key: Any) -> bytes:
     raise JobError(f"{key!r:.80} cannot be a key: use text, bytes, numbers but NaN, dates, or tuples of these")
 
 
-def _ordered(keys: Iterable[Any]) -> list[Any]:
+def _ordered(items: Iterable[Any], key: Callable[[Any], Any] | None = None) -> list[Any]:
     try:
-        return sorted(keys)
+        return sorted(items, key=key)
     except TypeError as error:
         raise JobError(f"keys cannot be put in order ({error}): give keys of one kind, and no None among others") from None
 
 
-def _join(held: dict[Any, Any], later: dict[Any, Any], combine: Combine | None) -> None:
-    """Without a step of the interpreter for each key, unless the user's combiner needs one."""
-    both = list(filter(held.__contains__, later))
-    sides = map(held.__getitem__, both), map(later.__getitem__, both)
-    if combine is None or combine in _FOLDS:
-        folded = list(map(_FOLDS.get(combine, operator.iadd), *sides))
+def _join(held: dict[Any, Any], later: Iterable[tuple[Any, Any]], combine: Combine | None) -> None:
+    """In one pass: what this costs is a miss of the cache for each key."""
+    if not held:
+        held.update(later)
+    elif combine is sum:
+        get = held.get
+        for key, value in later:
+            held[key] = get(key, 0) + value
+    elif combine is None:
+        for key, values in later:
+            if (own := held.setdefault(key, values)) is not values:
+                own += values
     else:
-        folded = [combine([one, other]) for one, other in zip(*sides, strict=True)]
-    held.update(later)
-    held.update(zip(both, folded, strict=True))
+        for key, value in later:
+            held[key] = combine([held[key], value]) if key in held else value
+
+
+def _dealt(numbers: list[int], keys: list[Any], values: list[Any]) -> dict[int, Columns]:
+    parts: dict[int, Columns] = {number: ([], []) for number in dict.fromkeys(numbers)}
+    if len(parts) <= _FEW:
+        masks = {number: list(map(operator.eq, numbers, repeat(number))) for number in parts}
+        return {number: (list(compress(keys, mask)), list(compress(values, mask))) for number, mask in masks.items()}
+    for number, key, value in zip(numbers, keys, values, strict=True):
+        own, theirs = parts[number]
+        own.append(key)
+        theirs.append(value)
+    return parts
 
 
 class Collector:
@@ -102,15 +120,15 @@ class Collector:
 
     def take_table(self, table: Any) -> None:
         """Arrow's, of keys and values."""
-        if self._combine not in _FOLDS:
+        if self._combine not in _IN_ARROW:
             self.take([zip(table[0].to_pylist(), table[1].to_pylist(), strict=True)])
             return
-        self._tables.append(arrow().table({"key": table[0], "value": table[1]}))
+        self._tables.append(arrow().Table.from_arrays(table.columns, ["key", "value"]))
         self._bytes += 3 * table.nbytes
         self._keep({})
 
     def _keep(self, block: dict[Any, Any]) -> None:
-        _join(self._held, block, self._combine)
+        _join(self._held, block.items(), self._combine)
         if self._bytes + PAIR_BYTES * len(self._held) > self._attempt.settings.spill_bytes:
             self.spill()
 
@@ -119,21 +137,19 @@ class Collector:
             how = self._combine.__name__
             whole = arrow().concat_tables(self._tables, promote_options="permissive")
             table = whole.group_by("key", use_threads=False).aggregate([("value", how)]).sort_by("key")
-            self._write(_ordered(table["key"].to_pylist()), table[f"value_{how}"].to_pylist())
-        keys = _ordered(self._held)
-        self._write(keys, list(map(self._held.__getitem__, keys)))
+            self._write(table["key"].to_pylist(), table[f"value_{how}"].to_pylist(), not table["key"].null_count)
+        self._write(list(self._held), list(self._held.values()), False)
         self._held, self._tables, self._bytes = {}, [], 0
 
-    def _write(self, keys: list[Any], values: list[Any]) -> None:
-        parts: dict[int, Columns] = defaultdict(lambda: ([], []))
-        for number, key, value in zip(self._partitions(keys), keys, values, strict=True):
-            own_keys, own_values = parts[number]
-            own_keys.append(key)
-            own_values.append(value)
-        for number, columns in parts.items():
-            if number not in range(count := self._attempt.task.plan.reducers):
-                raise JobError(f"partition gave {number!r:.80} for {columns[0][0]!r:.80}: give a number from 0 to {count - 1}")
-            self._attempt.spill(int(number), self._frames(*columns))
+    def _write(self, keys: list[Any], values: list[Any], is_sorted: bool) -> None:
+        count = self._attempt.task.plan.reducers
+        for number, (own, theirs) in _dealt(self._partitions(keys), keys, values).items():
+            if number not in range(count):
+                raise JobError(f"partition gave {number!r:.80} for {own[0]!r:.80}: give a number from 0 to {count - 1}")
+            if not is_sorted:
+                order = _ordered(range(len(own)), own.__getitem__)
+                own, theirs = list(map(own.__getitem__, order)), list(map(theirs.__getitem__, order))
+            self._attempt.spill(int(number), self._frames(own, theirs))
 
     def _partitions(self, keys: list[Any]) -> list[int]:
         count = self._attempt.task.plan.reducers
@@ -168,9 +184,9 @@ class _Head:
             self.keys, self._values, self._low = self.keys + keys, self._values + values, len(keys) // 2
         return bool(self.keys)
 
-    def up_to(self, bound: Any) -> dict[Any, Any]:
+    def up_to(self, bound: Any) -> Iterator[tuple[Any, Any]]:
         end = len(self.keys) if self.keys[-1] == bound else bisect_right(self.keys, bound)
-        taken = dict(zip(self.keys[:end], self._values, strict=False))
+        taken = zip(self.keys[:end], self._values[:end], strict=True)
         del self.keys[:end], self._values[:end]
         return taken
 
@@ -182,5 +198,4 @@ def merged(runs: list[Run], secret: bytes, combine: Combine | None) -> Iterator[
         bound, window = _ordered({head.keys[-1] for head in heads})[0], dict[Any, Any]()
         for head in heads:
             _join(window, head.up_to(bound), combine)
-        keys = _ordered(window)
-        yield list(zip(keys, map(window.__getitem__, keys), strict=True))
+        yield _ordered(window.items(), operator.itemgetter(0))

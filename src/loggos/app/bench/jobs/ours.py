@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterator
 from typing import Any
 
@@ -30,5 +31,6 @@ class batches:
         import pyarrow as pa
         import pyarrow.compute as pc
 
-        words = pc.ascii_split_whitespace(pa.array([block.strip()], pa.string())).flatten()
-        return pa.RecordBatch.from_struct_array(words.value_counts()) if block.strip() else None
+        block = block.strip()
+        text = pa.StringArray.from_buffers(1, pa.py_buffer(struct.pack("ii", 0, len(block))), pa.py_buffer(block))  # no copy
+        return pa.RecordBatch.from_struct_array(pc.ascii_split_whitespace(text).values.value_counts()) if block else None

@@ -1,0 +1,45 @@
+"""A round through the cell or to the disks costs every node the same, however many requests share it. So where many come, rounds
+are kept a little apart; a client that is alone never waits."""
+
+from __future__ import annotations
+
+import asyncio
+
+from loggos.base.ids import Index
+from loggos.base.ports import Log
+from loggos.files.limits import ROUND_GAP_MS, ROUND_GAP_MS_MAX
+from loggos.files.site import settle
+
+
+def gap_s(sharers: int) -> float:
+    """From the beginning of a round that so many shared to that of the next."""
+    return min((sharers - 1) * ROUND_GAP_MS, ROUND_GAP_MS_MAX) / 1000
+
+
+class Barriers:
+    """Read barriers, one at a time. Who comes while one is out waits for the next, which begins after he came."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, log: Log) -> None:
+        self._loop, self._log = loop, log
+        self._waiting: list[asyncio.Future[bool]] = []
+        self._is_busy = False
+
+    def next(self) -> asyncio.Future[bool]:
+        """Gives whether it was passed."""
+        self._waiting.append(passed := self._loop.create_future())
+        if not self._is_busy:
+            self._is_busy = True
+            self._loop.call_soon(self._begin)
+        return passed
+
+    def _begin(self) -> None:
+        sharers, self._waiting, began_s = self._waiting, [], self._loop.time()
+
+        def done(index: Index | None) -> None:
+            for each in sharers:
+                settle(each, index is not None)
+            self._loop.call_at(began_s + gap_s(len(sharers) + len(self._waiting)), self._begin)
+
+        self._is_busy = bool(sharers)
+        if sharers:
+            self._log.read_barrier(done)

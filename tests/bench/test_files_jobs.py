@@ -1,0 +1,14 @@
+"""The benchmarks of files and jobs run, and their results are right."""
+
+import json
+
+import pytest
+
+from loggos.app.bench.main import main
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(("name", "part"), [("files", "files"), ("jobs", "Sort of 10 MB")])
+def test_a_hundredth_without_peers(name, part, capsys):
+    assert main([name, "--peer", "none", "--percent", "1", "--repeats", "1", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)[part]["Loggos"]

@@ -1,0 +1,60 @@
+"""`loggos fs` where it is more than `hdfs dfs`; the rest is held to Hadoop's own in tests/interop/files."""
+
+import json
+
+import pytest
+
+from loggos.base.errors import ClientError
+from loggos.cli.fs.main import main
+from loggos.cli.fs.shell import VERBS
+from tests.client.files.servers import cell, top
+from tests.jobs.kit import tree
+
+__all__ = ["cell", "top"]
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture
+def fs(cell, capsys):
+    def run(words, code=0):
+        found, said = main([*words.split(), "--cluster", cell.hosts]), "".join(capsys.readouterr())
+        assert found == code, said
+        return said
+
+    return run
+
+
+def test_every_verb_has_its_help():
+    assert all(each.usage in each.parser(name).format_help() for name, each in VERBS.items())
+
+
+def test_a_mirror_there_and_back_copies_only_what_differs(fs, top, tmp_path):
+    (here := tmp_path / "here").joinpath("empty").mkdir(parents=True)
+    for name in ("a[1]", "a1", "c"):
+        (here / name).write_bytes(name.encode() * 600_000)
+    there = f"mirror --json {here} loggos://{top}"
+    assert json.loads(fs(there)) == {"copied": 3, "same": 0, "deleted": 0}
+    (here / "c").write_bytes(b"d" * 600_000)
+    (here / "a[1]").unlink()
+    assert fs(f"{there} --delete --dry-run") == fs(f"{there} --delete") == '{"copied": 1, "same": 1, "deleted": 1}\n'
+    fs(f"mirror loggos://{top} {tmp_path}/back")
+    fs(f"get {top} {tmp_path}/got")
+    assert tree(tmp_path / "back") == tree(tmp_path / "got") == tree(here) and (tmp_path / "back/empty").is_dir()
+    assert "No such file" in fs(f"mirror --delete {here}/absent loggos://{top}", 1)
+    with pytest.raises(ClientError, match="lies in the other"):
+        fs(f"mirror {here} {here}/empty")
+
+
+def test_snapshots_and_quotas(fs, top):
+    for words in ("touch {0}/a", "snapshot allow {0}", "snapshot create {0} s", "mv {0}/a {0}/b", "quota --names 2 {0}"):
+        fs(words.format(top))
+    assert fs(f"snapshot diff {top} s") == "M\t.\nR\t./a -> ./b\n" and fs(f"snapshot ls {top}") == f"{top}/.snapshot/s\n"
+    assert "quota" in fs(f"mkdir {top}/c", 1) and fs(f"count -q {top}").split()[:4] == ["2", "0", "none", "inf"]
+
+
+def test_the_health_of_the_cluster(fs):
+    assert "/ is healthy" in fs("fsck") and "balanced" in fs("balance") and "begun" in fs("scrub") and "Available" in fs("df -h")
+    fs("maintenance 1")
+    assert "maintenance" in fs("nodes") and "stores no files" in fs("decommission 9", 1)
+    fs("recommission 1")
+    assert json.loads(fs("nodes --json"))[0]["mode"] == "service"

@@ -1,0 +1,114 @@
+"""The same bytes and counters inline, on processes, and on a Dask cluster that was started by itself and loses its processes."""
+
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+import loggos
+from loggos.app.clusters import free_base_port
+from loggos.app.processes import child_environment
+from loggos.jobs.ledger.entries import Began
+from tests.interop.cluster import eventually, pythonpath, refused
+from tests.jobs.kit import THREE, outcome, same, words
+
+pytestmark = [pytest.mark.process, pytest.mark.interop]
+
+
+class DaskCluster:
+    def __init__(self, folder):
+        self.folder, self.port, self.processes = folder, free_base_port(), []
+        self.engine = f"dask://127.0.0.1:{self.port}"
+
+    def start(self):
+        self._spawn("scheduler", "--port", str(self.port))
+        for _ in range(2):
+            self._spawn("worker", f"127.0.0.1:{self.port}", "--nthreads=1", "--no-nanny", f"--local-directory={self.folder}")
+        eventually("the scheduler listens", lambda: not refused(("127.0.0.1", self.port)))
+
+    def _spawn(self, *words):
+        command = [sys.executable, "-m", "dask", *words, "--host=127.0.0.1", "--no-dashboard", "--dashboard-address=127.0.0.1:0"]
+        environment = child_environment() | {"PYTHONPATH": pythonpath(Path(__file__).parents[2])}
+        self.processes.append(subprocess.Popen(command, env=environment, cwd=self.folder))
+
+    def kill(self):
+        for process in self.processes:
+            process.kill()
+            process.wait()
+        self.processes = []
+
+
+@pytest.fixture(scope="module")
+def dask(tmp_path_factory):
+    cluster = DaskCluster(tmp_path_factory.mktemp("dask"))
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.kill()
+
+
+@pytest.mark.parametrize("name", THREE)
+def test_all_engines_agree(name, dask):
+    expected = outcome(THREE[name], "inline")
+    for number, engine in enumerate(("local", dask.engine, f"{dask.engine}?shuffle=files")):
+        assert outcome(THREE[name], f"out{number}", engine=engine) == expected, engine
+
+
+@pytest.mark.parametrize(("job", "reducers"), [(words, 1), (words, 5), (same, 0)])
+def test_dask_with_one_split_and_with_empty_partitions(job, reducers, dask):
+    Path("one").write_text("word")
+    assert outcome(job, "out", "one", reducers=reducers, engine=dask.engine) == outcome(job, "inline", "one", reducers=reducers)
+
+
+def test_a_failure_comes_out_of_dask_with_its_record(dask):
+    wrong = loggos.job(type("wrong", (), {"map": lambda self, line: [(1 / len(line), 1)], "combine": sum}))
+    with pytest.raises(loggos.JobError, match=r"1-m-\d+: ZeroDivisionError.*\nrecord \d+ "):
+        outcome(wrong, "out", engine=dask.engine, attempts=1)
+
+
+def held_up(here, gate):
+    """A step whose reducers say who they are, and wait until the gate is open."""
+
+    class waits:
+        def reduce(self, key, values):
+            import os
+
+            while not (here / gate).exists():
+                (here / f"{gate}.{os.getpid()}").touch()
+                time.sleep(0.02)
+            self.count(gate)
+            return [(key, value) for value in values]
+
+    return loggos.job(waits)
+
+
+@pytest.mark.parametrize(
+    ("name", "shuffle"),
+    [
+        pytest.param(name, shuffle, marks=[] if (name, shuffle) == ("two steps", "p2p") else pytest.mark.full)
+        for name in THREE
+        for shuffle in ("p2p", "files")
+    ],
+)
+def test_a_dask_worker_and_then_the_scheduler_are_killed(name, shuffle, dask, here):
+    job, entries = THREE[name].then(held_up(here, "first")).then(held_up(here, "second")), []
+    with ThreadPoolExecutor(1) as thread:
+        engine = f"{dask.engine}?shuffle={shuffle}"
+        running = thread.submit(outcome, job, "out", engine=engine, told=lambda entry, _: entries.append(entry))
+        try:
+            pid = int(eventually("a reducer waits", lambda: list(here.glob("first.*")), 120)[0].suffix[1:])
+            next(process for process in dask.processes if process.pid == pid).kill()
+            (here / "first").touch()
+            eventually("the last step runs", lambda: list(here.glob("second.*")), 120)
+            entries.clear()
+            dask.kill()
+        finally:
+            (here / "first").touch()
+            (here / "second").touch()
+        dask.start()
+        assert running.result() == outcome(job, "inline")
+    assert {entry.task[0] for entry in entries if isinstance(entry, Began)} == {str(len(job.stages))}

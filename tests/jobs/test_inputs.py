@@ -1,0 +1,111 @@
+"""Input as people save it."""
+
+import bz2
+import gzip
+import json
+import lzma
+from pathlib import Path
+
+import pytest
+
+import loggos
+from loggos.jobs.inputs.text import lines
+from loggos.jobs.records import Range
+from tests.jobs.kit import outcome, same, text
+
+TEXT = "größe\x0cone\n\ntwo\u2028 words\nlast\n"
+ROWS = [{"name": "Zoë, A", "size": "1"}, {"name": "two\nlines", "size": "2"}]
+CSV = 'name,size\n"Zoë, A",1\n"two\nlines",2\n'
+
+
+def read(content, job=same, **options):
+    Path("file").write_bytes(content if isinstance(content, bytes) else content.encode())
+    outcome(job, "out", "file", **{"split_bytes": 16, "attempts": 1, **options})
+    return [json.loads(line) for line in text("out").split("\n")[:-1]]
+
+
+@pytest.mark.parametrize("content", [b"\xef\xbb\xbfa\r\n\r\nbcd\nefghijk", b"\n\n\n", b"abc\n", b"a"])
+def test_every_line_is_in_one_range_wherever_the_file_is_cut(content, here):
+    (file := here / "file").write_bytes(content)
+    size, expected = len(content), content.decode("utf-8-sig").splitlines()
+    for step in range(1, size + 1):
+        ranges = [Range(str(file), str(file), at, min(at + step, size), size) for at in range(0, size, step)]
+        assert b"".join(block for each in ranges for block in lines(each, "")).decode().splitlines() == expected
+
+
+SAVED = {
+    **{name: TEXT.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-be", "utf-32")},
+    **{module.__name__: module.compress(TEXT.encode()) for module in (gzip, bz2, lzma)},
+    "crlf": TEXT.replace("\n", "\r\n"), "cr": TEXT.replace("\n", "\r"), "no end": TEXT[:-1],
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("how", SAVED)
+def test_text_is_the_same_however_it_was_saved(how):
+    assert read(SAVED[how]) == TEXT.split("\n")[:-1]
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        CSV,
+        'sep=;\r\nname;size\r\nZoë, A;1\r\n"two\nlines";2',
+        'name\tsize\nZoë, A\t1\n\n\t\n"two\nlines"\t2\n'.encode("utf-16"),
+        "Sizes of 2025,\n\n" + CSV,
+        'name, size,\n"Zoë, A", 1,\n"two\nlines", 2,\n',
+    ],
+    ids=range(5),
+)
+def test_csv_in_any_dialect(content):
+    assert read(content, format="csv") == ROWS
+
+
+def test_an_encoding_that_is_named():
+    assert read(CSV.encode("cp1252"), format="csv", encoding="cp1252") == ROWS
+
+
+@pytest.mark.parametrize(
+    ("content", "format", "said"),
+    [
+        (b"gr\xf6\xdfe\n", "text", "--encoding cp1252"),
+        (gzip.compress(TEXT.encode())[:-9], "text", "cut off"),
+        (bytes(100), "text", "is no text"),
+        (b"[\n1]", "jsonl", "each line must be a whole value"),
+        (b"a,b\n1,2\n1,2\n3\n", "csv", "1 fields"),
+        (b'a,b\n1,"2\n3,4\n', "csv", "a quoted field"),
+        (b"a,a\n1,2\n", "csv", "several columns"),
+        (b"abcde", "records:2", "1 bytes of a record"),
+        (b"a,b\n1,2\n3,4\n", "parquet", "no Parquet file"),
+    ],
+    ids=range(9),
+)
+def test_what_cannot_be_read_says_why(content, format, said):
+    with pytest.raises(loggos.JobError, match=said):
+        read(content, format=format)
+
+
+@loggos.job
+class largest:
+    combine, output = max, "jsonl"
+
+    def map_batch(self, batch):
+        return batch.select(["kind", "n"])
+
+
+@pytest.mark.parametrize("job", [same, largest])
+@pytest.mark.parametrize("format", ["parquet", "jsonl"])
+def test_tables_as_records_and_in_batches(format, job):
+    import pandas as pd
+
+    frame = pd.DataFrame({"n": range(100), "kind": ["a", "b"] * 50})
+    content = frame.to_parquet(row_group_size=7) if format == "parquet" else frame.to_json(orient="records", lines=True) + "\n"
+    found = read(content, job, format=format, split_bytes=1_000, reducers=1)
+    assert found == (frame.to_dict("records") if job is same else [["a", 98], ["b", 99]])
+
+
+def test_hidden_files_are_left_out_unless_they_are_named():
+    for name in ("d[1]/x", "d[1]/deep/y", "d[1]/_logs/z", "d[1]/.x.crc"):
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(name[-1])
+    outcome(same, "out", ["d[1]", "d[1]/_logs", "d*/x"])
+    assert text("out").split() == ['"y"', '"x"', '"z"', '"x"']

@@ -1,0 +1,96 @@
+"""Jobs on every kind of file system, on topics, and with their ledger in a cell that is killed with them."""
+
+import getpass
+import subprocess
+import sys
+from pathlib import Path
+
+import fsspec
+import pytest
+
+import loggos
+from loggos.app.processes import child_environment
+from loggos.jobs.ledger.entries import Began, Planned
+from loggos.testing import start_cluster
+from tests.interop.cluster import eventually
+from tests.jobs.kit import THREE, command, counted, outcome, same, text, words
+
+pytestmark = pytest.mark.process
+
+
+def upload(url):
+    fs, top = fsspec.url_to_fs(url)
+    fs.makedirs(f"{top}/in", exist_ok=True)
+    for path in Path("in").iterdir():
+        fs.pipe_file(f"{top}/in/{path.name}", path.read_bytes())
+    return fs, top
+
+
+@pytest.mark.parametrize("scheme", ["file", "memory", "loggos", "webhdfs", pytest.param("hdfs", marks=pytest.mark.full)])
+def test_the_same_on_every_file_system(scheme, cell, top, here, request):
+    web = cell.webhdfs[0].replace("http://", f"{getpass.getuser()}@")
+    url = f"{scheme}://" + {"file": str(here), "loggos": cell.hosts, "webhdfs": web}.get(scheme, "") + top
+    url = request.getfixturevalue("hdfs").rpc + top if scheme == "hdfs" else url
+    fs, path = upload(url)
+    for number, job in enumerate(THREE.values()):
+        assert outcome(job, f"{url}/{number}", f"{url}/in", engine="local") == outcome(job, f"plain{number}")
+    assert len(fs.ls(path)) == 4
+
+
+def test_a_pinned_job_reads_what_was_there_at_its_start(cell, top):
+    fs, _ = upload(url := f"loggos://{cell.hosts}{top}")
+    change = lambda entry, state: isinstance(entry, Planned) and fs.rm(f"{top}/in/*")
+    outcome(words, "out", f"{url}/in/?", snapshot=True, told=change)
+    assert sorted(text("out").splitlines()) == counted() and fs.ls(f"{top}/in/.snapshot") == []
+
+
+def test_a_kill_takes_the_folder_away_from_the_running_attempt(cell, top):
+    fs, _ = upload(url := f"loggos://{cell.hosts}{top}")
+    kill = lambda entry, state: isinstance(entry, Began) and command("job", "kill", state.spec.id)
+    with pytest.raises(loggos.JobError, match="was killed"):
+        outcome(words, f"{url}/out", f"{url}/in", told=kill)
+    assert fs.ls(top) == [f"{top}/in"]
+
+
+def test_a_range_of_a_topic(cell):
+    with cell.connect() as cluster:
+        cluster.topic("numbers", dict).send_all({"n": number} for number in range(50))
+    outcome(same, "out", ["topic://numbers?from=5&to=30", "topic://numbers?from=48"], format="jsonl", cluster=cell.hosts)
+    assert text("out").split() == [f'{{"n":{number}}}' for number in (*range(5, 30), 48, 49)]
+
+
+WAITING = """
+import os, time, loggos
+
+@loggos.job
+class words:
+    def map_keys(self, line):
+        assert not os.path.exists("open"), "a committed task is done again"
+        return line.split()
+
+    def reduce(self, word, counts):
+        while not os.path.exists("open"):
+            open("waits", "w").close()
+            time.sleep(0.02)
+        yield word, sum(counts)
+"""
+
+
+def test_a_job_goes_on_after_its_coordinator_and_the_whole_cluster_were_killed(here):
+    Path("job.py").write_text(WAITING)
+    with start_cluster(3, files=True) as cluster:
+        upload(url := f"loggos://{cluster.hosts}/w")
+        words = f"-m loggos job run job.py --input {url}/in --output {url}/out --id j".split()
+        with subprocess.Popen([sys.executable, *words], env=child_environment()) as coordinator:
+            try:
+                eventually("it reduces", Path("waits").exists)
+            finally:
+                coordinator.kill()
+        cluster.faults.kill(1, 2, 3)
+        cluster.faults.heal()
+        Path("open").touch()
+        stranger = {"LOGGOS_JOBS": str(here / "other"), "LOGGOS_CLUSTER": cluster.hosts}
+        assert "not written with your key" in command("job", "retry", "j", code=2, **stranger)
+        assert "1 of 2 tasks" in command("job", "show", "j", **stranger)
+        command("job", "retry", "j")
+        assert text(f"{url}/out").splitlines() == counted()

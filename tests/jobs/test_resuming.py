@@ -1,0 +1,184 @@
+"""Coordinators and workers die, and the job is killed or taken over, at every step: before and after each entry of the ledger,
+and after each file that is moved into the output. Attempts end in an order that a seed picks, some twice. Then the planted
+bugs."""
+
+import random
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from loggos.jobs.attempt import Attempt
+from loggos.jobs.coordinator import Coordinator, Stopped, clean_up, kill
+from loggos.jobs.engines import Engine
+from loggos.jobs.ledger.entries import Began, Committed, State
+from loggos.jobs.ledger.ledger import Ledger
+from loggos.jobs.places import Folder
+from loggos.jobs.publishing import Publisher
+from loggos.jobs.records import Failure, JobError, Settings, Spec
+from loggos.jobs.scheduler import key_of
+from tests.jobs.kit import outcome, tree, two_steps
+
+SETTINGS = {"split_bytes": 4_000, "reducers": 2, "attempts": 50}
+
+
+class Died(BaseException):
+    """No coordinator catches it."""
+
+
+class Unruly(Engine):
+    """Three workers, which die before or after their work, or take so long that they get a rival."""
+
+    def __init__(self, seed):
+        self.chance, self.running, self.clock = random.Random(seed), [], count(step=4)
+
+    def now_s(self):
+        return next(self.clock)
+
+    def free(self):
+        return [("", ())] * (3 - len(self.running))
+
+    def start(self, task, worker):
+        self.running.append(task)
+        return ""
+
+    def wait(self, seconds):
+        if not self.running or self.chance.random() < 0.6:
+            return []
+        task, fate = self.running.pop(self.chance.randrange(len(self.running))), self.chance.random()
+        result = Attempt(task).run() if fate > 0.1 else None
+        return [(key_of(task), result if fate > 0.2 else Failure("killed", task.name, is_death=True))]
+
+    def stop(self, key):
+        """It comes to its end all the same."""
+
+    def close(self):
+        pass
+
+
+class Trial:
+    """One job whose step number `at` is struck. It is its own book."""
+
+    def __init__(self, at, strike, scheme, coordinator, state):
+        self.entries, self.written, self.steps, self.at, self.strike = [], [], 0, at, strike
+        self.is_killed, trial, top = False, self, Path.cwd()
+        self.spec = Spec("j", "", (), (f"{top}/in/a",), f"{scheme}{top}/out{at}", f"{top}/work{at}", Settings(**SETTINGS))
+
+        class Watched(Folder):
+            def move(self, *where):
+                super().move(*where)
+                trial.step()
+
+        class Struck(coordinator):
+            def publish(self, publisher):
+                super().publish(Publisher(Watched(trial.spec.work), Folder(trial.spec.output), self._planner.outputs()))
+
+        self.coordinator, self.ledger = Struck, type("Own", (Ledger,), {"STATE": state})
+
+    def step(self):
+        self.steps += 1
+        if self.steps == self.at:
+            self.strike(self)
+
+    def read(self, job, first):
+        return self.entries[first:]
+
+    def write(self, job, place, data):
+        self.step()
+        if is_next := place == len(self.entries):
+            self.entries.append(data)
+            self.step()
+        return is_next
+
+    def run(self):
+        with suppress(Died, Stopped):
+            self.coordinator(self.ledger(self, "j"), self.spec, two_steps.whole, Unruly(self.steps)).run()
+
+    def history(self):
+        told = []
+        type("Reading", (Ledger,), {"STATE": type("All", (), {"apply": told.append})})(self, "j")
+        return told
+
+
+def die(trial):
+    assert not Folder(trial.spec.output).has() or "_SUCCESS" in tree(trial.spec.output) or "memory" in trial.spec.output
+    raise Died
+
+
+def take_over(trial):
+    trial.run()
+
+
+def kill_and_die(trial):
+    """Whoever kills it does not get to remove its folder."""
+    with suppress(JobError):
+        kill(Ledger(trial, "j"))
+        trial.is_killed = True
+
+
+def kill_whole(trial):
+    kill_and_die(trial)
+    if trial.is_killed:
+        clean_up(trial.spec)
+
+
+def faults(strike, scheme="", coordinator=Coordinator, state=State):
+    expected = outcome(two_steps, "plain", "in/a", **SETTINGS)
+    for at in count(2):
+        trial = Trial(at, strike, scheme, coordinator, state)
+        trial.run()
+        trial.run()
+        committed = set()
+        for entry in trial.history():
+            if isinstance(entry, Began) and entry.task in committed:
+                yield "a committed task is done again"
+            committed |= {entry.task} if isinstance(entry, Committed) else set()
+        if trial.is_killed and Folder(trial.spec.output).has():
+            yield "a killed job has an output"
+        if not trial.is_killed and (tree(trial.spec.output), trial.ledger(trial, "j").state.counters()) != expected:
+            yield "output or counters differ"
+        if Path(trial.spec.work).exists():
+            yield "its folder is left"
+        if trial.steps < at:
+            assert at > 40
+            return
+
+
+@pytest.mark.parametrize(
+    "strike", [die, kill_whole, *[pytest.param(each, marks=pytest.mark.full) for each in (take_over, kill_and_die)]]
+)
+@pytest.mark.parametrize("scheme", ["", "memory://"], ids=["by one rename", "file by file"])
+def test_at_every_step(strike, scheme):
+    assert list(faults(strike, scheme)) == []
+
+
+class PublishesThoughKilled(Coordinator):
+    def publish(self, publisher):
+        if not self._state.is_decided:
+            publisher.prepare()
+            publisher.publish()
+            self._state.is_decided = True
+        super().publish(publisher)
+
+
+class ForgetsCommits(Coordinator):
+    def is_left(self, task):
+        return True
+
+
+class CountsEveryAttempt(State):
+    def counters(self):
+        return {name: number * self.attempts // max(len(self.commits), 1) for name, number in super().counters().items()}
+
+
+@pytest.mark.parametrize(
+    ("strike", "broken", "found"),
+    [
+        (kill_and_die, {"coordinator": PublishesThoughKilled}, "a killed job has an output"),
+        (die, {"coordinator": ForgetsCommits}, "a committed task is done again"),
+        (die, {"state": CountsEveryAttempt}, "output or counters differ"),
+    ],
+)
+def test_planted_bugs_are_found(strike, broken, found):
+    assert found in faults(strike, **broken)

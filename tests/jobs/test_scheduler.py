@@ -1,0 +1,30 @@
+"""Who gets which attempt."""
+
+from loggos.jobs.records import MAP, Failure, Plan, Range, Settings, Task
+from loggos.jobs.scheduler import Scheduler, key_of
+
+
+def scheduler(hosts, **settings):
+    plans = [Plan(((Range("", "", 0, 1, hosts=(host,)),),), 1) for host in hosts]
+    return Scheduler([Task(None, b"", b"", 0, 0, True, MAP, *each) for each in enumerate(plans)], Settings(**settings))
+
+
+def test_a_worker_gets_what_lies_on_its_host_and_else_anything():
+    tasks = scheduler("aab")
+    assert [tasks.next("b", 0).number for _ in range(3)] == [2, 0, 1] and tasks.next("b", 100) is None
+
+
+def test_a_straggler_gets_one_rival_and_the_first_to_end_wins():
+    tasks = scheduler("aa")
+    quick, slow = tasks.next("", 0), tasks.next("", 0)
+    tasks.done(key_of(quick), 5)
+    assert tasks.next("", 9) is None
+    rival = tasks.next("", 11)
+    assert tasks.next("", 100) is None and tasks.done(key_of(rival), 100) == [key_of(slow)]
+    assert not tasks.counts(key_of(slow)) and not tasks.left
+
+
+def test_what_may_pass_is_waited_for_and_attempts_are_counted():
+    tasks = scheduler("a", attempts=2)
+    assert tasks.failed(key_of(tasks.next("", 0)), Failure("", is_passing=True), 0) and tasks.next("", 0.5) is None
+    assert not tasks.failed(key_of(tasks.next("", 1)), Failure(""), 1) and not tasks.left

@@ -1,0 +1,125 @@
+"""Scripts and mrjob jobs that were written for Hadoop."""
+
+import gzip
+import json
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import loggos
+from loggos.app.processes import child_environment
+from loggos.jobs.streaming import parsed
+from tests.jobs.kit import command, counted, text, tree
+
+pytestmark = pytest.mark.process
+LIB = "org.apache.hadoop.mapred.lib"
+
+
+def stream(content, options):
+    Path("lines").write_text(content)
+    job, inputs, output, settings = parsed(["-input", "lines", "-output", "out", *shlex.split(options)])
+    return job.run(inputs, output, engine="inline", **settings)
+
+
+def test_keys_of_several_fields_are_partitioned_and_compared_by_some():
+    stream(
+        "a.2.x\nb.1.y\na.10.z\nd.1\n",
+        f"-D stream.map.output.field.separator=. -D stream.num.map.output.key.fields=2 -Dmap.output.key.field.separator=. "
+        f"-D mapreduce.partition.keypartitioner.options=-k1,1 -partitioner {LIB}.KeyFieldBasedPartitioner -numReduceTasks 7 "
+        f"-D mapreduce.job.output.key.comparator.class={LIB}.KeyFieldBasedComparator "
+        "-D 'mapreduce.partition.keycomparator.options=-k1,1r -k2,2nr' -mapper cat -reducer cat",
+    )
+    assert "a.10\tz\na.2\tx\n" in text("out") and "d.1\t\n" in text("out") and len(tree("out")) == 8
+
+
+def test_a_mapper_has_its_environment_and_need_not_read():
+    options = "-mapper 'printenv A my_name mapreduce_map_input_file' -cmdenv A=1 -D my.name=2 -D mapred.output.compress=true"
+    stream("x\n" * 200_000, f"{options} -reducer NONE")
+    assert gzip.decompress(tree("out")["part-00000.gz"]).decode() == f"1\t\n2\t\n{Path('lines').absolute()}\t\n"
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        ("""-mapper "sh -c 'echo oh no >&2; exit 3'" """, "status 3\noh no"),
+        ("-mapper no-such.py", "ship a script"),
+        ("-mapper python map.py", "quotation marks"),
+        ("-inputformat SequenceFileInputFormat", "not supported"),
+        ("-reducer aggregate", "Java class"),
+    ],
+)
+def test_what_fails_says_why(options, said):
+    with pytest.raises(loggos.JobError, match=said):
+        stream("x", options)
+
+
+SCRIPT = r"""
+set -e
+printf '#!/bin/sh\necho reporter:counter:own,maps,1 >&2\nawk %s\n' "'{for (i = 1; i <= NF; i++) print \$i \"\\t1\"}'" > map.sh
+echo '{n[$1] += $2} END {for (word in n) print word "\t" n[word]}' > sum.awk
+hadoop fs -mkdir -p texts
+hdfs dfs -put in/* texts
+hadoop jar "$HADOOP_HOME"/share/hadoop/tools/lib/hadoop-streaming-*.jar -D mapreduce.job.reduces=2 -files map.sh,sum.awk \
+    -input texts -output counts -mapper map.sh -combiner 'awk -f sum.awk' -reducer 'awk -f sum.awk'
+hadoop fs -test -e counts/_SUCCESS
+hadoop fs -cat 'counts/part-*'
+"""
+MRJOB = """
+from mrjob.job import MRJob
+from mrjob.step import MRStep
+
+class Commonest(MRJob):
+    SORT_VALUES = True
+
+    def words(self, _, line):
+        self.increment_counter("own", "lines")
+        for word in line.split():
+            yield word, 1
+
+    def add(self, word, counts):
+        yield word, sum(counts)
+
+    def turn(self, word, counts):
+        yield None, (sum(counts), word)
+
+    def most(self, _, pairs):
+        yield max(pairs)
+
+    def steps(self):
+        return [MRStep(mapper=self.words, combiner=self.add, reducer=self.turn), MRStep(reducer=self.most)]
+
+if __name__ == "__main__":
+    Commonest.run()
+"""
+
+
+@pytest.fixture
+def with_hadoop(cell, here):
+    command("hadoop", "install", "hadoop")
+    path = os.pathsep.join([f"{here}/hadoop/bin", os.path.dirname(sys.executable), os.environ["PATH"]])
+    environment = child_environment() | {"HADOOP_HOME": f"{here}/hadoop", "PATH": path, "LOGGOS_CLUSTER": cell.hosts}
+
+    def run(*words):
+        done = subprocess.run(words, env=environment, capture_output=True, encoding="utf-8", check=False)
+        assert done.returncode == 0, done.stderr
+        return done
+
+    return run
+
+
+def test_a_streaming_script(with_hadoop):
+    done = with_hadoop("sh", "-c", SCRIPT)
+    assert sorted(done.stdout.splitlines()) == counted()
+    assert "map 100% reduce 100%" in done.stderr and "\town\n\t\tmaps=3" in done.stderr
+
+
+@pytest.mark.interop
+def test_mrjobs_hadoop_runner(with_hadoop):
+    Path("commonest.py").write_text(MRJOB)
+    done = with_hadoop(sys.executable, "commonest.py", "--no-conf", "-r", "hadoop", "in")
+    assert tuple(map(json.loads, done.stdout.split())) == max((int(line.split()[1]), line.split()[0]) for line in counted())
+    assert f"lines={sum(len(path.read_bytes().splitlines()) for path in Path('in').iterdir())}" in done.stderr
