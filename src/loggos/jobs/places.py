@@ -27,9 +27,10 @@ def absolute(url: str | os.PathLike[str]) -> str:
 def resolved(url: str) -> tuple[Any, str]:
     """Its file system, and its path there."""
     try:
-        fs, path = fsspec.core.url_to_fs(url, use_listings_cache=False) if "://" in url else (fsspec.filesystem("file"), url)
+        fs, path = fsspec.core.url_to_fs(url) if "://" in url else (fsspec.filesystem("file"), url)
     except (ImportError, ValueError, OSError) as error:
         raise JobError(f"{url} cannot be reached: {error}; install what its scheme needs, or correct it") from None
+    fs.dircache.use_listings_cache = False  # other processes write there
     return fs, path
 
 

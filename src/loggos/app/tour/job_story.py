@@ -48,8 +48,8 @@ def prove(story: JobStory) -> list[Proof]:
 
 def job_body(story: JobStory, proofs: Sequence[Proof]) -> str:
     intro = (
-        f"{story.files:,} files of text, {story.size / 1e6:.1f} MB, were stored with three replicas. A word count and an inverted "
-        "index ran over them while a block was corrupted on disk, and a worker and a node were killed."
+        f"{story.files:,} files of text, {story.size / 1e6:.1f} MB, were stored with three replicas. A word count and an "
+        "inverted index ran over them while a block was corrupted on disk, and a worker and a node were killed."
     )
     most = sorted(story.counts[0].items(), key=lambda each: -int(each[1]))[:5]
     rows = [(word.decode(errors="replace")[:40], f"{int(count):,}") for word, count in most]
