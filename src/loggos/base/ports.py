@@ -54,6 +54,10 @@ class File(Protocol):
         """Up to `size_bytes` from `offset`; shorter only at the end of the file."""
         ...
 
+    async def read_once(self, offset: int, size_bytes: int) -> bytes:
+        """As `read`, but from the disk itself where the system can, and memory need not keep it."""
+        ...
+
     def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
         """Exactly these bytes at once, if memory has them; else None, and never an error."""
         ...

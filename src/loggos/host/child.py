@@ -27,7 +27,7 @@ from loggos.base.limits import CHILD_LOCK_WAIT_MS
 from loggos.base.ports import Program
 from loggos.host.children import RELEASE
 from loggos.host.logs import EventLog, gathered
-from loggos.host.loop import collect_briefly, run
+from loggos.host.loop import collect_briefly, keep_buffers, run
 from loggos.host.world import HostWorld
 
 LOG: Final = "process.log"
@@ -51,6 +51,7 @@ def main(directory: str) -> int:
         refuse_other_release(told["release"])
         program = load(told["program"])
         collect_briefly()
+        keep_buffers()
         with open(os.devnull, "w") as nobody, gathered(EventLog(Path(directory) / LOG, None, nobody), time.monotonic):
             return run(lambda: live(program, told["given"].encode("latin-1"), directory))
     except LoggosError as error:

@@ -20,7 +20,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from loggos.base.limits import DIRECT_WRITE_BYTES_MAX, JOURNAL_SECTOR_BYTES
+from loggos.base.limits import DIRECT_BULK_BYTES, DIRECT_WRITE_BYTES_MAX, JOURNAL_SECTOR_BYTES
 from loggos.base.ports import Buffer
 
 WriteSync = Callable[[int, Sequence[Buffer], int], int]
@@ -43,22 +43,29 @@ class DirectBuffer(threading.local):
     def __init__(self) -> None:
         self._memory: mmap.mmap | None = None
 
+    def place(self, size_bytes: int) -> memoryview:
+        if self._memory is None:
+            self._memory = mmap.mmap(-1, DIRECT_BULK_BYTES)  # begins on a page
+        return memoryview(self._memory)[:size_bytes]
+
     def fill(self, chunks: Sequence[Buffer], size_bytes: int) -> memoryview:
         """The chunks, one after another; to be written before the next call."""
-        memory = self._memory
-        if memory is None:
-            memory = self._memory = mmap.mmap(-1, DIRECT_WRITE_BYTES_MAX)  # begins on a page
-        at = 0
+        memory, at = self.place(size_bytes), 0
         for chunk in chunks:
             end = at + len(chunk)
             memory[at:end] = chunk
             at = end
-        return memoryview(memory)[:size_bytes]
+        return memory
 
 
 def fits(offset: int, size_bytes: int) -> bool:
     """Can a write go past the page cache?"""
     return not (offset | size_bytes) % JOURNAL_SECTOR_BYTES and 0 < size_bytes <= DIRECT_WRITE_BYTES_MAX
+
+
+def fits_bulk(offset: int, size_bytes: int) -> bool:
+    """Whole pages: a page of the cache that the system has to find anew costs several times what the copy into it does."""
+    return not (offset | size_bytes) % mmap.PAGESIZE and 0 < size_bytes <= DIRECT_BULK_BYTES
 
 
 def is_refusal(error: OSError) -> bool:

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from loggos.base.errors import ConfigError, OutOfSpaceError, StorageError
-from loggos.base.limits import CACHE_DROPPED_BYTES, DISK_CLOSE_TIMEOUT_MS
+from loggos.base.limits import CACHE_DROPPED_BYTES, DIRECT_WRITE_BYTES_MAX, DISK_CLOSE_TIMEOUT_MS
 from loggos.base.ports import Buffer
 from loggos.host import direct
 from loggos.host.journal_thread import JournalThread, Write
@@ -85,6 +85,9 @@ class HostFile:
     async def read(self, offset: int, size_bytes: int) -> bytes:
         return await self._disk.run(self._read, offset, size_bytes)
 
+    async def read_once(self, offset: int, size_bytes: int) -> bytes:
+        return await self._disk.run(self._read_once, offset, size_bytes)
+
     def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
         if not self._is_open or not hasattr(os, "RWF_NOWAIT"):
             return None
@@ -136,17 +139,32 @@ class HostFile:
             raise _refused("read", self.path, error) from error
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
+    def _read_once(self, offset: int, size_bytes: int) -> bytes:
+        """The usual way says what is wrong, if this one fails."""
+        if direct.fits_bulk(offset, size_bytes) and (descriptor := self._disk.calls.open_direct(self._descriptor)) != direct.NONE:
+            try:
+                with suppress(OSError):
+                    if os.preadv(descriptor, [place := self._disk.direct_buffer.place(size_bytes)], offset) == size_bytes:
+                        return bytes(place)
+            finally:
+                os.close(descriptor)
+        return self._read(offset, size_bytes)
+
     def write_now(self, offset: int, chunks: Sequence[Buffer]) -> None:
         """Write all chunks, here and now. StorageError, OutOfSpaceError."""
         self._disk.refuse_if_failed(self.path)
         if not self._is_open:
             raise StorageError(f"{self.path}: it is closed")
         self._is_unsynced = True
-        self._end = offset + sum(map(len, chunks))
+        self._end = offset + (size_bytes := sum(map(len, chunks)))
         try:
-            self._write_all(offset, chunks)
+            if not self._is_bulk(offset, size_bytes) or self._write_direct(os.pwritev, offset, chunks, size_bytes) < size_bytes:
+                self._write_all(offset, chunks)
         except OSError as error:
             raise self._failed("write", error) from error
+
+    def _is_bulk(self, offset: int, size_bytes: int) -> bool:
+        return not self.is_read and size_bytes > DIRECT_WRITE_BYTES_MAX and direct.fits_bulk(offset, size_bytes)
 
     def _write_all(self, offset: int, chunks: Sequence[Buffer]) -> None:
         for start in range(0, len(chunks), _VECTORS_MAX):
@@ -187,7 +205,8 @@ class HostFile:
         self._disk.refuse_if_failed(self.path)
         size_bytes = sum(map(len, chunks))
         try:
-            written = self._write_direct(offset, chunks, size_bytes) if direct.fits(offset, size_bytes) else direct.NONE
+            is_direct = direct.fits(offset, size_bytes) or self._is_bulk(offset, size_bytes)
+            written = self._write_direct(self._disk.calls.write_sync, offset, chunks, size_bytes) if is_direct else direct.NONE
             if written == direct.NONE:
                 written = self._disk.calls.write_sync(self._descriptor, chunks, offset)
         except OSError as error:
@@ -206,7 +225,7 @@ class HostFile:
             self._disk.calls.drop(self._descriptor, self._dropped, end)
             self._dropped = end
 
-    def _write_direct(self, offset: int, chunks: Sequence[Buffer], size_bytes: int) -> int:
+    def _write_direct(self, write: direct.WriteSync, offset: int, chunks: Sequence[Buffer], size_bytes: int) -> int:
         """Past the page cache. Gives how many bytes it took; direct.NONE: none, it does not go this way here. OSError."""
         calls = self._disk.calls
         if self._direct is None:
@@ -214,7 +233,7 @@ class HostFile:
         if self._direct == direct.NONE:
             return direct.NONE
         try:
-            return calls.write_sync(self._direct, [self._disk.direct_buffer.fill(chunks, size_bytes)], offset)
+            return write(self._direct, [self._disk.direct_buffer.fill(chunks, size_bytes)], offset)
         except OSError as error:
             if not direct.is_refusal(error):
                 raise

@@ -257,6 +257,8 @@ class SimFile:
         kind = f"read {size_bytes} bytes at {offset} of {self.path}"
         return bytes(await self._disk.run(kind, lambda: self._read(offset, size_bytes)))
 
+    read_once = read
+
     def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
         is_cached = offset + size_bytes <= len(self._node.data) and self._platter.draws.chance(0.5)
         return bytes(self._node.data[offset : offset + size_bytes]) if is_cached else None

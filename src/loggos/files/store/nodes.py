@@ -101,7 +101,7 @@ class Nodes:
                 case Type.WRITE:
                     await self._shelf.write(call.block, call.offset, call.chunks, is_own)
                 case Type.READ:
-                    return await self._shelf.read(call.block, call.offset, call.size)
+                    return await self._shelf.read(call.block, call.offset, call.size, call.is_once)
                 case Type.CREATE:
                     await self._shelf.create(call.block)
                 case Type.STATUS:

@@ -23,6 +23,13 @@ from loggos.files.store.wire import Call, Failure, Type
 logger = logging.getLogger(__name__)
 
 
+def _within(found: list[memoryview], first: int, start: int, end: int) -> list[memoryview]:
+    payload = len(found[0])
+    found[-1] = found[-1][: end - (first + len(found) - 1) * payload]
+    found[0] = found[0][max(start - first * payload, 0) :]
+    return found
+
+
 class Reader:
     def __init__(self, site: Site, sender: Sender, nodes: Nodes, shelf: Shelf, packet: int) -> None:
         self._blocks, self._sender, self._nodes, self._shelf, self._packet = site.machine.blocks, sender, nodes, shelf, packet
@@ -35,23 +42,29 @@ class Reader:
 
     async def range(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
         """Packet by packet. Refusal: no replica has one of its pieces."""
-        payload = block.piece - pieces.SUM_BYTES
         for first, count in self.packets(block, start, end):
-            found = await self.read(self._blocks.all.get(block.id) or block, first, count)
-            found[-1] = found[-1][: end - (first + count - 1) * payload]
-            found[0] = found[0][max(start - first * payload, 0) :]
-            yield found
+            yield _within(await self.read(self._blocks.all.get(block.id) or block, first, count), first, start, end)
+
+    def at_once(self, block: Block, start: int, end: int) -> list[memoryview] | None:
+        """A short range, if this node's memory has it whole."""
+        first = start // (block.piece - pieces.SUM_BYTES)
+        count = pieces.count(end, block.piece) - first
+        if count * block.piece > self._packet or self._nodes.own not in block.holders:
+            return None
+        stored = self._shelf.read_cached(block.id, first * block.piece, count * block.piece)
+        found = self.verified(block, first, count, stored) if stored else [None]
+        return _within(cast("list[memoryview]", found), first, start, end) if all(found) else None
 
     async def copy(self, block: Block) -> AsyncIterator[list[Buffer]]:
         """All of it, as it belongs on a disk."""
         for first, count in self.packets(block, 0, block.length):
-            yield pieces.framed(block.id, block.piece, first, await self.read(block, first, count))
+            yield pieces.framed(block.id, block.piece, first, await self.read(block, first, count, is_once=True))
 
-    async def read(self, block: Block, first: int, count: int) -> list[memoryview]:
+    async def read(self, block: Block, first: int, count: int, is_once: bool = False) -> list[memoryview]:
         found: list[memoryview | None] = [None] * count
         why: list[str] = []
         for node in self._sources(block):
-            got = await self.replica(node, block, first, count)
+            got = await self.replica(node, block, first, count, is_once)
             if not isinstance(got, Failure):
                 found = [one or other for one, other in zip(found, got, strict=True)] if why else got
                 if all(found):
@@ -65,11 +78,11 @@ class Reader:
         order = lambda node: (nodes.is_shunned(node), node in block.damaged, node != nodes.own, stores[node].rack != rack)
         return sorted((*block.holders, *block.damaged), key=order)
 
-    async def replica(self, node: int, block: Block, first: int, count: int) -> list[memoryview | None] | Failure:
+    async def replica(self, node: int, block: Block, first: int, count: int, is_once: bool) -> list[memoryview | None] | Failure:
         """What one node has of these pieces."""
         where = block.id, first * block.piece, count * block.piece
-        cached = self._shelf.read_cached(*where) if node == self._nodes.own else None
-        stored = cached or await self._nodes.ask(node, Call(Type.READ, *where))
+        cached = self._shelf.read_cached(*where) if node == self._nodes.own and not is_once else None
+        stored = cached or await self._nodes.ask(node, Call(Type.READ, *where, is_once=is_once))
         if isinstance(stored, Failure):
             return stored
         found = self.verified(block, first, count, stored)

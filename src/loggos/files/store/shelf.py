@@ -95,13 +95,15 @@ class Shelf:
         handle = self._handles.get(block)
         return None if handle is None else handle.file.read_cached(offset, size)
 
-    async def read(self, block: int, offset: int, size: int) -> Buffer:
+    async def read(self, block: int, offset: int, size: int, is_once: bool) -> Buffer:
         """Less, or nothing, of what is not there or cannot be read: the reader finds that damaged."""
         try:
             handle = await self._handle(block)
         except FileNotFoundError:
             return b""
         try:
+            if is_once:
+                return await handle.file.read_once(offset, size)
             return handle.file.read_cached(offset, size) or await handle.file.read(offset, size)
         except StorageError:
             return b""

@@ -1,7 +1,7 @@
 """Calls between data processes about replicas: frames as between nodes (node/wire.py), many calls on one connection.
 
     HELLO    first: protocol, the node that is meant, and the cell, as text
-    CREATE   call u64, block u64, offset u64, size u32: make the block's file
+    CREATE   call u64, block u64, offset u64, size u32, past the cache u8: make the block's file
     WRITE    the same, and pieces; answered when they are durable
     READ     the same; answered with what the disk has there
     STATUS   answered with a Status in msgpack
@@ -29,7 +29,7 @@ from loggos.files.limits import PEER_CALLS_MAX, REPLICA_CONNECT_MS
 from loggos.node.frames import Frames
 from loggos.node.wire import frame
 
-_CALL: Final = struct.Struct(">QQQI")
+_CALL: Final = struct.Struct(">QQQI?")
 _NUMBER: Final = struct.Struct(">Q")
 
 
@@ -50,6 +50,7 @@ class Call(NamedTuple):
     offset: int = 0
     size: int = 0
     chunks: Sequence[Buffer] = ()
+    is_once: bool = False  # of a read: from the disk itself
 
 
 class Status(msgspec.Struct, rename="camel"):
@@ -126,7 +127,7 @@ class Link(_End):
     def call(self, call: Call, answered: Callable[[Answer], None]) -> None:
         self._count += 1
         self._calls[self._count] = answered
-        buffers = frame(call.kind, _CALL.pack(self._count, call.block, call.offset, call.size), *call.chunks)
+        buffers = frame(call.kind, _CALL.pack(self._count, call.block, call.offset, call.size, call.is_once), *call.chunks)
         if self._early:
             self._early += buffers
         else:
@@ -170,11 +171,12 @@ class Answering(_End):
                 raise PeerError("this is not the node that was looked for")
             self._all[self] = True
             return
-        number, block, offset, size = _CALL.unpack_from(body)
+        number, block, offset, size, is_once = _CALL.unpack_from(body)
         if not Type.CREATE <= kind <= Type.SCRUB or size > PEER_FRAME_BYTES_MAX // 2 or offset >> 32:
             raise PeerError("this is no call")
         self._burden(1)
-        self._world.spawner.spawn(self._reply(number, Call(kind, block, offset, size, (body[_CALL.size :],))), "blocks-call")
+        call = Call(kind, block, offset, size, (body[_CALL.size :],), is_once)
+        self._world.spawner.spawn(self._reply(number, call), "blocks-call")
 
     async def _reply(self, number: int, call: Call) -> None:
         answer = await self._answer(call)

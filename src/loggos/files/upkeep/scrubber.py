@@ -69,7 +69,7 @@ async def _is_damaged(files: FileService, number: int) -> bool:
         return False
     await files.shelf.forget(number)  # a file that is open can be read though it was deleted
     for first, count in files.reader.packets(block, 0, block.length):
-        found = await files.reader.replica(files.node, block, first, count)
+        found = await files.reader.replica(files.node, block, first, count, is_once=True)
         if isinstance(found, Failure) or not all(found):
             return await files.reader.tell_damaged(number, files.node) == 1
         files.nodes.status.scrubbed_bytes += count * block.piece

@@ -6,7 +6,8 @@ Parameters are taken in any case, and of two the first. One that is empty or "nu
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from functools import lru_cache
 from typing import Final, TypeVar
 from urllib.parse import unquote_to_bytes
 
@@ -14,6 +15,7 @@ import msgspec
 
 from loggos.files.commands import Caller
 from loggos.files.errors import Kind, Refusal, absent
+from loggos.files.limits import HTTP_FORMS_KEPT
 from loggos.files.namespace import paths
 from loggos.files.namespace.records import Node
 from loggos.files.service import FileService
@@ -58,29 +60,33 @@ def decoded(text: str) -> str:
     return text if text.isascii() and "%" not in text else unquote_to_bytes(text.encode("latin-1")).decode(errors="replace")
 
 
+def _pairs(query: str) -> list[tuple[str, str]]:
+    parts = [part.partition("=") for part in query.replace("+", " ").split("&")]
+    return [(decoded(name).lower(), decoded(value)) for name, _, value in parts]
+
+
+@lru_cache(HTTP_FORMS_KEPT)
+def parameters(query: str) -> Mapping[str, str]:
+    return dict(reversed(_pairs(query)))
+
+
 class Call:
     """`by`: the door sets it. Whatever reads a parameter raises Refusal."""
 
-    __slots__ = ("_query", "by", "files", "given", "machine", "op", "path", "request")
+    __slots__ = ("query", "by", "files", "given", "machine", "op", "path", "request")
     by: Caller
 
     def __init__(self, files: FileService, request: Request, path: str, query: str) -> None:
-        self.files, self.machine, self.request, self._query = files, files.machine, request, query
-        self.given = dict(reversed(self._pairs()))
+        self.files, self.machine, self.request, self.query = files, files.machine, request, query
+        self.given = parameters(query)
         self.op = self.text("op").upper()
         self.path = paths.checked(decoded(path) or "/")
-
-    def _pairs(self) -> list[tuple[str, str]]:
-        pairs = [part.partition("=") for part in self._query.replace("+", " ").split("&")]
-        if "%" not in self._query and self._query.isascii():
-            return [(name.lower(), value) for name, _, value in pairs]
-        return [(decoded(name).lower(), decoded(value)) for name, _, value in pairs]
 
     def text(self, name: str) -> str:
         return self.given.get(name, "")
 
     def every(self, name: str) -> list[str]:
-        return [value for each, value in self._pairs() if each == name and value]
+        return [value for each, value in _pairs(self.query) if each == name and value]
 
     def required(self, name: str) -> str:
         if not self.text(name):

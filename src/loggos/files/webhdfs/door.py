@@ -76,9 +76,10 @@ class Door:
     async def _route(self, request: Request) -> Reply:
         target, headers = request.target, request.headers
         if target[0] != "/" and (absolute := _ABSOLUTE.fullmatch(target)):
-            headers["host"], target = absolute.groups()
+            target = absolute[2]
+            request.headers = headers = {**headers, "host": absolute[1]}
         if request.is_old:
-            headers.setdefault("host", address_of(self._files.site, self._files.node, WEBHDFS))
+            request.headers = headers = {"host": address_of(self._files.site, self._files.node, WEBHDFS), **headers}
         if why := self._origins.objection(headers.get("host", ""), headers.get("origin"), headers.get("sec-fetch-site")):
             raise Refusal(Kind.SECURITY, why)
         path, _, query = target.partition("?")

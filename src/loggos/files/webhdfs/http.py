@@ -9,18 +9,20 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Final, NamedTuple, cast
 
 from loggos.base.errors import ClientError, FrameError
 from loggos.base.ports import Buffer, World
-from loggos.files.limits import HTTP_AHEAD_BYTES, HTTP_CHUNKS_MAX, HTTP_HEAD_BYTES_MAX
+from loggos.files.limits import HTTP_AHEAD_BYTES, HTTP_CHUNKS_MAX, HTTP_FORMS_KEPT, HTTP_HEAD_BYTES_MAX
 from loggos.files.site import settle
 
 OCTETS: Final = "application/octet-stream"
-_HEAD: Final = re.compile(r"(?:\r\n)?([A-Z]+) ([^\x00-\x20\x7f]+) HTTP/1\.([01])((?:\r\n[!#-'*+.0-9A-Z^-z|~-]+:[^\r\n\x00]*)*)")
+_LINE: Final = re.compile(r"(?:\r\n)?([A-Z]+) ([^\x00-\x20\x7f]+) HTTP/1\.([01])")
+_HEADERS: Final = re.compile(r"(?:\r\n[!#-'*+.0-9A-Z^-z|~-]+:[^\r\n\x00]*)*")
 _CHUNK: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[^\r\n]*)?")
 _LENGTH: Final = re.compile(r"[0-9]{1,18}")
 _NEXT: Final = re.compile(rb"[\r\n]*(?:[A-Z]{0,7}\Z|[A-Z]{3,7} )")  # what may follow a body: nothing, or a request
@@ -52,18 +54,11 @@ class Request:
     )  # fmt: skip
 
     def __init__(self, connection: Connection, head: bytes) -> None:
-        if (match := _HEAD.fullmatch(head.decode("latin-1"))) is None:
-            raise FrameError("This is no request of HTTP/1.1: check its first line, and that no header is folded or nameless")
+        if (match := _LINE.match(text := head.decode("latin-1"))) is None:
+            raise FrameError("This is no request of HTTP/1.1: check its first line")
         self.connection, self.method, self.target, self.is_old = connection, match[1], match[2], match[3] == "0"
-        self.headers = headers = dict[str, str]()
-        for line in match[4].split("\r\n")[1:]:
-            name, _, value = line.partition(":")
-            name, value = name.lower(), value.strip(" \t")
-            headers[name] = f"{headers[name]}, {value}" if name in headers else value
-        self.announced = _announced(headers)
+        self.headers, self.announced, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_old)
         self.has_ended = self.announced == 0
-        self.closes = self.is_old or "close" in headers.get("connection", "").lower()
-        self.awaits_continue = not self.is_old and headers.get("expect", "").lower() == "100-continue"
         self._left = self.announced or 0  # of the body, or of its chunk
         self._is_behind_chunk = self._is_in_trailer = False
         self._held: list[Buffer] = []
@@ -130,6 +125,20 @@ class Request:
             self._is_behind_chunk, self._is_in_trailer = True, not self._left
         else:
             raise FrameError("A chunk of the body is not as long as it says, or has no size; nothing of the upload is kept")
+
+
+@lru_cache(HTTP_FORMS_KEPT)
+def _headers(text: str, is_old: bool) -> tuple[Mapping[str, str], int | None, bool, bool]:
+    """And the body's size, whether the connection is to end, and whether the client waits for 100 Continue."""
+    if not _HEADERS.fullmatch(text):
+        raise FrameError("A header is folded, has no name, or has a blank before its colon: correct the request")
+    headers: dict[str, str] = {}
+    for line in text.split("\r\n")[1:]:
+        name, _, value = line.partition(":")
+        name, value = name.lower(), value.strip(" \t")
+        headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    closes = is_old or "close" in headers.get("connection", "").lower()
+    return headers, _announced(headers), closes, not is_old and headers.get("expect", "").lower() == "100-continue"
 
 
 def _announced(headers: dict[str, str]) -> int | None:

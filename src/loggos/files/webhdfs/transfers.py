@@ -12,13 +12,14 @@ from typing import Final
 from urllib.parse import quote
 
 from loggos.base.ports import Buffer
+from loggos.files.blocks import extents
 from loggos.files.commands import Creation
 from loggos.files.errors import Kind, Refusal
-from loggos.files.limits import BLOCK_BYTES_MIN
+from loggos.files.limits import BLOCK_BYTES_MIN, HTTP_FORMS_KEPT
 from loggos.files.namespace import checks
 from loggos.files.namespace.records import File
 from loggos.files.uploads import Upload
-from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SHORT_MAX, Call, Operations, json
+from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SHORT_MAX, Call, Operations, json, parameters
 from loggos.files.webhdfs.changing import replication
 from loggos.files.webhdfs.checksum import CHUNK_BYTES, Checksum
 from loggos.files.webhdfs.http import Reply
@@ -39,13 +40,16 @@ _PASSED_ON: Final[dict[str, dict[str, str | None]]] = {  # in this order, and wh
 }  # fmt: skip
 
 
-@lru_cache(1024)
-def _value(text: str) -> str:
-    return quote(text, safe="")
+@lru_cache(HTTP_FORMS_KEPT)
+def _second_query(query: str, op: str, host: str) -> str:
+    given = parameters(query)
+    defaults = {"doas": None, "user.name": None, SECOND_STEP: host, **_PASSED_ON[op]}
+    values = [(name, given.get(name, default)) for name, default in defaults.items()]
+    return f"op={op}" + "".join([f"&{name}={quote(value, safe=':')}" for name, value in values if value is not None])
 
 
 def _quoted(path: str) -> str:
-    """fsspec makes the address for APPEND by replacing every CREATE in the one that it was given."""
+    """Older fsspec makes the address for APPEND by replacing every CREATE in the one that it was given."""
     return quote(path, safe="/+&=").replace("CREATE", "%43REATE")
 
 
@@ -57,12 +61,9 @@ async def _in_two_steps(check: Callable[[Call], None], second: Callable[[Call], 
     except Refusal:
         await call.files.current()
         check(call)
-    given, host = call.given, call.request.headers["host"]
-    who = "".join([f"&{name}={_value(given[name])}" for name in ("doas", "user.name") if name in given])
-    values = [(name, given.get(name, default)) for name, default in _PASSED_ON[call.op].items()]
-    rest = "".join([f"&{name}={_value(value)}" for name, value in values if value is not None])
+    host = call.request.headers["host"]
     scheme = "https" if call.request.headers.get("x-forwarded-proto") == "https" else "http"
-    location = f"{scheme}://{host}{PREFIX}{_quoted(call.path)}?op={call.op}{who}&{SECOND_STEP}={host}{rest}"
+    location = f"{scheme}://{host}{PREFIX}{_quoted(call.path)}?{_second_query(call.query, call.op, host)}"
     return json({"Location": location}) if call.flag("noredirect") else Reply(307, headers=f"Location: {location}\r\n")
 
 
@@ -133,6 +134,10 @@ async def open_file(call: Call) -> Reply:
     if start > file.length:
         raise _beyond(call, start, file)
     end = min(start + length, file.length)
+    if extents.count(file.extents) == 1 and start < end:
+        block, offset, _ = call.files.located(file.extents)[0]
+        if whole := call.files.reader.at_once(block, offset + start, offset + end):
+            return Reply(200, whole)
     packets = call.files.read(call.path, file, start, end)
     first: list[Buffer] = [*await anext(packets, [])]
     return Reply(200, first, rest=packets, size=end - start)
