@@ -169,3 +169,20 @@ def test_free_space_is_known(site: Site) -> None:
 
     free_bytes, volume_bytes = site.run(program)
     assert 1 << 20 < free_bytes <= volume_bytes
+
+
+def test_bulk_data_that_goes_past_the_cache_is_read_in_every_way(site: Site) -> None:
+    async def program(world: World) -> None:
+        file, size = await world.disk.open("bulk", create=True), 1 << 19
+        file.is_read = False
+        parts = [bytes([number]) * size for number in range(4)]
+        await asyncio.gather(*[file.write_sync(number * size, [part[:7], part[7:]]) for number, part in enumerate(parts[:3])])
+        await file.write_sync(3 * size, parts[3:])
+        whole = b"".join(parts)
+        for start, count in ((0, 2 * size), (size - 1, 3), (3 * size, 2 * size)):
+            assert await file.read_once(start, count) == await file.read(start, count) == whole[start : start + count]
+            assert file.read_cached(start, count) in (None, whole[start : start + count])
+        assert file.read_cached(4 * size - 1, 2) is None
+        await file.close()
+
+    site.run(program)

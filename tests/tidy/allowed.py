@@ -20,6 +20,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/balance/pool/upkeep.py", "Upkeep._keep_watching"): "the same, for a source that is watched",
     ("src/loggos/balance/pool/upkeep.py", "Upkeep._probe_one"): "the user's probe: without a report the choice goes on",
     ("src/loggos/client/holding/keeper.py", "Keeper._run_callbacks"): "the user's callbacks: other locks are still looked after",
+    ("src/loggos/files/webhdfs/door.py", "Door._answer"): "supervision: what fails is answered with 500, and reported",
     ("src/loggos/jobs/attempt.py", "Attempt.run"): "the user's job: what it raises fails the attempt, with record and traceback",
     ("src/loggos/jobs/steps/functions.py", "_Work._carefully"): "the same, for a record that may be skipped",
     ("src/loggos/jobs/replay.py", "replayed"): "the same, to show or to debug it",

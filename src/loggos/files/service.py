@@ -48,6 +48,7 @@ class FileService:
         self.nodes = Nodes(site, self.shelf)
         self.pipelines = self.PIPELINES(site, self.sender, self.nodes)
         self.reader = self.READER(site, self.sender, self.nodes, self.shelf, self.SIZES.packet)
+        self.gathering: set[int] = set()  # the files whose appends are being gathered
         self.packers: dict[int, Packer] = {}
 
     def packer(self, replication: int) -> Packer:

@@ -48,7 +48,7 @@ def test_what_was_acknowledged_outlives_kills_of_each_node_of_all_and_rot(tmp_pa
         eventually("all is repaired", lambda: cluster.ask(1, "PUT", "/rots", "CREATE&overwrite=true", content(0))[0] == 201)
         eventually("all is repaired", cluster.is_whole)
         located = json.loads(cluster.ask(1, "GET", "/rots", "GET_BLOCK_LOCATIONS")[1])["LocatedBlocks"]["locatedBlocks"]
-        rotten, lost = (cluster[2].data / "data" / "blocks" / str(each["block"]["blockId"]) for each in located)
+        rotten, lost = (cluster[2].data / "data" / "blocks" / str(each["block"]["blockId"]) for each in located[:2])
         good = rotten.read_bytes()
         rotten.write_bytes(good[:70_000] + b"rot" + good[70_003:])
         lost.unlink()

@@ -47,6 +47,9 @@ class Blocks:
         """`times`: 1 for a file that comes, -1 for one that goes. Count what comes first."""
         for number, _, size in extents.each(content):
             block = self.all[number]
+            if times > 0 and len(block.uses) == 1 and block.uses[0][0] == replication:  # as for nearly every small file
+                self.all.put(replace(block, uses=((replication, block.uses[0][1] + size),)))
+                continue
             uses = dict(block.uses)
             left = uses.pop(replication, 0) + times * size
             assert left >= 0, block

@@ -90,7 +90,7 @@ class Contents:
         if trail.node is None and creation is not None:
             if trail.parents_missing and not creation.parents and not trail.is_blocked:
                 raise Refusal(Kind.NOT_FOUND, f"Parent directory doesn't exist: {paths.parent(path)}")
-            self._names.check_new(by, trail, _space(trail, creation, size))
+            self._names.check_new(by, trail, (size + -size % creation.block_size) * creation.replication)
             return trail
         file = checks.file(trail.node, path)
         if creation is not None:

@@ -12,7 +12,7 @@ from loggos.files.blocks import extents
 from loggos.files.blocks.records import Block
 from loggos.files.commands import Release, Relocate, Reserve
 from loggos.files.errors import Refusal
-from loggos.files.limits import BLOCK_BYTES_MAX, GATHERED_EXTENTS, REPACK_TOGETHER
+from loggos.files.limits import BLOCK_BYTES_MAX, GATHERED_EXTENTS, GATHERED_GROWTH, GATHERED_PACKETS, REPACK_TOGETHER
 from loggos.files.namespace.records import File, Leaf, name_of, prefix, value_of
 from loggos.files.namespace.tree import Trail
 from loggos.files.service import FileService
@@ -39,8 +39,11 @@ async def gather_appends(files: FileService, trail: Trail) -> None:
     if isinstance(file, File) and (first := extents.count(file.extents) - GATHERED_EXTENTS) >= 0:
         tail, leaf = file.extents[first * extents.SIZE :], files.machine.tree.leaf_of(trail.folders[-1], prefix(name))
         sizes = [size for _, _, size in extents.each(tail)]
-        if leaf is not None and sum(sizes) < 16 * files.SIZES.packet and 8 * sizes[0] <= sum(sizes):
+        is_worth = sum(sizes) < GATHERED_PACKETS * files.SIZES.packet and GATHERED_GROWTH * sizes[0] <= sum(sizes)
+        if is_worth and leaf is not None and file.id not in files.gathering:
+            files.gathering.add(file.id)
             await _move(files, [_Run(leaf.key, name, first, tail, file.replication)])
+            files.gathering.remove(file.id)
 
 
 async def repack(files: FileService) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 from collections import Counter
 from typing import Final
 
 from msgspec.structs import replace
 
+from loggos.base.errors import ClientError, InternalError
 from loggos.files.errors import Kind, Refusal
 from loggos.files.limits import HTTP_SILENCE_MS
 from loggos.files.namespace import checks, paths, walks
@@ -19,6 +21,8 @@ from loggos.files.webhdfs.call import PREFIX, Call, Operations, invalid, refused
 from loggos.files.webhdfs.callers import Callers
 from loggos.files.webhdfs.http import Connection, Reply, Request
 from loggos.node.origins import Origins
+
+logger = logging.getLogger(__name__)
 
 OPERATIONS: Final[Operations] = {
     **looking.OPERATIONS, **changing.OPERATIONS, **transfers.OPERATIONS, **attributes.OPERATIONS, **snapshots.OPERATIONS,
@@ -72,6 +76,11 @@ class Door:
         except Refusal as refusal:
             self.refusals[refusal.kind.short] += 1
             return refused(refusal)
+        except (ClientError, InternalError):
+            raise
+        except Exception as error:  # no request ends the process that others' files and topics are in
+            logger.exception("a request of WebHDFS has failed: %s %.200r", request.method, request.target)
+            return refused(Refusal(Kind.UNKNOWN, f"This node failed at the request ({error!r}): report that, with its log"))
 
     async def _route(self, request: Request) -> Reply:
         target, headers = request.target, request.headers

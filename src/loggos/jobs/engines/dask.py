@@ -109,6 +109,8 @@ class Dask(Engine):
         with suppress(OSError, CancelledError, AttributeError):  # the last: a client that has just lost it has none
             if self._client.status == "running":
                 busy, threads = [worker for _, worker in self._futures.values()], self._client.nthreads()
+                if not threads and not busy:  # a cluster that adapts starts workers only for what waits
+                    return [("", ())]
                 free = [worker for worker, count in threads.items() for _ in range(count - busy.count(worker))]
                 return [(worker, (distributed.comm.get_address_host(worker),)) for worker in free]
         if not self._futures:
@@ -117,12 +119,12 @@ class Dask(Engine):
         return []
 
     def start(self, task: Task, worker: str) -> str:
-        client, future = self._client, None
+        client, future, near = self._client, None, {"workers": [worker], "allow_other_workers": True} if worker else {}
         with suppress(OSError, distributed.client.ClosedClientError):
             if task.kind == WHOLE:
                 future = client.compute(_graph(task))
             else:
-                future = client.submit(_attempt, pickle.dumps(task), workers=[worker], allow_other_workers=True, pure=False)
+                future = client.submit(_attempt, pickle.dumps(task), pure=False, **near)
         self._futures[key_of(task)] = future, worker
         return "dask" if task.kind == WHOLE else worker
 

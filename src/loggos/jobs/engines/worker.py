@@ -11,24 +11,36 @@ import gc
 import itertools
 import mmap
 import os
+import selectors
 import signal
 import struct
 import sys
 import threading
 from multiprocessing.connection import Connection
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from loggos.jobs.limits import LOOK_S
 from loggos.jobs.records import Failure
+
+if TYPE_CHECKING:  # the coordinator imports this module before it has time for that one
+    from loggos.jobs.attempt import Attempt
 
 PULSE_BYTES: Final = 64 << 10
 PULSE: Final = struct.Struct("QI")
 _COLLECTED_AFTER: Final = 200_000  # objects: more than a block or a window makes, none of which is in a cycle
 
 
-def _end_with_parent(lifeline: int) -> None:
-    os.read(lifeline, 1)
+def _watch(lifeline: int, running: list[Attempt]) -> None:
+    """Sees a slow mapper go from record to record, which that need not tell."""
+    last = 0
+    with selectors.PollSelector() as parent:
+        parent.register(lifeline, selectors.EVENT_READ)
+        while not parent.select(LOOK_S):
+            for attempt in running[:]:
+                if not attempt.task.is_careful and (current := attempt.current) and last != (last := current()[0]):
+                    attempt.beat(None)
     os.killpg(0, signal.SIGKILL)  # its own group, with the commands that it runs
 
 
@@ -38,7 +50,8 @@ def main(socket: int, lifeline: int, pulse_file: int, stack_file: int) -> None:
 
     for descriptor in (socket, lifeline):
         os.set_inheritable(descriptor, False)
-    threading.Thread(target=_end_with_parent, args=(lifeline,), daemon=True).start()
+    running: list[Attempt] = []
+    threading.Thread(target=_watch, args=(lifeline, running), daemon=True).start()
     faulthandler.enable(stack_file, all_threads=False)
     faulthandler.register(signal.SIGUSR1, stack_file, all_threads=False, chain=True)  # which then ends it
     pulse, count, connection = mmap.mmap(pulse_file, PULSE_BYTES), itertools.count(1), Connection(socket)
@@ -51,7 +64,9 @@ def main(socket: int, lifeline: int, pulse_file: int, stack_file: int) -> None:
         while True:
             sys.path[:], task = connection.recv()
             beat(None)
-            result = Attempt(task, beat).run()
+            running.append(Attempt(task, beat))
+            result = running[0].run()
+            running.clear()
             sys.stdout.flush()
             connection.send(result)
     except (EOFError, ConnectionError):

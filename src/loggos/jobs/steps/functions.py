@@ -137,10 +137,10 @@ class _Work:
         self._seen += len(records)
 
         def current() -> tuple[int, Any]:
-            record = records[-1 - length_hint(left)]
-            return self._seen - length_hint(left), record if is_map else record[0]
+            behind = min(length_hint(left), len(records) - 1)
+            return self._seen - behind, records[-1 - behind] if is_map else records[-1 - behind][0]
 
-        attempt.current = current
+        attempt.current = current if records else None
         if attempt.task.is_careful or (is_map and (attempt.settings.skip or Bad in map(type, records))):
             for record in left:
                 yield self._carefully(function, record, current()[0])
