@@ -1,4 +1,4 @@
-"""The programs of JOBS.md and FILES-CLIENTS.md run as they stand."""
+"""The programs of JOBS.md and FILESYSTEM.md run as they stand."""
 
 import re
 import subprocess
@@ -25,5 +25,5 @@ def test_jobs():
 
 
 def test_files(cell):
-    run("FILES-CLIENTS.md", cell.hosts)
+    run("FILESYSTEM.md", cell.hosts)
     assert sorted(tree(f"loggos://{cell.hosts}/")) == ["logs/today", "report", "tables/n.parquet"]

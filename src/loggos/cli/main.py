@@ -18,7 +18,7 @@ from loggos import __version__
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.cli.fleet import fleet_app
-from loggos.cli.job.commands import job_app
+from loggos.cli.job.main import job_app
 from loggos.cli.plan import plan_app
 from loggos.cli.topic import group_app, topic_app
 

@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 
 from loggos.jobs.model import Job
 from loggos.jobs.records import JobError
-from loggos.jobs.steps.commands import COMPRESS, Commands
 from loggos.jobs.steps.keys import by_fields
+from loggos.jobs.steps.pipes import COMPRESS, Commands
 
 USAGE: Final = (
     "-input PATH -output FOLDER -mapper COMMAND [-combiner COMMAND] [-reducer COMMAND] [-numReduceTasks N] "

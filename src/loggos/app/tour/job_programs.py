@@ -8,8 +8,7 @@ from typing import Any
 from loggos.jobs.model import job
 
 
-@job
-class word_count:
+class WordCount:
     format, combine = "bytes", sum
 
     def map(self: Any, line: bytes) -> Iterator[tuple[bytes, int]]:
@@ -18,8 +17,7 @@ class word_count:
             yield word, 1
 
 
-@job
-class inverted_index:
+class InvertedIndex:
     format = "bytes"
 
     def map(self: Any, line: bytes) -> Iterator[tuple[bytes, str]]:
@@ -28,3 +26,6 @@ class inverted_index:
 
     def reduce(self, word: bytes, files: list[str]) -> Iterator[tuple[bytes, str]]:
         yield word, " ".join(sorted(set(files)))
+
+
+word_count, inverted_index = job(WordCount), job(InvertedIndex)

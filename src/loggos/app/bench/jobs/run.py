@@ -50,7 +50,7 @@ def _other(name: str, python: str = sys.executable) -> list[str]:
 def _took(command: list[str], home: Path) -> Took:
     """CPU as the system counts it for processes that were waited for; or as was seen, where more outlive their parents."""
     environment = {name: value for name, value in child_environment().items() if not name.startswith("LOGGOS_")}
-    before, began_s, peak, seen = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic(), 0, {}
+    before, began_s, peak, seen = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic(), 0, dict[int, float]()
     with (home / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log, env=environment | {"LOGGOS_JOBS": str(home), "LC_ALL": "C"})
     try:
