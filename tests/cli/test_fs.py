@@ -1,9 +1,12 @@
 """`loggos fs` where it is more than `hdfs dfs`; the rest is held to Hadoop's own in tests/interop/files."""
 
 import json
+import subprocess
+import sys
 
 import pytest
 
+from loggos.app.processes import child_environment
 from loggos.base.errors import ClientError
 from loggos.cli.fs.main import main
 from loggos.cli.fs.shell import VERBS
@@ -58,3 +61,14 @@ def test_the_health_of_the_cluster(fs):
     assert "maintenance" in fs("nodes") and "stores no files" in fs("decommission 9", 1)
     fs("recommission 1")
     assert json.loads(fs("nodes --json"))[0]["mode"] == "service"
+
+
+def test_without_a_home_ls_shows_the_root_and_a_mode_may_look_like_a_flag(fs, top):
+    fs(f"touch {top}")
+    fs(f"chmod -w {top}")
+    assert top in fs("ls") and fs(f"stat %a {top}") == "444\n"
+
+
+def test_who_runs_the_node_is_its_superuser_whatever_his_environment_says():
+    program = "from loggos.testing import start_cluster as s\nwith s(files=True) as c, c.connect() as k: k.fs.mkdir('/mine')"
+    subprocess.run([sys.executable, "-c", program], env=child_environment() | {"LOGNAME": "somebody"}, check=True)

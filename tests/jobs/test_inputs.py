@@ -74,10 +74,11 @@ def test_an_encoding_that_is_named():
         (b"a,b\n1,2\n1,2\n3\n", "csv", "1 fields"),
         (b'a,b\n1,"2\n3,4\n', "csv", "a quoted field"),
         (b"a,a\n1,2\n", "csv", "several columns"),
+        (b"who,,what\nname,city,size\nAl,Rome,1\n", "csv", "one row of header"),
         (b"abcde", "records:2", "1 bytes of a record"),
         (b"a,b\n1,2\n3,4\n", "parquet", "no Parquet file"),
     ],
-    ids=range(9),
+    ids=range(10),
 )
 def test_what_cannot_be_read_says_why(content, format, said):
     with pytest.raises(loggos.JobError, match=said):

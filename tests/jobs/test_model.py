@@ -137,3 +137,10 @@ def test_mistakes_are_named(members, options, said):
     with pytest.raises(loggos.JobError, match=said):
         outcome(loggos.job(type("wrong", (), members)), **{"output": "out", "attempts": 2, **options})
     assert not Path("out").exists()
+
+
+@pytest.mark.parametrize("typo", [{"input": "im"}, {"side_files": {"stop": "absent"}}])
+def test_a_job_that_cannot_begin_leaves_nothing_and_its_id_free(typo):
+    with pytest.raises(loggos.JobError, match="cannot begin"):
+        outcome(words, "out", id="nightly", **typo)
+    assert not list(Path().glob("_loggos*")) and outcome(words, "out", id="nightly")[1]["words"]

@@ -1,6 +1,5 @@
 """Jobs on every kind of file system, on topics, and with their ledger in a cell that is killed with them."""
 
-import getpass
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +9,7 @@ import pytest
 
 import loggos
 from loggos.app.processes import child_environment
+from loggos.base.users import own_user
 from loggos.jobs.ledger.entries import Began, Planned
 from loggos.testing import start_cluster
 from tests.interop.cluster import eventually
@@ -28,7 +28,7 @@ def upload(url):
 
 @pytest.mark.parametrize("scheme", ["file", "memory", "loggos", "webhdfs", pytest.param("hdfs", marks=pytest.mark.full)])
 def test_the_same_on_every_file_system(scheme, cell, top, here, request):
-    web = cell.webhdfs[0].replace("http://", f"{getpass.getuser()}@")
+    web = cell.webhdfs[0].replace("http://", f"{own_user()}@")
     url = f"{scheme}://" + {"file": str(here), "loggos": cell.hosts, "webhdfs": web}.get(scheme, "") + top
     url = request.getfixturevalue("hdfs").rpc + top if scheme == "hdfs" else url
     fs, path = upload(url)

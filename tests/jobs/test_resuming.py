@@ -8,11 +8,12 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.coordinator import Coordinator, Stopped, clean_up, kill
 from loggos.jobs.engines import Engine
-from loggos.jobs.ledger.entries import Began, Committed, State
+from loggos.jobs.ledger.entries import Began, Claimed, Committed, State
 from loggos.jobs.ledger.ledger import Ledger
 from loggos.jobs.places import Folder
 from loggos.jobs.publishing import Publisher
@@ -167,9 +168,13 @@ class ForgetsCommits(Coordinator):
         return True
 
 
-class CountsEveryAttempt(State):
-    def counters(self):
-        return {name: number * self.attempts // max(len(self.commits), 1) for name, number in super().counters().items()}
+class CountsInItsMemory(State):
+    """What a former coordinator had counted is gone."""
+
+    def apply(self, entry):
+        super().apply(entry)
+        if isinstance(entry, Claimed):
+            self.commits = {task: replace(done, counters={}) for task, done in self.commits.items()}
 
 
 @pytest.mark.parametrize(
@@ -177,7 +182,7 @@ class CountsEveryAttempt(State):
     [
         (kill_and_die, {"coordinator": PublishesThoughKilled}, "a killed job has an output"),
         (die, {"coordinator": ForgetsCommits}, "a committed task is done again"),
-        (die, {"state": CountsEveryAttempt}, "output or counters differ"),
+        (die, {"state": CountsInItsMemory}, "output or counters differ"),
     ],
 )
 def test_planted_bugs_are_found(strike, broken, found):

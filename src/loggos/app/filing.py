@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import getpass
 from typing import TYPE_CHECKING, cast
 
 from loggos.app import ports
 from loggos.app.services import DataService, DataSite
 from loggos.base.ports import World
+from loggos.base.users import own_user
 from loggos.files.commands import Sweep
 from loggos.files.limits import HANDLES_MAX, HTTP_CONNECTIONS_MAX
 from loggos.files.machine import FILES, FilesMachine
@@ -23,13 +23,6 @@ if TYPE_CHECKING:  # the cell's process does without them
     from loggos.files.service import FileService
     from loggos.files.upkeep.keeper import Keeper
     from loggos.files.webhdfs.door import Door
-
-
-def own_user() -> str:
-    try:
-        return getpass.getuser()
-    except (KeyError, OSError):  # a container's user without a name
-        return "loggos"
 
 
 class Files(DataService):

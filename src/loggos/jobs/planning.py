@@ -67,8 +67,13 @@ class Planner:
     def _first(self, format: str) -> tuple[Split, ...]:
         """Side files are copied, so that all attempts see the same."""
         found = splits.of(self._spec, format, self._work)
-        self._work.make()
+        try:
+            self._work.make()
+        except OSError as error:
+            raise JobError(f"no folder can be made beside {self._spec.output} ({error}): name an output where one can") from None
         for name, url in self._spec.settings.side_files.items():
+            if not Folder(url).has():
+                raise JobError(f"there is no side file at {url}: correct its path")
             self._work.make("side")
             self._work.copy_in(f"side/{name}", *resolved(url))
         return found

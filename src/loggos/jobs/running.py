@@ -8,16 +8,17 @@ import re
 import secrets
 import time
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from loggos.jobs.coordinator import Coordinator, Stage
+from loggos.base.errors import LoggosError
+from loggos.jobs.coordinator import Coordinator, Stage, clean_up
 from loggos.jobs.engines import Engine
 from loggos.jobs.engines.choosing import engine_of
-from loggos.jobs.ledger.entries import Entry, State
+from loggos.jobs.ledger.entries import Entry, State, Status
 from loggos.jobs.ledger.ledger import Book, Ledger, home
 from loggos.jobs.ledger.local import LocalBook
 from loggos.jobs.places import Folder, absolute
@@ -109,7 +110,15 @@ def run(
             with closing(LocalBook()) as local:
                 local.note_cluster(job, book.cluster)
         book.attend(job)
-        Coordinator(ledger, spec, stages, engine).run()
+        try:
+            Coordinator(ledger, spec, stages, engine).run()
+        except JobError:
+            if ledger.state.plans or ledger.state.status is not Status.FAILED:
+                raise
+            with suppress(OSError, LoggosError):  # a mistyped path has nothing to go on with, and must not use up the id
+                clean_up(spec)
+            book.forget(job)
+            raise JobError(f"the job cannot begin: {ledger.state.why}") from None
     all = ledger.state.all()
     files = sorted([made.name for done in all for made in done.made if made.name])
     return Result(job, spec.output, files, ledger.state.counters(), [failure for done in all for failure in done.skipped])

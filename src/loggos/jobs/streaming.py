@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import getpass
-import os
 import posixpath
 import shlex
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from loggos.base.users import files_user
 from loggos.jobs.model import Job
 from loggos.jobs.records import JobError
 from loggos.jobs.steps.keys import by_fields
@@ -49,7 +48,7 @@ def in_cluster(path: str) -> str:
     if path.startswith("file:"):
         return "/" + path.removeprefix("file:").lstrip("/")
     path = path.removeprefix("hdfs://") if path.startswith("hdfs:///") else path
-    home = f"/user/{os.environ.get('HADOOP_USER_NAME') or getpass.getuser()}"
+    home = f"/user/{files_user()}"
     return path if "://" in path else f"loggos://{posixpath.normpath(posixpath.join(home, path))}"
 
 

@@ -1,14 +1,14 @@
 """Single requests to any WebHDFS."""
 
-import getpass
 import json
 from contextlib import closing
 from http.client import HTTPConnection
 from urllib.parse import urlencode, urlsplit
 
+from loggos.base.users import own_user
 from loggos.files.webhdfs.door import OPERATIONS
 
-SUPERUSER = getpass.getuser()
+SUPERUSER = own_user()
 METHODS = {op: method for method, op in OPERATIONS}
 
 

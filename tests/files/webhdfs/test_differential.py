@@ -1,15 +1,13 @@
 """The same random operations of several users on Apache Hadoop and on Loggos."""
 
 import random
-import shutil
 
 import pytest
 
-from loggos.app.bench.hadoop import Hadoop, Hdfs
-from loggos.app.clusters import free_base_port
-from loggos.testing import start_cluster
+from tests.client.files.servers import cell, hdfs
 from tests.files.webhdfs.asking import SUPERUSER, ask
-from tests.interop import maven
+
+__all__ = ["cell", "hdfs"]
 
 ENTRIES = [scope + whom for scope in ("", "default:") for whom in ("user:ann:", "user:bob:", "group::", "mask::", "other::")]
 
@@ -65,16 +63,8 @@ def outcome(answer):
 
 
 @pytest.fixture
-def servers(tmp_path):
-    if not (jars := shutil.which("java") and maven.class_path(maven.HADOOP)):
-        pytest.skip("Apache Hadoop is missing, or java and mvn to fetch it")
-    with start_cluster(1, files=True) as cluster:
-        hdfs = Hdfs(Hadoop(jars.removesuffix("/*"), tmp_path), free_base_port(), datanodes=1)
-        try:
-            hdfs.start()
-            yield hdfs.webhdfs[0], cluster.webhdfs[0]
-        finally:
-            hdfs.stop()
+def servers(hdfs, cell):
+    return hdfs.webhdfs[0], cell.webhdfs[0]
 
 
 @pytest.mark.full

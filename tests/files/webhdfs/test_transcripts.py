@@ -37,7 +37,7 @@ def test_replies_are_hadoops_but_for_the_listed_differences():
     differing, text = {}, Path(__file__).with_name("transcripts.jsonl").read_text(encoding="utf-8")
     with start_cluster(1, files=True) as cluster:
         server, dated = cluster.webhdfs[0], ""
-        text = re.sub(r"\broot\b", SUPERUSER, text.replace("HOST", server.removeprefix("http://")))
+        text = text.replace("HOST", server.removeprefix("http://")).replace("SUPERUSER", SUPERUSER)
         for row in map(json.loads, text.splitlines()):
             (method, target), body = row["ask"].split(), row.get("body", "").encode() * row.get("times", 1)
             status, reply, location = request(method, server + target.replace(DATED, dated), body, "follows" in row)

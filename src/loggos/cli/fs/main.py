@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from typing import Final
 
@@ -42,6 +43,8 @@ def main(words: list[str], program: str = "loggos fs") -> int:
             ("" if is_asked else f"{name}: Unknown command\n") + _overview(program), file=sys.stdout if is_asked else sys.stderr
         )
         return 0 if is_asked else 255 if program.startswith("hadoop") else 2
+    if name == "chmod":  # -w is a mode, and no flag
+        rest = [f"a{word}" if re.fullmatch("-[rwxXt]+", word) else word for word in rest]
     given = VERBS[name].parser(f"{program} {name}").parse_intermixed_args(rest)
     named = [word.split("/")[2] for word in rest if word.startswith("loggos://") and name != "mirror"]
     shell = Shell(name, given.cluster or next(filter(None, named), ""), getattr(given, "json", False))

@@ -139,7 +139,7 @@ class Shell:
         return [(each, self.api.status(each)) for each in self.fs.glob(path.replace("[^", "[!"))] if has_magic(path) else []
 
     def each(self, texts: list[str], *, deep: bool = False) -> Iterator[Found]:
-        for text in texts or ["."]:
+        for text in texts or ["." if self.api.look(self.path(".")) else "/"]:
             with self.trying(text):
                 if not (found := self.matches(text)):
                     raise failure(errno.ENOENT, text if text != "." else self.path(text))

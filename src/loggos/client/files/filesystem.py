@@ -7,11 +7,9 @@ Making one costs no request; it may be pickled, and used by threads and after a 
 from __future__ import annotations
 
 import errno
-import getpass
 import io
 import os
 import posixpath
-import pwd
 import shutil
 import time
 from collections.abc import Iterator, Sequence
@@ -28,6 +26,7 @@ from fsspec.core import get_compression
 from fsspec.utils import isfilelike, stringify_path
 
 from loggos.base.errors import ClientError
+from loggos.base.users import files_user
 from loggos.client.files.draft import Draft, body_of, draft_beside, is_draft
 from loggos.client.files.limits import CLUSTERS_KEPT, PART_BYTES, PIECE_BYTES, TIMEOUT_S
 from loggos.client.files.nodes import Nodes
@@ -76,7 +75,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if not is_number(timeout) or not 0 < timeout < float("inf"):
             raise ClientError(f"timeout={timeout!r} is no time: give a number of seconds above 0")
         self.cluster = "" if webhdfs else cluster or os.environ.get("LOGGOS_CLUSTER") or "127.0.0.1:2181"
-        self.api = WebHdfs(_shared_nodes(self.cluster, webhdfs, timeout), user or _own_user(), lock)
+        self.api = WebHdfs(_shared_nodes(self.cluster, webhdfs, timeout), user or files_user(), lock)
         self._settings: dict[str, Any] = {"webhdfs": webhdfs, "user": self.api.user, "timeout": timeout, "lock": lock}
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -376,12 +375,3 @@ def _opening(mode: str) -> str:
     if mode not in modes:
         raise ValueError(f"mode={mode!r} is not known: give one of {', '.join(modes)}")
     return modes[mode]
-
-
-def _own_user() -> str:
-    try:
-        return os.environ.get("HADOOP_USER_NAME") or pwd.getpwuid(os.getuid()).pw_name
-    except KeyError:  # a container's user may have no name
-        with suppress(KeyError, OSError):
-            return getpass.getuser()
-        raise ClientError(f"user {os.getuid()} has no name: give user=, or set HADOOP_USER_NAME") from None

@@ -36,7 +36,7 @@ class _Worker:
         self._pulse, self._stack = (own.enter_context(tempfile.TemporaryFile()).fileno() for _ in range(2))  # noqa: SIM115
         os.ftruncate(self._pulse, worker.PULSE_BYTES)
         given = theirs.fileno(), lifeline, self._pulse, self._stack
-        begin = f"import sys; sys.path.insert(0, {_SOURCE!r}); from {worker.__name__} import main; main{given}"
+        begin = f"import sys; sys.path.insert(0, {_SOURCE!r}); from {worker.__name__} import main; main{(*given, scratch)}"
         environment = {"OMP_NUM_THREADS": "1", **os.environ, "TMPDIR": scratch}
         self.process = subprocess.Popen(
             [sys.executable, "-Pc", begin], stdin=subprocess.DEVNULL, stdout=2, pass_fds=given, env=environment, process_group=0

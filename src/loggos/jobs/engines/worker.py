@@ -12,6 +12,7 @@ import itertools
 import mmap
 import os
 import selectors
+import shutil
 import signal
 import struct
 import sys
@@ -32,7 +33,7 @@ PULSE: Final = struct.Struct("QI")
 _COLLECTED_AFTER: Final = 200_000  # objects: more than a block or a window makes, none of which is in a cycle
 
 
-def _watch(lifeline: int, running: list[Attempt]) -> None:
+def _watch(lifeline: int, scratch: str, running: list[Attempt]) -> None:
     """Sees a slow mapper go from record to record, which that need not tell."""
     last = 0
     with selectors.PollSelector() as parent:
@@ -41,17 +42,18 @@ def _watch(lifeline: int, running: list[Attempt]) -> None:
             for attempt in running[:]:
                 if not attempt.task.is_careful and (current := attempt.current) and last != (last := current()[0]):
                     attempt.beat(None)
+    shutil.rmtree(scratch, ignore_errors=True)
     os.killpg(0, signal.SIGKILL)  # its own group, with the commands that it runs
 
 
-def main(socket: int, lifeline: int, pulse_file: int, stack_file: int) -> None:
+def main(socket: int, lifeline: int, pulse_file: int, stack_file: int, scratch: str) -> None:
     gc.set_threshold(_COLLECTED_AFTER)
     from loggos.jobs.attempt import Attempt
 
     for descriptor in (socket, lifeline):
         os.set_inheritable(descriptor, False)
     running: list[Attempt] = []
-    threading.Thread(target=_watch, args=(lifeline, running), daemon=True).start()
+    threading.Thread(target=_watch, args=(lifeline, scratch, running), daemon=True).start()
     faulthandler.enable(stack_file, all_threads=False)
     faulthandler.register(signal.SIGUSR1, stack_file, all_threads=False, chain=True)  # which then ends it
     pulse, count, connection = mmap.mmap(pulse_file, PULSE_BYTES), itertools.count(1), Connection(socket)
@@ -70,4 +72,4 @@ def main(socket: int, lifeline: int, pulse_file: int, stack_file: int) -> None:
             sys.stdout.flush()
             connection.send(result)
     except (EOFError, ConnectionError):
-        return
+        shutil.rmtree(scratch, ignore_errors=True)

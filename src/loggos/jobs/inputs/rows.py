@@ -49,6 +49,8 @@ def _header(rows: Iterator[list[str]], width: int, path: str) -> list[str]:
             names = [name.strip().lstrip("\ufeff") for name in row]
             while not names[-1]:
                 names.pop()
+            if "" in names[1:]:  # the first may be an index
+                raise InputError(f"{path} has a column without a name in {names[:9]}: give it one row of header, with all names")
             if twice := [name for name, count in Counter(names).items() if count > 1]:
                 raise InputError(f"{path} has several columns called {twice[0]!r}: begin it with a header of different names")
             return names

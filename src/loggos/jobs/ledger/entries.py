@@ -70,7 +70,7 @@ class State:
 
     def __init__(self) -> None:
         self.status, self.why, self.is_decided = Status.RUNNING, "", False
-        self.began_ms = self.ended_ms = self.attempts = 0
+        self.began_ms = self.attempts = 0
         self.plans: dict[int, Planned] = {}
         self.commits: dict[str, Done] = {}
         self.failures: list[Failure] = []
@@ -82,7 +82,7 @@ class State:
     def apply(self, entry: Entry) -> None:
         match entry:
             case Claimed():
-                self.claim, self.began_ms, self.why, self.ended_ms = entry, self.began_ms or entry.at_ms, "", 0
+                self.claim, self.began_ms, self.why = entry, self.began_ms or entry.at_ms, ""
                 self.status = Status.RUNNING if self.status is Status.FAILED else self.status
             case Planned():
                 self.plans[entry.step] = entry
@@ -93,7 +93,7 @@ class State:
             case Failed():
                 self.failures.append(entry.failure)
             case Became():
-                self.status, self.why, self.ended_ms = entry.status, entry.why, entry.at_ms
+                self.status, self.why = entry.status, entry.why
                 self.is_decided |= entry.status is Status.PUBLISHING
 
     def of(self, step: int, kind: str = "") -> list[Done]:

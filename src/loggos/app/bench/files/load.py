@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import getpass
 import random
 import re
 from typing import Final
 
 from loggos.app.clusters import ClusterError
+from loggos.base.users import own_user
 
 MB: Final = 1_000_000
 _BYTES: Final = random.Random(1).randbytes(MB)
@@ -36,7 +36,7 @@ async def _asked(streams: Streams, port: int, method: str, target: str, size: in
 
 
 def _target(path: str, op: str) -> str:
-    return f"/webhdfs/v1{path}?op={op}&user.name={getpass.getuser()}"
+    return f"/webhdfs/v1{path}?op={op}&user.name={own_user()}"
 
 
 async def transfer(port: int, op: str, paths: list[str], size: int, clients: int) -> None:
