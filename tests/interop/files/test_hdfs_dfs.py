@@ -81,7 +81,7 @@ def unexpected(run: list[Outcome]) -> str:
 
 
 def test_hadoops_shell_works_on_loggos(on_loggos):
-    assert not (found := unexpected(on_loggos)), found
+    assert unexpected(on_loggos) == ""
 
 
 def test_ours_does_the_same(with_trash, tmp_path, capsys):
