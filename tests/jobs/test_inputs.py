@@ -1,6 +1,7 @@
 """Input as people save it."""
 
 import bz2
+import csv
 import gzip
 import json
 import lzma
@@ -110,3 +111,9 @@ def test_hidden_files_are_left_out_unless_they_are_named():
         Path(name).write_text(name[-1])
     outcome(same, "out", ["d[1]", "d[1]/_logs", "d*/x"])
     assert text("out").split() == ['"y"', '"x"', '"z"', '"x"']
+
+
+def test_long_fields_are_read_and_other_readers_of_csv_keep_their_limit():
+    limit = csv.field_size_limit()
+    assert read(f"a,b\n1,{'x' * 200_000}\n", format="csv") == [{"a": "1", "b": "x" * 200_000}]
+    assert csv.field_size_limit() == limit < 200_000

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import csv
 import io
+import threading
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from loggos.jobs.limits import BLOCK_ROWS, RECORD_BYTES_MAX
 
 _SEPARATORS: Final = "\t;,|"  # of two that fit alike, the first: a comma may be a decimal one
 _LOOKED_AT: Final = 100  # lines
+_LIMIT: Final = threading.Lock()
 
 
 @dataclass(frozen=True)
@@ -58,7 +60,21 @@ def _header(rows: Iterator[list[str]], width: int, path: str) -> list[str]:
 
 
 def of(blocks: Iterator[bytes], path: str) -> Iterator[list[dict[str, str] | Bad]]:
-    csv.field_size_limit(RECORD_BYTES_MAX)
+    """The limit on a field is the whole process's, so it is ours only while a block is read, and for one thread at a time."""
+    parsed = _parsed(blocks, path)
+    while True:
+        with _LIMIT:
+            before = csv.field_size_limit(RECORD_BYTES_MAX)
+            try:
+                block = next(parsed, None)
+            finally:
+                csv.field_size_limit(before)
+        if block is None:
+            return
+        yield block
+
+
+def _parsed(blocks: Iterator[bytes], path: str) -> Iterator[list[dict[str, str] | Bad]]:
     lines = _lines(blocks, path)
     head = list(islice(lines, _LOOKED_AT))
     told = head.pop(0).lstrip('"')[4] if head and head[0].lstrip('"').lower().startswith("sep=") else ""
