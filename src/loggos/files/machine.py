@@ -6,6 +6,7 @@ change that names a lock counts only while that is held. Why so: docs/decisions/
 
 from __future__ import annotations
 
+from itertools import groupby
 from typing import Any, ClassVar, Final, Union
 
 import msgspec
@@ -20,7 +21,7 @@ from loggos.files.commands import Asked, Batch, Join, Moment, Rules, Sweep
 from loggos.files.errors import Kind, Refusal
 from loggos.files.ids import ROOT, Ids
 from loggos.files.namespace.attributes import Attributes
-from loggos.files.namespace.contents import Contents
+from loggos.files.namespace.contents import Contents, kin
 from loggos.files.namespace.leases import Leases
 from loggos.files.namespace.names import Names
 from loggos.files.namespace.records import SUPERGROUP, Folder
@@ -87,7 +88,10 @@ class FilesMachine(TableMachine):
             raise Refused("this batch was applied before, or its sender is fenced")
         changes = [self._decode_change(change) for change in batch.changes]
         moment = Moment(batch.node, batch.epoch, stamps.wall_ms)
-        results = tuple([self._attempt(change, moment) for change in changes])
+        results: tuple[Result, ...] = ()
+        for alike, (*some,) in groupby(changes, kin):
+            is_done = alike and len(some) > 1 and self.contents.write_together(some, moment)
+            results += (0,) * len(some) if is_done else tuple([self._attempt(change, moment) for change in some])
         self.receipts.put(replace(self.receipts[batch.node], done=(batch.epoch, batch.serial), results=results))
         return sum([not isinstance(result, int) for result in results])
 

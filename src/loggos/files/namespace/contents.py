@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Final
+
 from msgspec.structs import replace
 
 from loggos.files.blocks import extents
@@ -9,12 +12,21 @@ from loggos.files.blocks.rules import Blocks
 from loggos.files.commands import Begin, Caller, Close, Concat, Creation, Moment, Relocate, Rules, SetReplication, Truncate, Write
 from loggos.files.errors import Kind, Refusal, absent
 from loggos.files.ids import Ids
-from loggos.files.limits import EXTENTS_MAX
+from loggos.files.limits import CHILDREN_MAX, EXTENTS_MAX, NAME_BYTES_MAX
 from loggos.files.namespace import acls, checks, paths
 from loggos.files.namespace.leases import Lease, Leases
 from loggos.files.namespace.names import Names
 from loggos.files.namespace.records import File, Folder, prefix, usage
 from loggos.files.namespace.tree import Trail, Tree
+
+_NO_NAMES: Final = {prefix(name) for name in ("", paths.SNAPSHOTS, paths.RESERVED)}
+
+
+def kin(change: object) -> object:
+    """Equal for uploads that differ only in name and bytes; None for what has to be looked at alone."""
+    if type(change) is not Write or change.creation is None or change.by.token:
+        return None
+    return change.path.rpartition("/")[0], change.by, change.creation
 
 
 def _space(trail: Trail, creation: Creation | None, size: int) -> int:
@@ -48,6 +60,35 @@ class Contents:
         else:
             self._create(change.by, trail, change.creation, change.extents, size, moment.now_ms)
         return 0
+
+    def write_together(self, changes: Sequence[Write], moment: Moment) -> bool:
+        """Of one `kin`: the state that `write` of each gives, for one walk, one check and one count. False, and nothing is done,
+        unless all plainly make files that are not there."""
+        by, how, now_ms = changes[0].by, changes[0].creation, moment.now_ms
+        try:
+            sizes = [self._blocks.committed(change.extents) for change in changes]
+            trail = self.admit(by, changes[0].path, how, 0)
+        except Refusal:
+            return False
+        begins = [prefix(change.path.rpartition("/")[2]) for change in changes]
+        if how is None or not self._takes_all(trail, begins):
+            return False
+        parent = trail.folders[-1]
+        mode, acl = acls.inherited(parent, how.mode, how.unmasked, is_folder=False)
+        shape = by.user, parent.group, mode, now_ms, now_ms, how.replication, how.block_size
+        files = (File(self._ids.next(), *shape, size, each.extents, acl) for each, size in zip(changes, sizes, strict=True))
+        self._tree.put_beside(trail, zip(begins, files, strict=True), now_ms)
+        self._blocks.use(b"".join([change.extents for change in changes]), how.replication, 1)
+        return True
+
+    def _takes_all(self, trail: Trail, begins: list[bytes]) -> bool:
+        parent = trail.folders[-1]
+        if trail.parents_missing or trail.is_shared or parent.children + len(begins) > CHILDREN_MAX:
+            return False
+        if len({*begins} - _NO_NAMES) < len(begins) or max(map(len, begins)) > NAME_BYTES_MAX:
+            return False
+        has_quota = any(each.name_quota is not None or each.space_quota is not None for each in trail.folders)
+        return not has_quota and not any(self._tree.has(parent, begin) for begin in begins)
 
     def begin(self, change: Begin, moment: Moment) -> int:
         trail = self.admit(change.by, change.path, change.creation, change.size)

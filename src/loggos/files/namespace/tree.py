@@ -11,7 +11,7 @@ Checks nothing: the rules have done that. After Rodeh, "B-trees, Shadowing, and 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import ClassVar, TypeVar
 
 from msgspec.structs import replace
@@ -99,6 +99,9 @@ class Tree:
     def leaf_of(self, folder: Folder, begin: bytes) -> Leaf | None:
         return self.leaves[folder.leaves[bisect_right(folder.bounds, begin)]] if folder.leaves else None
 
+    def has(self, folder: Folder, begin: bytes) -> bool:
+        return (leaf := self.leaf_of(folder, begin)) is not None and self.within(leaf, begin) is not None
+
     def within(self, leaf: Leaf, begin: bytes) -> Node | None:
         start, end = _span(leaf, begin)
         return self.node_of(leaf.entries[start]) if start < end else None
@@ -137,8 +140,20 @@ class Tree:
         children = parent.children + (node is not None) - (trail.node is not None)
         parent = replace(parent, children=children, modified_ms=parent.modified_ms if now_ms is None else now_ms)
         new, old = usage(node), usage(trail.node)
-        files, below, length, space = new[0] - old[0], new[1] - old[1], new[2] - old[2], new[3] - old[3]
-        for each in (*folders[:-1], parent):
+        self._count((*folders[:-1], parent), new[0] - old[0], new[1] - old[1], new[2] - old[2], new[3] - old[3])
+
+    def put_beside(self, trail: Trail, files: Iterable[tuple[bytes, File]], now_ms: int) -> None:
+        """As `put` for each, by prefixes that are free in the parent of a way that is not shared."""
+        parent, count, length, space = trail.folders[-1], 0, 0, 0
+        for begin, file in files:
+            parent = self._enter(parent, begin, file)
+            count, length, space = count + 1, length + file.length, space + file.length * file.replication
+        parent = replace(parent, children=parent.children + count, modified_ms=now_ms)
+        self._count((*trail.folders[:-1], parent), count, 0, length, space)
+
+    def _count(self, folders: Iterable[Folder], files: int, below: int, length: int, space: int) -> None:
+        """Store them with so much more."""
+        for each in folders:
             sums = each.files + files, each.folders + below, each.length + length, each.space + space
             self.folders.put(replace(each, files=sums[0], folders=sums[1], length=sums[2], space=sums[3]))
 
@@ -170,7 +185,7 @@ class Tree:
 
     def _halved(self, entries: tuple[bytes, ...]) -> list[tuple[bytes, ...]]:
         """Until each part fits a leaf."""
-        if len(entries) <= (self.LEAF_ENTRIES if sum(map(len, entries)) <= LEAF_BYTES_MAX else 1):
+        if len(entries) <= (self.LEAF_ENTRIES if len(b"".join(entries)) <= LEAF_BYTES_MAX else 1):
             return [entries]
         return self._halved(entries[: len(entries) // 2]) + self._halved(entries[len(entries) // 2 :])
 

@@ -16,7 +16,7 @@ from loggos.base.ports import Buffer
 from loggos.files.blocks import extents
 from loggos.files.commands import Release, Reserve
 from loggos.files.errors import Kind, Refusal
-from loggos.files.limits import PACK_IDLE_MS, PLACING_MS
+from loggos.files.limits import PACK_IDLE_MS, PLACING_MS, ROUND_GAP_MS_MAX
 from loggos.files.machine import Result
 from loggos.files.rounds import gap_s
 from loggos.files.sender import Sender, given
@@ -107,11 +107,12 @@ class Packer:
             size += batch[-1].size
         offset = await pack.write([chunk for small in batch for chunk in small.chunks], size)
         await pack.flush()
-        if pack.is_whole:
-            self._sender.send(pack.commit(is_last=False))
+        committed = self._sender.send(pack.commit(is_last=False)) if pack.is_whole else None
         for small in batch:
             change = small.naming(extents.one(pack.block, offset, small.size))
             settle(small.sent, self._sender.send(change, is_patient=False) if pack.is_whole else None)
             offset += small.size
-        if size < self._sizes.packet:
+        if committed is not None and size < self._sizes.packet:
+            if len(batch) > 1:  # or the clients fall into three small groups: at the disks, at the log, and on their way
+                await asyncio.wait([committed], timeout=2 * ROUND_GAP_MS_MAX / 1000)
             await asyncio.sleep(began_s + gap_s(len(batch) + len(self._queue)) - self._loop.time())
