@@ -177,7 +177,9 @@ def test_bulk_data_that_goes_past_the_cache_is_read_in_every_way(site: Site) -> 
         file.is_read = False
         parts = [bytes([number]) * size for number in range(4)]
         await asyncio.gather(*[file.write_sync(number * size, [part[:7], part[7:]]) for number, part in enumerate(parts[:3])])
-        await file.write_sync(3 * size, parts[3:])
+        behind_head = world.disk.place(7 + size)[7:]
+        behind_head[:] = parts[3]
+        await file.write_sync(3 * size, [behind_head])
         whole = b"".join(parts)
         for start, count in ((0, 2 * size), (size - 1, 3), (3 * size, 2 * size)):
             assert await file.read_once(start, count) == await file.read(start, count) == whole[start : start + count]

@@ -54,7 +54,7 @@ class File(Protocol):
         """Up to `size_bytes` from `offset`; shorter only at the end of the file."""
         ...
 
-    async def read_once(self, offset: int, size_bytes: int) -> bytes:
+    async def read_once(self, offset: int, size_bytes: int) -> Buffer:
         """As `read`, but from the disk itself where the system can, and memory need not keep it."""
         ...
 
@@ -106,6 +106,10 @@ class Disk(Protocol):
 
     async def volume_bytes(self) -> int:
         """Of the volume that the directory lies on, free or not."""
+        ...
+
+    def place(self, size_bytes: int) -> memoryview:
+        """Memory of the caller's own, with anything in it. Whole pages at its end are written without a copy."""
         ...
 
 

@@ -39,7 +39,7 @@ REPLICATION_MAX: Final = 512  # as HDFS
 BLOCK_BYTES_MIN: Final = 1 << 20  # as HDFS
 BLOCK_BYTES_MAX: Final = 2 << 30  # a file that asks for larger blocks is stored in these; an extent counts in 32 bits
 DURABLE_COPIES: Final = 2  # before a write is acknowledged, where the file and the cluster have as many
-PIPELINE_PACKETS: Final = 8  # of one upload, sent and not acknowledged
+PIPELINE_PACKETS: Final = 6  # of one upload, sent and not acknowledged
 PACKETS_MAX: Final = 64  # the same of all uploads of a process
 PLACING_MS: Final = 10_000  # that a write waits for enough nodes: one that restarts is back by then
 JOINING_MS: Final = 3_000  # that it waits for a node that is starting
@@ -54,6 +54,8 @@ REPLICA_CONNECT_MS: Final = 3_000
 SHUNNED_MS: Final = 2_000  # a node that failed is the last choice for this long, and for twice the time that it wasted
 PEER_CALLS_MAX: Final = 64  # of one connection, being answered; more are not read
 PEER_CONNECTIONS_MAX: Final = 64
+SCANS_TOGETHER: Final = 8  # long ranges that are read past the page cache at once: each holds up to three strides
+SCANS_KEPT: Final = 128  # that are remembered: about what the page cache of a node could hold of them
 HANDLES_MAX: Final = 64  # block files kept open
 
 # --- upkeep ---
@@ -68,7 +70,7 @@ SCRUB_MARK_MS: Final = 60_000  # how often the scrubber notes on disk how far it
 REPACK_TOGETHER: Final = 256  # small files that are moved at once, so that they share pieces
 
 # --- HTTP ---
-HTTP_CONNECTIONS_MAX: Final = 1_024  # each may hold about two packets
+HTTP_CONNECTIONS_MAX: Final = 1_024  # each may hold about three packets
 HTTP_HEAD_BYTES_MAX: Final = 64 << 10  # as Hadoop
 HTTP_AHEAD_BYTES: Final = 1 << 20  # read from a client and not yet used
 HTTP_SILENCE_MS: Final = 60_000  # then a connection is closed, and its upload's lease ends

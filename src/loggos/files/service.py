@@ -47,7 +47,7 @@ class FileService:
         self.shelf = self.SHELF(site.world.disk)
         self.nodes = Nodes(site, self.shelf)
         self.pipelines = self.PIPELINES(site, self.sender, self.nodes)
-        self.reader = self.READER(site, self.sender, self.nodes, self.shelf, self.SIZES.packet)
+        self.reader = self.READER(site, self.sender, self.nodes, self.shelf, self.SIZES)
         self.gathering: set[int] = set()  # the files whose appends are being gathered
         self.packers: dict[int, Packer] = {}
 

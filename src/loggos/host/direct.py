@@ -22,6 +22,7 @@ from typing import Final
 
 from loggos.base.limits import DIRECT_BULK_BYTES, DIRECT_WRITE_BYTES_MAX, JOURNAL_SECTOR_BYTES
 from loggos.base.ports import Buffer
+from loggos.host.pages import begins_on_page
 
 WriteSync = Callable[[int, Sequence[Buffer], int], int]
 NONE: Final = -1
@@ -45,11 +46,13 @@ class DirectBuffer(threading.local):
 
     def place(self, size_bytes: int) -> memoryview:
         if self._memory is None:
-            self._memory = mmap.mmap(-1, DIRECT_BULK_BYTES)  # begins on a page
+            self._memory = mmap.mmap(-1, DIRECT_BULK_BYTES, flags=mmap.MAP_PRIVATE)  # begins on a page
         return memoryview(self._memory)[:size_bytes]
 
-    def fill(self, chunks: Sequence[Buffer], size_bytes: int) -> memoryview:
+    def fill(self, chunks: Sequence[Buffer], size_bytes: int) -> Buffer:
         """The chunks, one after another; to be written before the next call."""
+        if len(chunks) == 1 and begins_on_page(chunks[0]):
+            return chunks[0]
         memory, at = self.place(size_bytes), 0
         for chunk in chunks:
             end = at + len(chunk)

@@ -25,10 +25,11 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from loggos.base.errors import ConfigError, OutOfSpaceError, StorageError
-from loggos.base.limits import CACHE_DROPPED_BYTES, DIRECT_WRITE_BYTES_MAX, DISK_CLOSE_TIMEOUT_MS
+from loggos.base.limits import BULK_PAGES_BYTES, CACHE_DROPPED_BYTES, DIRECT_WRITE_BYTES_MAX, DISK_CLOSE_TIMEOUT_MS
 from loggos.base.ports import Buffer
 from loggos.host import direct
 from loggos.host.journal_thread import JournalThread, Write
+from loggos.host.pages import Pages, begins_on_page
 
 Result = TypeVar("Result")
 Names = list[str]
@@ -85,13 +86,13 @@ class HostFile:
     async def read(self, offset: int, size_bytes: int) -> bytes:
         return await self._disk.run(self._read, offset, size_bytes)
 
-    async def read_once(self, offset: int, size_bytes: int) -> bytes:
-        return await self._disk.run(self._read_once, offset, size_bytes)
+    async def read_once(self, offset: int, size_bytes: int) -> Buffer:
+        return await self._disk.run(self._read_once, offset, self._disk.place(size_bytes))
 
     def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
         if not self._is_open or not hasattr(os, "RWF_NOWAIT"):
             return None
-        found = bytearray(size_bytes)
+        found = self._disk.place(size_bytes)
         try:
             return found if os.preadv(self._descriptor, [found], offset, os.RWF_NOWAIT) == size_bytes else None
         except OSError:
@@ -139,13 +140,15 @@ class HostFile:
             raise _refused("read", self.path, error) from error
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
-    def _read_once(self, offset: int, size_bytes: int) -> bytes:
+    def _read_once(self, offset: int, place: memoryview) -> Buffer:
         """The usual way says what is wrong, if this one fails."""
+        size_bytes = len(place)
         if direct.fits_bulk(offset, size_bytes) and (descriptor := self._disk.calls.open_direct(self._descriptor)) != direct.NONE:
             try:
                 with suppress(OSError):
-                    if os.preadv(descriptor, [place := self._disk.direct_buffer.place(size_bytes)], offset) == size_bytes:
-                        return bytes(place)
+                    aligned = place if begins_on_page(place) else self._disk.direct_buffer.place(size_bytes)
+                    if os.preadv(descriptor, [aligned], offset) == size_bytes:
+                        return place if aligned is place else bytes(aligned)
             finally:
                 os.close(descriptor)
         return self._read(offset, size_bytes)
@@ -273,6 +276,7 @@ class HostDisk:
         self.failed: dict[str, None] = {}
         self.files: dict[HostFile, None] = {}  # that are open
         self.direct_buffer = direct.DirectBuffer()
+        self._pages = Pages(BULK_PAGES_BYTES)
         self._loop = loop
         self._lock = _lock_directory(root)
         self._journal = JournalThread(loop)
@@ -380,6 +384,9 @@ class HostDisk:
     async def volume_bytes(self) -> int:
         found = await self.run(self._volume)
         return found.f_blocks * found.f_frsize or _UNKNOWN_BYTES
+
+    def place(self, size_bytes: int) -> memoryview:
+        return self._pages.place(size_bytes)
 
     def _volume(self) -> os.statvfs_result:
         try:

@@ -101,6 +101,7 @@ class JournalThread:
             batch, is_last = self._take()
             if batch:
                 self._process(batch)
+                batch.clear()  # its bytes are not kept while this thread waits
             if is_last:
                 return
 

@@ -27,6 +27,7 @@ class Syncers(Generic[File, Outcome]):
     def _work(self) -> None:
         while (taken := self._files.get()) is not None:
             self._done.put((taken[0], self._sync(taken[1])))
+            del taken  # its bytes are not kept while this thread waits
 
     def all(self, files: Sequence[File]) -> list[Outcome]:
         """What came of each."""

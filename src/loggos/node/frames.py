@@ -1,4 +1,4 @@
-"""Frames that bring bulk data (wire.py says what they look like). Each has memory of its own, which is never used again: its
+"""Frames that bring bulk data (wire.py says what they look like). Each has memory of its own, as long as anybody holds it: its
 bytes stay there until they are in their files, and what a long one lacks is read from the socket to its place.
 """
 
@@ -21,8 +21,13 @@ _CHECKED_AT = 8
 class Frames:
     """Fill `place()`, then tell `filled`: whole frames go to `sink(kind, body)`. PeerError: these are none."""
 
-    def __init__(self, sink: Callable[[Any, memoryview], None], types: type[IntEnum]) -> None:
-        self._sink, self._types = sink, types
+    def __init__(
+        self,
+        sink: Callable[[Any, memoryview], None],
+        types: type[IntEnum],
+        allocate: Callable[[int], bytearray | memoryview] = bytearray,
+    ) -> None:
+        self._sink, self._types, self._allocate = sink, types, allocate
         self._landing = memoryview(bytearray(REPLICA_LANDING_BYTES))
         self._begun: memoryview | None = None  # a frame that has not come whole, or the head of one
         self._end = 0  # of what came of it
@@ -52,7 +57,7 @@ class Frames:
 
     def _begin(self, data: memoryview) -> None:
         """Keep it, with place for the rest of its frame, or of the frame's head."""
-        begun = bytearray(_size_of(data) if len(data) >= HEAD.size else HEAD.size)
+        begun = self._allocate(_size_of(data) if len(data) >= HEAD.size else HEAD.size)
         begun[: len(data)] = data
         self._begun, self._end = memoryview(begun), len(data)
 

@@ -446,6 +446,9 @@ class SimDisk:
             raise FileNotFoundError(errno.ENOENT, "no such directory", directory)
         node.sync()
 
+    def place(self, size_bytes: int) -> memoryview:
+        return memoryview(bytearray(b"?") * size_bytes)
+
     async def volume_bytes(self) -> int:
         return int(await self.run("volume_bytes", lambda: self.platter.volume_bytes))
 

@@ -29,7 +29,7 @@ class SmallMachine(FilesMachine):
 
 
 class SmallService(FileService):
-    SIZES = Sizes(piece=1024, pack_piece=512, packet=2048, pack=16 << 10, waste=1024)
+    SIZES = Sizes(piece=1024, pack_piece=512, packet=2048, stride=2048, long=2048, pack=16 << 10, waste=1024)
 
 
 class SmallFiles(Files):

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
@@ -24,11 +25,13 @@ class Nodes:
     def __init__(self, site: Site, shelf: Shelf) -> None:
         self._site, self._shelf, self._loop, self.own = site, shelf, site.world.loop, site.config.id
         self.status, self.scrub_asked = Status(), asyncio.Event()
+        self.place = site.world.disk.place  # for what is to be written
         self.failures: dict[int, str] = {}
         self._shunned_until_s: dict[int, float] = {}
         self._links: dict[int, Link] = {}
         self._answering: dict[Answering, bool] = {}
-        self._out: dict[Callable[[Answer], None], tuple[int, float]] = {}  # node, and since when
+        self._out: dict[int, tuple[int, float, Callable[[Answer], None]]] = {}  # node, since when, and who is told
+        self._count = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def is_shunned(self, node: int) -> bool:
@@ -41,16 +44,9 @@ class Nodes:
 
     def call(self, node: int, call: Call, then: Callable[[Answer], None]) -> None:
         """`then` is called once."""
-
-        def answered(answer: Answer) -> None:
-            if (out := self._out.pop(answered, None)) is None:
-                return
-            if isinstance(answer, Failure):
-                now_s = self._loop.time()
-                self.failures[node], self._shunned_until_s[node] = str(answer), now_s + SHUNNED_MS / 1000 + 2 * (now_s - out[1])
-            then(answer)
-
-        self._out[answered] = node, self._loop.time()
+        self._count += 1
+        self._out[self._count] = node, self._loop.time(), then
+        answered = partial(self._answered, self._count)  # in no cycle, which would keep the answer's bytes
         self._timer = self._timer or self._loop.call_later(RETRY_MS / 1000, self._tick)
         if node == self.own:
             self._site.world.spawner.spawn(self._call_self(call, answered), "blocks-call")
@@ -58,6 +54,15 @@ class Nodes:
             link.call(call, answered)
         else:
             answered(Failure("it is down"))
+
+    def _answered(self, number: int, answer: Answer) -> None:
+        if (out := self._out.pop(number, None)) is None:
+            return
+        node, since_s, then = out
+        if isinstance(answer, Failure):
+            now_s = self._loop.time()
+            self.failures[node], self._shunned_until_s[node] = str(answer), now_s + SHUNNED_MS / 1000 + 2 * (now_s - since_s)
+        then(answer)
 
     async def _call_self(self, call: Call, answered: Callable[[Answer], None]) -> None:
         answered(await self._answer(call, is_own=True))
@@ -77,10 +82,10 @@ class Nodes:
     def _tick(self) -> None:
         """While calls are out."""
         late_s = self._loop.time() - REPLICA_ANSWER_MS / 1000
-        for answered, (node, since_s) in list(self._out.items()):
+        for number, (node, since_s, _) in list(self._out.items()):
             if node == self.own and since_s < late_s:
-                answered(Failure("its disk does not answer"))
-            elif node != self.own and answered in self._out and (since_s < late_s or self._is_down(node)):
+                self._answered(number, Failure("its disk does not answer"))
+            elif node != self.own and number in self._out and (since_s < late_s or self._is_down(node)):
                 self._links[node].end("it does not answer")
         self._timer = self._loop.call_later(RETRY_MS / 1000, self._tick) if self._out else None
 
@@ -99,7 +104,7 @@ class Nodes:
         try:
             match call.kind:
                 case Type.WRITE:
-                    await self._shelf.write(call.block, call.offset, call.chunks, is_own)
+                    await self._shelf.write(call.block, call.offset, call.chunks, is_own and not call.is_once)
                 case Type.READ:
                     return await self._shelf.read(call.block, call.offset, call.size, call.is_once)
                 case Type.CREATE:

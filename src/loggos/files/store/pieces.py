@@ -7,14 +7,16 @@ that is committed.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import struct
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
 from loggos.base.ports import Buffer
 
-SUM_BYTES: Final = 4
+_SUM: Final = struct.Struct(">I")
+SUM_BYTES: Final = _SUM.size
 _SPREAD: Final = 0x9E3779B1  # odd, so that no two of four billion blocks begin alike
 _U32: Final = 0xFFFFFFFF
 
@@ -25,6 +27,8 @@ class Sizes(NamedTuple):
     piece: int = 64 << 10  # of a block of one file: sums of this size cost next to nothing
     pack_piece: int = 4 << 10  # of a pack: what a small file that comes alone takes
     packet: int = 1 << 20  # written, sent, acknowledged or read at once; an upload that is shorter goes into a pack
+    stride: int = 4 << 20  # read at once, of a long range
+    long: int = 16 << 20  # what an upload has beyond this, and a range that is longer, go past the page cache
     pack: int = 64 << 20
     waste: int = 256 << 10  # less than this, unused in a block, is not worth moving files for
 
@@ -38,31 +42,29 @@ def count(length: int, piece: int) -> int:
     return -(-length // (piece - SUM_BYTES))
 
 
-def framed(block: int, piece: int, first: int, chunks: Iterable[Buffer]) -> list[Buffer]:
-    """These bytes as pieces from number `first` on, without copying them."""
-    out: list[Buffer] = []
-    seed, payload = block * _SPREAD + first, piece - SUM_BYTES
-    total, room = seed & _U32, payload
+def framed(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocate: Callable[[int], memoryview]) -> memoryview:
+    """These bytes as pieces from number `first` on: their one copy, which sockets and disk share."""
+    payload = piece - SUM_BYTES
+    out = allocate(count(sum(map(len, chunks)), piece) * piece)
+    at, room = 0, payload
     for chunk in chunks:
         view = memoryview(chunk)
         while len(view) >= room:
-            head, view = view[:room], view[room:]
-            out += head, crc32c(head, total).to_bytes(SUM_BYTES)
-            seed += 1
-            total, room = seed & _U32, payload
-        if view:
-            out.append(view)
-            total, room = crc32c(view, total), room - len(view)
-    if room < payload:
-        out += bytes(room), crc32c(bytes(room), total).to_bytes(SUM_BYTES)
+            out[at : at + room], view = view[:room], view[room:]
+            at, room = at + room + SUM_BYTES, payload
+        out[at : at + len(view)] = view
+        at, room = at + len(view), room - len(view)
+    out[at:] = bytes(len(out) - at)
+    for seed, end in enumerate(range(payload, len(out), piece), block * _SPREAD + first):
+        _SUM.pack_into(out, end, crc32c(out[end - payload : end], seed & _U32))
     return out
 
 
 def verified(block: int, piece: int, first: int, wanted: int, stored: Buffer) -> list[memoryview | None]:
     """The payloads of so many pieces; None for each that is damaged or not there."""
-    view, found = memoryview(stored), list[memoryview | None]()
-    for seed, end in enumerate(range(piece, (wanted + 1) * piece, piece), block * _SPREAD + first):
-        payload = view[end - piece : end - SUM_BYTES]
-        is_whole = end <= len(view) and crc32c(payload, seed & _U32) == int.from_bytes(view[end - SUM_BYTES : end])
-        found.append(payload if is_whole else None)
-    return found
+    view, size = memoryview(stored), piece - SUM_BYTES
+    found = [
+        payload if crc32c(payload := view[end - size : end], seed & _U32) == _SUM.unpack_from(view, end)[0] else None
+        for seed, end in enumerate(range(size, min(wanted, len(view) // piece) * piece, piece), block * _SPREAD + first)
+    ]
+    return found + [None] * (wanted - len(found))

@@ -35,14 +35,14 @@ class Pipeline:
         self._out = 0  # calls that not all holders have answered
         self._moved = asyncio.Event()
 
-    async def write(self, chunks: Sequence[Buffer], size: int) -> int:
+    async def write(self, chunks: Sequence[Buffer], size: int, is_once: bool = False) -> int:
         """From the next piece on. Gives where they begin; they are durable after `flush`."""
         await self.flush(PIPELINE_PACKETS - 1)
         first = pieces.count(self.length, self._piece)
         start = first * (self._piece - pieces.SUM_BYTES)
         self.length = start + size
-        framed = pieces.framed(self.block, self._piece, first, chunks)
-        await self.call(Call(Type.WRITE, self.block, first * self._piece, 0, framed))
+        framed = pieces.framed(self.block, self._piece, first, chunks, self._nodes.place)
+        await self.call(Call(Type.WRITE, self.block, first * self._piece, 0, (framed,), is_once))
         return start
 
     async def call(self, call: Call) -> None:

@@ -12,6 +12,7 @@ from loggos.base.ports import Buffer
 from loggos.files.blocks.records import Block
 from loggos.files.commands import Damaged
 from loggos.files.errors import Kind, Refusal
+from loggos.files.limits import SCANS_KEPT, SCANS_TOGETHER
 from loggos.files.machine import Result
 from loggos.files.sender import Sender
 from loggos.files.site import Site
@@ -31,25 +32,58 @@ def _within(found: list[memoryview], first: int, start: int, end: int) -> list[m
 
 
 class Reader:
-    def __init__(self, site: Site, sender: Sender, nodes: Nodes, shelf: Shelf, packet: int) -> None:
-        self._blocks, self._sender, self._nodes, self._shelf, self._packet = site.machine.blocks, sender, nodes, shelf, packet
+    def __init__(self, site: Site, sender: Sender, nodes: Nodes, shelf: Shelf, sizes: pieces.Sizes) -> None:
+        self._blocks, self._sender, self._nodes, self._shelf, self._sizes = site.machine.blocks, sender, nodes, shelf, sizes
         self._told: dict[Damaged, asyncio.Future[Result]] = {}
+        self._scanned: dict[tuple[int, int], None] = {}  # block and start of the last long ranges
+        self._scans = 0  # that run
 
-    def packets(self, block: Block, start: int, end: int) -> list[tuple[int, int]]:
+    def packets(self, block: Block, start: int, end: int, size: int = 0) -> list[tuple[int, int]]:
         """That hold this range: the first piece and the count of each."""
-        last, step = pieces.count(end, block.piece), max(self._packet // block.piece, 1)
+        last, step = pieces.count(end, block.piece), max((size or self._sizes.packet) // block.piece, 1)
         return [(first, min(step, last - first)) for first in range(start // (block.piece - pieces.SUM_BYTES), last, step)]
 
-    async def range(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
-        """Packet by packet. Refusal: no replica has one of its pieces."""
+    def range(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
+        """Packet by packet. Refusal: no replica has one of its pieces.
+
+        A long one comes into the page cache when it is read for the second time, so one pass over large files pushes nothing out.
+        """
+        if end - start <= self._sizes.long or (block.id, start) in self._scanned or self._scans >= SCANS_TOGETHER:
+            return self._through_cache(block, start, end)
+        self._scanned[block.id, start] = None
+        if len(self._scanned) > SCANS_KEPT:
+            del self._scanned[next(iter(self._scanned))]
+        return self._scan(block, start, end)
+
+    async def _through_cache(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
         for first, count in self.packets(block, start, end):
             yield _within(await self.read(self._blocks.all.get(block.id) or block, first, count), first, start, end)
+
+    async def _scan(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
+        """From the disk of one replica, a stride ahead of the client. From its first fault on, the other way."""
+        strides, node = self.packets(block, start, end, self._sizes.stride), next(iter(self._sources(block)), self._nodes.own)
+        calls = [Call(Type.READ, block.id, first * block.piece, count * block.piece, is_once=True) for first, count in strides]
+        asked = (self._nodes.ask(node, call) for call in calls)
+        ahead = next(asked)
+        self._scans += 1
+        try:
+            for first, count in strides:
+                stored, ahead = await ahead, next(asked, ahead)
+                if isinstance(stored, Failure) or not all(found := self._judged(node, block, first, count, stored)):
+                    break
+                yield (packet := _within(cast("list[memoryview]", found), first, start, end))
+                start += sum(map(len, packet))
+        finally:
+            self._scans -= 1
+        if start < end:
+            async for packet in self._through_cache(block, start, end):
+                yield packet
 
     def at_once(self, block: Block, start: int, end: int) -> list[memoryview] | None:
         """A short range, if this node's memory has it whole."""
         first = start // (block.piece - pieces.SUM_BYTES)
         count = pieces.count(end, block.piece) - first
-        if count * block.piece > self._packet or self._nodes.own not in block.holders:
+        if count * block.piece > self._sizes.packet or self._nodes.own not in block.holders:
             return None
         stored = self._shelf.read_cached(block.id, first * block.piece, count * block.piece)
         found = self.verified(block, first, count, stored) if stored else [None]
@@ -58,7 +92,8 @@ class Reader:
     async def copy(self, block: Block) -> AsyncIterator[list[Buffer]]:
         """All of it, as it belongs on a disk."""
         for first, count in self.packets(block, 0, block.length):
-            yield pieces.framed(block.id, block.piece, first, await self.read(block, first, count, is_once=True))
+            found = await self.read(block, first, count, is_once=True)
+            yield [pieces.framed(block.id, block.piece, first, found, self._nodes.place)]
 
     async def read(self, block: Block, first: int, count: int, is_once: bool = False) -> list[memoryview]:
         found: list[memoryview | None] = [None] * count
@@ -83,8 +118,9 @@ class Reader:
         where = block.id, first * block.piece, count * block.piece
         cached = self._shelf.read_cached(*where) if node == self._nodes.own and not is_once else None
         stored = cached or await self._nodes.ask(node, Call(Type.READ, *where, is_once=is_once))
-        if isinstance(stored, Failure):
-            return stored
+        return stored if isinstance(stored, Failure) else self._judged(node, block, first, count, stored)
+
+    def _judged(self, node: int, block: Block, first: int, count: int, stored: Buffer) -> list[memoryview | None]:
         found = self.verified(block, first, count, stored)
         if not all(found) and node in block.holders:
             self.tell_damaged(block.id, node)

@@ -23,14 +23,20 @@ class Spool:
         self.size = 0
 
     @property
+    def _is_long(self) -> bool:
+        return self.size >= self._files.SIZES.long
+
+    @property
     def wants(self) -> int:
-        return min(self._files.SIZES.packet_payload, self._block_size - (self._pipeline.length if self._pipeline else 0))
+        """A long upload goes two packets at a time, which halves its syncs."""
+        most = self._files.SIZES.packet_payload * (2 if self._is_long else 1)
+        return min(most, self._block_size - (self._pipeline.length if self._pipeline else 0))
 
     async def write(self, chunks: Sequence[Buffer], size: int) -> None:
         if self._pipeline is None:
             self._pipeline = await self._files.pipelines.begin(self._lease, self._files.SIZES.piece, self._replication)
         expected = self._pipeline.length
-        start = await self._pipeline.write(chunks, size)
+        start = await self._pipeline.write(chunks, size, self._is_long)
         assert start == expected, "a short packet was not the last"
         self.size += size
         if not self.wants or not self._pipeline.is_whole:

@@ -50,7 +50,7 @@ class Call(NamedTuple):
     offset: int = 0
     size: int = 0
     chunks: Sequence[Buffer] = ()
-    is_once: bool = False  # of a read: from the disk itself
+    is_once: bool = False  # memory need not keep it: a read is from the disk itself
 
 
 class Status(msgspec.Struct, rename="camel"):
@@ -77,8 +77,8 @@ def hello(cell: str, node: int) -> bytes:
 
 
 class _End(asyncio.BufferedProtocol):
-    def __init__(self, received: Callable[[Type, memoryview], None]) -> None:
-        self._frames = Frames(received, Type)
+    def __init__(self, world: World, received: Callable[[Type, memoryview], None]) -> None:
+        self._frames = Frames(received, Type, world.disk.place)
         self.transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -106,7 +106,7 @@ class Link(_End):
     """One connection to another node. It takes calls before it is made; once it has ended, all have their answers."""
 
     def __init__(self, world: World, address: tuple[str, int], greeting: bytes) -> None:
-        super().__init__(self._received)
+        super().__init__(world, self._received)
         self.has_ended = False
         self._early = frame(Type.HELLO, greeting)
         self._calls: dict[int, Callable[[Answer], None]] = {}
@@ -157,7 +157,7 @@ class Answering(_End):
     def __init__(
         self, world: World, greeting: bytes, answer: Callable[[Call], Awaitable[Answer]], all: dict[Answering, bool]
     ) -> None:
-        super().__init__(self._received)
+        super().__init__(world, self._received)
         self._world, self._greeting, self._answer, self._all = world, greeting, answer, all
         self._load = 0
         all[self] = False

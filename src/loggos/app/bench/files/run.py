@@ -60,6 +60,7 @@ def run(asked: workspace.Asked) -> Report:
         "small": Kind("10 KB, 32 clients", 10_000, int(1_500 * asked.share), 32, (20, 20)),
         "large": Kind(f"{size:,} MB", size * load.MB, 1, 1, (2, 5)),
     }
+    loop.keep_buffers()  # or this client is slower than either server
     kinds = [kind for name, kind in both.items() if asked.only in (None, name)]
     with workspace.directory(workspace.Systems(data=asked.data)) as home, ExitStack() as stack:
         hadoop = Hadoop(os.environ.get("HADOOP_HOME"), home / "hadoop") if asked.has_peers else None

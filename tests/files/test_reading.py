@@ -1,0 +1,30 @@
+"""Long ranges."""
+
+import asyncio
+import gc
+
+from tests.files.simulation.kit import BLOCK, shelf_of
+from tests.files.simulation.play import data, story
+
+
+@story()
+async def test_a_scan_that_meets_damage_goes_on_from_that_byte_with_another_replica(play):
+    await play.put("/f", data(BLOCK))
+    shelf_of(play.host(1)).entries[str(play.blocks("/f")[0].id)].data[7_000] ^= 1
+    assert await play.get("/f", offset=3) == data(BLOCK)[3:]
+    await asyncio.sleep(1)
+    assert await play.nodes("damageFound") == [1, 0, 0]
+
+
+@story()
+async def test_what_was_read_does_not_wait_for_the_garbage_collector(play):
+    await play.put("/f", data(4 * BLOCK), replication=1)
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        assert [await play.get("/f", at=2) for _ in range(2)] == [data(4 * BLOCK)] * 2
+        gc.collect()
+        assert sum(type(each) is memoryview for each in gc.garbage) < 5, "of 70 packets"
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
