@@ -2,6 +2,8 @@
 
 import asyncio
 
+from loggos.base.errors import StorageError
+from loggos.sim.disk import DirectoryNode
 from tests.files.simulation.kit import BLOCK, shelf_of
 from tests.files.simulation.play import data, story
 
@@ -120,3 +122,68 @@ async def test_space_comes_back_from_packs_and_cut_blocks_and_snapshots_follow(p
     for top in ("/d", "/d/.snapshot/s"):
         assert await play.get(f"{top}/kept/8") == data(1000, 8) and await play.get(f"{top}/cut") == data(BLOCK)[:3000]
     assert (await play.do("GET", "/d", "GETSNAPSHOTDIFF", oldsnapshotname="s")).json["diffList"] == []
+
+
+@story()
+async def test_the_neighbours_of_a_lost_piece_keep_their_node_needed_until_they_are_saved(play):
+    for name in "abc":
+        await play.put(f"/{name}", data(400), replication=1, at=2)
+    play.disks.rot(2, play.blocks("/a")[0], 0)
+    assert (await play.ask("GET", "/a", "OPEN")).exception == "BlockMissingException"
+    await play.do("PUT", "/", "SETNODE", node=2, mode="decommission")
+    assert await play.nodes("needed") == [0, 1, 0]
+    await play.until(lambda: play.blocks("/b")[0].holders and play.blocks("/c")[0].holders)
+    assert [each["path"] for each in (await play.do("GET", "/", "FSCK")).json["missing"]] == ["/a"]
+    await play.do("DELETE", "/a", "DELETE")
+    assert (await play.nodes("needed"))[1] == 0 and await play.get("/c") == data(400)
+
+
+@story(nodes=4)
+async def test_another_node_repairs_what_one_cannot_write(play):
+    await play.put("/f", data(BLOCK), at=4)
+    play.disks.rot(4, play.blocks("/f")[0], 0)
+
+    class ReadOnly(DirectoryNode):
+        def change(self, *names):
+            raise StorageError("Read-only file system")
+
+    shelf_of(play.host(4)).__class__ = ReadOnly
+    assert await play.get("/f", at=4) == data(BLOCK)
+    await play.until(lambda: sorted(play.blocks("/f")[0].holders) == [1, 2, 3])
+    await asyncio.sleep(10)  # it cannot delete its replica either, and lives
+    assert await play.get("/f", at=4) == data(BLOCK)
+
+
+@story()
+async def test_a_node_whose_folder_of_blocks_is_deleted_fetches_all_again(play):
+    await play.put("/f", data(BLOCK))
+    del play.host(2).platter.directory("data").entries["blocks"]
+    await play.do("PUT", "/", "SCRUB")
+    await asyncio.sleep(10)
+    assert play.disks.are_in_order()
+
+
+@story(nodes=2)
+async def test_the_balancer_ends_though_what_it_moved_is_needed_on_both_nodes(play):
+    await play.put("/f", data(4 * BLOCK), replication=1)
+    assert (await play.do("PUT", "/", "BALANCE", threshold=0)).json["moving"]
+    await play.do("PUT", "/f", "SETREPLICATION", replication=2)
+    await asyncio.sleep(5)
+    assert not (await play.do("PUT", "/", "BALANCE", threshold=0)).json["moving"]
+
+
+@story(nodes=5)
+async def test_a_node_is_decommissioned_while_another_holder_is_in_maintenance(play):
+    await play.put("/f", data(BLOCK))
+    _, away, leaving = play.blocks("/f")[0].holders
+    await play.do("PUT", "/", "SETNODE", node=away, mode="maintenance")
+    await play.do("PUT", "/", "SETNODE", node=leaving, mode="decommission")
+    await play.until(lambda: leaving not in play.blocks("/f")[0].holders)
+
+
+@story()
+async def test_a_file_is_not_under_replicated_for_its_neighbour_in_a_pack(play):
+    for path in ("/a", "/b"):
+        await play.put(path, b"x")
+    await play.do("PUT", "/b", "SETREPLICATION", replication=10)
+    assert [(await play.do("GET", path, "FSCK")).json["underReplicated"] for path in ("/a", "/b", "/")] == [0, 1, 1]

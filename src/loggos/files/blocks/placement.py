@@ -37,7 +37,9 @@ def serving(block: Block, stores: Stores) -> list[int]:
 
 
 def is_moving(block: Block, stores: Stores) -> bool:
-    return block.move is not None and stores[block.move[1]].takes and block.move[0] in serving(block, stores)
+    if block.move is None or not stores[block.move[1]].takes or block.move[0] not in serving(block, stores):
+        return False
+    return block.move[1] not in block.holders or bool(surplus(block, stores))
 
 
 def target(block: Block, stores: Stores, gone: Collection[int]) -> int | None:
@@ -46,7 +48,8 @@ def target(block: Block, stores: Stores, gone: Collection[int]) -> int | None:
     if not candidates or not any(stores[node].is_live for node in (*block.holders, *block.damaged)):
         return None
     holders = [stores[node] for node in block.holders]
-    racks = [store.rack for store in holders if _counts(store, gone)]
+    one_leaves = any(store.mode is Mode.DECOMMISSION for store in holders)  # which it may only when enough others serve
+    racks = [store.rack for store in holders if _counts(store, gone) and (store.mode is Mode.SERVICE or not one_leaves)]
     if len(racks) >= block.wanted and any(store.serves for store in holders):
         if block.move is not None and is_moving(block, stores) and block.move[1] not in block.holders:
             return block.move[1]

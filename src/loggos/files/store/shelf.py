@@ -47,9 +47,12 @@ class Shelf:
         self._handles: dict[int, _Handle] = {}  # the one used last at the end
         self._changes = 0  # of which file a name means
 
-    async def open(self) -> None:
+    async def _make_folder(self) -> None:
         await self._disk.make_directory(FOLDER)
         await self._disk.sync_dir("")
+
+    async def open(self) -> None:
+        await self._make_folder()
         for name in await self._disk.list(FOLDER):
             if name.isdecimal():
                 self.held[int(name)] = None
@@ -114,6 +117,7 @@ class Shelf:
         """A whole replica, in the place of the one that may be here."""
         self._changes += 1
         part, offset = f"{path_of(block)}.{self._changes}{_PART}", 0
+        await self._make_folder()  # somebody may have deleted it
         file = await self._disk.open(part, create=True)
         file.is_read = False
         try:

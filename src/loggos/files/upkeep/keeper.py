@@ -19,7 +19,7 @@ from loggos.files.blocks import placement
 from loggos.files.blocks.records import Block
 from loggos.files.commands import Copied, Join, Seal, SetFull, Trim
 from loggos.files.errors import Refusal
-from loggos.files.limits import COPIES_TOGETHER, COPY_RETRY_MS, COPY_RETRY_MS_MAX, GARBAGE_MS, LOOK_MS
+from loggos.files.limits import COPIES_TOGETHER, COPY_RETRY_MS, COPY_RETRY_MS_MAX, COPY_TRIES, GARBAGE_MS, LOOK_MS, RESTING_MS
 from loggos.files.machine import FILES, Result
 from loggos.files.service import FileService
 from loggos.files.site import paced
@@ -44,6 +44,7 @@ class Keeper(Listening):
         self._wanted: list[tuple[int, int]] = []  # a heap: live replicas, block
         self._fetching: dict[int, None] = {}
         self._failed: dict[int, tuple[int, float]] = {}  # how often, and when to try again
+        self._rests_until_s = 0.0
         files.site.log.follow(FILES, self)
 
     def batch_done(self, index: Index) -> None:
@@ -77,8 +78,9 @@ class Keeper(Listening):
         await files.has_joined.wait()
         while True:
             await self._shelf.measure()
-            if self._shelf.is_full != self._stores[self._node].is_full:
-                await files.sender.send(SetFull(self._shelf.is_full))
+            is_full = self._shelf.is_full or self._loop.time() < self._rests_until_s
+            if is_full != self._stores[self._node].is_full:
+                await files.sender.send(SetFull(is_full))
             for packer in files.packers.values():
                 packer.look()
             last: asyncio.Future[Result] | None = None
@@ -137,8 +139,12 @@ class Keeper(Listening):
         for number in [number for number, since_s in self._garbage.items() if since_s <= old_s]:
             if number not in self._fetching:
                 del self._garbage[number]
-                if self.is_garbage(number):
-                    await self._shelf.remove(number)
+                try:
+                    if self.is_garbage(number):
+                        await self._shelf.remove(number)
+                except (StorageError, OutOfSpaceError) as error:
+                    logger.warning("block %d cannot be deleted, and is tried again: %s", number, error)
+                    self._garbage[number] = old_s + RESTING_MS / 1000
 
     # --- fetching --------------------------------------------------------------------------------------------------------------
 
@@ -154,11 +160,14 @@ class Keeper(Listening):
     async def _fetch(self, block: Block) -> None:
         try:
             await self.copy(block)
-        except (Refusal, StorageError, OutOfSpaceError) as error:
+        except (Refusal, StorageError, OutOfSpaceError, FileNotFoundError) as error:
             times = self._failed.get(block.id, (0, 0.0))[0]
             self._failed[block.id] = times + 1, self._loop.time() + min(COPY_RETRY_MS << times, COPY_RETRY_MS_MAX) / 1000
             if not times and block.id in self._blocks:
                 logger.warning("block %d cannot be copied to this node, and is tried again: %s", block.id, error)
+            others = [each for each in self._stores if each.takes and each.node not in (self._node, *block.holders)]
+            if times + 1 >= COPY_TRIES and others and not isinstance(error, Refusal):
+                self._rests_until_s = self._loop.time() + RESTING_MS / 1000
         del self._fetching[block.id]
         self._fetch_more()
 

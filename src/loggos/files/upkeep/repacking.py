@@ -17,6 +17,7 @@ from loggos.files.namespace.records import File, Leaf, name_of, prefix, value_of
 from loggos.files.namespace.tree import Trail
 from loggos.files.service import FileService
 from loggos.files.site import paced
+from loggos.files.store.pieces import Sizes
 from loggos.files.store.spool import Spool
 
 
@@ -51,13 +52,16 @@ async def repack(files: FileService) -> None:
     while True:
         await asyncio.sleep(files.site.section.repack_s)
         if files.has_joined.is_set() and files.is_first:
-            sparse = {block.id async for block in paced(files.machine.blocks.all.walk()) if _is_sparse(block, files.SIZES.waste)}
-            if sparse:
-                await _vacate(files, sparse)
+            bad = {block.id async for block in paced(files.machine.blocks.all.walk()) if _lies_badly(block, files.SIZES)}
+            if bad:
+                await _vacate(files, bad)
 
 
-def _is_sparse(block: Block, waste: int) -> bool:
-    return not block.lease and bool(block.holders) and block.length - block.used > max(block.used, waste)
+def _lies_badly(block: Block, sizes: Sizes) -> bool:
+    """Of a block that cannot be repaired, the files that do not need its lost piece are saved this way."""
+    unused = block.length - block.used
+    is_shared = block.piece == sizes.pack_piece or unused > 0
+    return not block.lease and (unused > max(block.used, sizes.waste) if block.holders else is_shared)
 
 
 async def _vacate(files: FileService, blocks: Collection[int]) -> None:

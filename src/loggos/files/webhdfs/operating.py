@@ -34,7 +34,7 @@ async def _census(call: Call) -> _Census:
     census, stores = _Census(Counter(), Counter(), Counter(), []), call.machine.blocks.stores
     async for block in paced(call.machine.blocks.all.walk()):
         serving = placement.serving(block, stores)
-        for node in block.holders:
+        for node in (*block.holders, *block.damaged):  # what is whole of a damaged replica may be the last copy
             census.blocks[node] += 1
             census.used[node] += block.length
             census.needed[node] += len(serving) - (node in serving) < block.wanted
@@ -62,25 +62,24 @@ async def nodes(call: Call) -> Reply:
 async def fsck(call: Call) -> Reply:
     """By what the log knows; the scrubber and readers keep that true. A block is missing when no live node has all of it."""
     top, blocks = await call.node(), call.machine.blocks
-    is_missing: dict[int, bool] = {}
-    counts = {"underReplicated": 0, "damagedReplicas": 0, "missingFiles": 0}
+    live, lacking = dict[int, int](), set[int]()  # replicas, by block; the blocks that have too few for these files
+    counts = {"damagedReplicas": 0, "missingFiles": 0}
     missing: list[dict[str, object]] = []
     async for path, node in paced(walks.below(call.machine.tree, call.path, top)):
         if isinstance(node, Folder):
             checks.access(call.by, node, path, checks.READ | checks.EXECUTE)
             continue
         own = dict.fromkeys([number for number, _, _ in extents.each(node.extents) if number in blocks.all])
-        for block in [blocks.all[number] for number in own if number not in is_missing]:
-            live = len(placement.readable(block, blocks.stores))
-            is_missing[block.id] = not live
-            counts["underReplicated"] += 0 < live < block.wanted
+        for block in [blocks.all[number] for number in own if number not in live]:
+            live[block.id] = len(placement.readable(block, blocks.stores))
             counts["damagedReplicas"] += len(block.damaged)
-        if lost := [{"path": path, "block": number} for number in own if is_missing[number]]:
+        lacking.update([number for number in own if 0 < live[number] < node.replication])
+        if lost := [{"path": path, "block": number} for number in own if not live[number]]:
             counts["missingFiles"] += 1
             missing += lost[: FSCK_LISTED_MAX - len(missing)]
     sums = usage(top)
-    sizes = {"files": sums.files, "folders": sums.folders, "bytes": sums.length, "blocks": len(is_missing)}
-    return json({"Fsck": {"healthy": not missing, **sizes, **counts, "missing": missing}})
+    sizes = {"files": sums.files, "folders": sums.folders, "bytes": sums.length, "blocks": len(live)}
+    return json({"Fsck": {"healthy": not missing, **sizes, "underReplicated": len(lacking), **counts, "missing": missing}})
 
 
 async def set_node(call: Call) -> Reply:
