@@ -1,6 +1,7 @@
 """`loggos fs` where it is more than `hdfs dfs`; the rest is held to Hadoop's own in tests/interop/files."""
 
 import json
+import re
 import subprocess
 import sys
 
@@ -10,10 +11,12 @@ from loggos.app.processes import child_environment
 from loggos.base.errors import ClientError
 from loggos.cli.fs.main import main
 from loggos.cli.fs.shell import VERBS
-from tests.client.files.servers import cell, top
+from loggos.client.files.draft import draft_beside
+from loggos.client.files.filesystem import LoggosFileSystem
+from tests.client.files.servers import cell, top, with_trash
 from tests.jobs.kit import tree
 
-__all__ = ["cell", "top"]
+__all__ = ["cell", "top", "with_trash"]
 pytestmark = pytest.mark.process
 
 
@@ -72,3 +75,27 @@ def test_without_a_home_ls_shows_the_root_and_a_mode_may_look_like_a_flag(fs, to
 def test_who_runs_the_node_is_its_superuser_whatever_his_environment_says():
     program = "from loggos.testing import start_cluster as s\nwith s(files=True) as c, c.connect() as k: k.fs.mkdir('/mine')"
     subprocess.run([sys.executable, "-c", program], env=child_environment() | {"LOGNAME": "somebody"}, check=True)
+
+
+def test_another_writers_draft_is_not_copied(fs, top, tmp_path):
+    (tmp_path / "a").write_text("a")
+    for name in (f"{top}/a", draft_beside(f"{top}/b")):
+        fs(f"put {tmp_path}/a {name}")
+    fs(f"getmerge {top} {tmp_path}/merged")
+    fs(f"get {top} {tmp_path}/got")
+    assert tree(tmp_path) == dict.fromkeys(["a", "merged", "got/a"], b"a")
+
+
+def test_the_trash_takes_a_folder_where_it_has_a_file(with_trash, capsys):
+    host, port = with_trash.split(":")
+    for words in ("touch /out", "rm /out", "mkdir -p /out/d", "touch /out/d/part", "rm /out/d/part"):
+        assert main([*words.split(), "--cluster", f"{host}:{int(port) - 2}"]) == 0
+    assert re.search(r"/Current/out\d+/d/part", capsys.readouterr().out)
+
+
+def test_a_folder_that_may_not_be_listed_is_not_taken_for_an_empty_one(fs, top, cell):
+    for words in ("mkdir -p {0}/a/shut", "touch {0}/a/shut/f", "chmod 700 {0}/a/shut"):
+        fs(words.format(top))
+    assert f"{top}/a/shut/f" in fs(f"ls {top}/*/s?ut/[^g]")
+    with pytest.raises(PermissionError):
+        LoggosFileSystem(cell.hosts, user="eve").find(top)

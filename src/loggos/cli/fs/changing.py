@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import posixpath
 import re
 import time
 from typing import Any, Final
@@ -61,8 +60,12 @@ def _rm(shell: Shell, given: Any) -> None:
             shell.api.delete(path, recursive=True)
             print(f"Deleted {path}")
             return
-        shell.api.set("MKDIRS", posixpath.dirname(kept := f"{trash}/Current{path}"), permission=700)
-        kept += str(time.time_ns() // 1_000_000) if shell.fs.exists(kept) else ""
+        kept, stamp = f"{trash}/Current", str(time.time_ns() // 1_000_000)
+        *folders, name = path[1:].split("/")
+        for folder in folders:
+            kept += f"/{folder}{stamp if shell.fs.isfile(f'{kept}/{folder}') else ''}"
+        shell.api.set("MKDIRS", kept, permission=700)
+        kept += f"/{name}{stamp if shell.fs.exists(f'{kept}/{name}') else ''}"
         shell.fs.rename_atomically(path, kept)
         print(f"Moved: '{path}' to trash at: {kept}")
 

@@ -9,10 +9,11 @@ import shutil
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import Any
 
 from loggos.cli.fs.shell import Shell, is_folder, number, progress, size_text, verb
+from loggos.client.files.draft import is_draft, local_draft
 from loggos.client.files.limits import PIECE_BYTES
 from loggos.client.files.mirror import Mirror
 from loggos.client.files.refusals import failure
@@ -56,7 +57,7 @@ def _put(shell: Shell, given: Any) -> None:
 
 
 def _copy_tree(shell: Shell, source: str, target: str, is_taken: Callable[[str], bool], copy: Callable[[str, str], None]) -> None:
-    for path, status in list(shell.each([source], deep=True)):
+    for path, status in [each for each in shell.each([source], deep=True) if each[0] == source or not is_draft(each[0])]:
         with shell.trying(path):
             to = posixpath.normpath(f"{target}/{posixpath.relpath(path, source)}")
             if not is_folder(status) and is_taken(to):
@@ -90,8 +91,9 @@ def _getmerge(shell: Shell, given: Any) -> None:
     """The files of folders, one after another, as one local file. -nl ends each with a line end."""
     paths = [path for top, _ in shell.each(given.sources) for path, status in shell.below(top) if not is_folder(status)]
     if not shell.code:
-        with open(_local(given.target), "wb") as file:
-            file.writelines(piece for path in paths for piece in chain(shell.fs.stream(path), [b"\n"] * given.nl))
+        with local_draft(_local(given.target)) as file:
+            for path in filterfalse(is_draft, paths):
+                file.writelines(chain(shell.fs.stream(path), [b"\n"] * given.nl))
 
 
 @verb("append appendToFile", "SOURCES... TARGET")

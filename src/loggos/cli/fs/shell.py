@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from fsspec.callbacks import Callback
 
 from loggos.base.errors import ConfigError
+from loggos.base.listings import matching
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.refusals import failure
 from loggos.client.files.webhdfs import Status
@@ -136,7 +137,12 @@ class Shell:
         if choice := _CHOICE.search(path):
             texts = [path[: choice.start()] + each + path[choice.end() :] for each in choice[1].split(",")]
             return sorted({name: status for each in texts for name, status in self.matches(each)}.items())
-        return [(each, self.api.status(each)) for each in self.fs.glob(path.replace("[^", "[!"))] if has_magic(path) else []
+        names = path.replace("[^", "[!").split("/")
+        fixed = next((place for place, name in enumerate(names) if has_magic(name)), 0)
+        if not fixed or not self.api.look(top := "/".join(names[:fixed]) or "/"):
+            return []
+        found = {info["name"] for info in matching(self.fs, self.fs.info(top), names[fixed:], bool)}
+        return [(each, self.api.status(each)) for each in sorted(found - {top})]
 
     def each(self, texts: list[str], *, deep: bool = False) -> Iterator[Found]:
         for text in texts or ["." if self.api.look(self.path(".")) else "/"]:

@@ -8,9 +8,11 @@ harm. It needs nothing that HDFS lacks.
 from __future__ import annotations
 
 import errno
+import os
 import posixpath
 import re
 import secrets
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -30,6 +32,26 @@ def draft_beside(path: str) -> str:
 
 def is_draft(path: str) -> bool:
     return _HIDDEN.fullmatch(posixpath.basename(path)) is not None
+
+
+@contextmanager
+def local_draft(path: str) -> Iterator[IO[bytes]]:
+    """A file of this machine that appears whole or not at all. A pipe or a device is not to be replaced."""
+    if os.path.exists(path) and not os.path.isfile(path):
+        with open(path, "wb") as file:
+            yield file
+        return
+    draft = draft_beside(path := os.path.realpath(path))
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    try:
+        with open(draft, "xb") as file:
+            with suppress(FileNotFoundError):
+                shutil.copymode(path, draft)
+            yield file
+        os.replace(draft, path)
+    finally:
+        with suppress(FileNotFoundError):
+            os.remove(draft)
 
 
 def body_of(source: IO[bytes], size: int, reached: Callable[[int], object] = lambda _: None) -> Body:

@@ -27,7 +27,7 @@ from fsspec.utils import isfilelike, stringify_path
 
 from loggos.base.errors import ClientError
 from loggos.base.users import files_user
-from loggos.client.files.draft import Draft, body_of, draft_beside, is_draft
+from loggos.client.files.draft import Draft, body_of, is_draft, local_draft
 from loggos.client.files.limits import CLUSTERS_KEPT, PART_BYTES, PIECE_BYTES, TIMEOUT_S
 from loggos.client.files.nodes import Nodes
 from loggos.client.files.opened import Appender, Compressing, Reader, Writer
@@ -288,6 +288,16 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 shutil.copyfileobj(source, file, PIECE_BYTES)
             callback.absolute_update(size)
 
+    def walk(self, path: str, maxdepth: int | None = None, topdown: bool = True, on_error: Any = None, **options: Any) -> Any:
+        """`find`, `glob` and `du` go through here. fsspec takes a folder that cannot be listed for an empty one, and a table
+        would be read in part."""
+
+        def unless_gone(error: OSError) -> None:
+            if not isinstance(error, FileNotFoundError | NotADirectoryError):
+                raise error
+
+        return super().walk(path, maxdepth, topdown, on_error or unless_gone, **options)
+
     def get_file(self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
         """A local file, too, appears whole or not at all."""
         if outfile is not None or isfilelike(lpath):
@@ -297,21 +307,9 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 callback.relative_update(len(piece))
         elif self.isdir(rpath):
             os.makedirs(lpath, exist_ok=True)
-        elif os.path.exists(lpath) and not os.path.isfile(lpath):  # a pipe or a device is not to be replaced
-            with open(lpath, "wb") as file:
-                self.get_file(rpath, file, callback)
         else:
-            draft = draft_beside(lpath := os.path.realpath(lpath))
-            os.makedirs(os.path.dirname(lpath), exist_ok=True)
-            try:
-                with open(draft, "xb") as file:
-                    with suppress(FileNotFoundError):
-                        shutil.copymode(lpath, draft)
-                    self.get_file(rpath, file, callback)
-                os.replace(draft, lpath)
-            finally:
-                with suppress(FileNotFoundError):
-                    os.remove(draft)
+            with local_draft(lpath) as file:
+                self.get_file(rpath, file, callback)
 
     def cp_file(self, path1: str, path2: str, **options: Any) -> None:
         if self.isdir(path1):

@@ -9,12 +9,14 @@ from __future__ import annotations
 import errno
 import posixpath
 from collections.abc import Callable, Iterator
+from operator import itemgetter
 from typing import Any
 
 import fsspec
 from crc32c import crc32c
 
 from loggos.base.errors import ClientError
+from loggos.base.listings import ANY_DEPTH, matching
 from loggos.client.files.draft import is_draft
 from loggos.client.files.limits import PIECE_BYTES
 from loggos.client.files.refusals import failure
@@ -30,11 +32,11 @@ class _Side:
             raise ClientError(f"{url} cannot be reached: {error}; install what its scheme needs, or correct it") from None
         self.top = f"{path.rstrip('/')}/"
 
-    def entries(self) -> dict[str, Any]:
-        """By their paths below the top; a link counts as what it names."""
-        found = self.fs.find(self.top, withdirs=True, detail=True, on_error="raise") if self.fs.exists(self.top) else {}
-        named = {posixpath.relpath(f"/{path}", f"/{self.top}"): info for path, info in found.items() if not is_draft(path)}
-        return {name: self.fs.info(self.top + name) if info.get("islink") else info for name, info in named.items()}
+    def entries(self, follows: bool) -> dict[str, Any]:
+        """By their paths below the top. `follows`: links to folders."""
+        top = {"name": self.top, "type": "directory"}
+        found = matching(self.fs, top, [ANY_DEPTH], lambda name: not is_draft(name), follows)
+        return dict(sorted([(posixpath.relpath(f"/{info['name']}", f"/{self.top}"), info) for info in found], key=itemgetter(0)))
 
     def pieces(self, name: str) -> Iterator[bytes]:
         with self.fs.open(self.top + name, "rb") as file:
@@ -58,7 +60,8 @@ class Mirror:
         for url, side in ((source, one), (target, other)):
             if (side is one or side.fs.exists(side.top)) and side.fs.info(side.top)["type"] != "directory":
                 raise failure(errno.ENOTDIR, url, "mirror takes folders")
-        self._entries, self._there = one.entries(), other.entries()
+        self._entries = one.entries(follows=True)
+        self._there = other.entries(follows=False) if other.fs.exists(other.top) else {}
         self.sizes = {name: info["size"] for name, info in self._entries.items() if info["type"] == "file"}
         self.surplus = [name for name, info in self._there.items() if info["type"] == "file" and name not in self._entries]
 

@@ -10,6 +10,7 @@ from glob import has_magic
 from typing import Any, NamedTuple
 
 from loggos.base.errors import InputError
+from loggos.base.listings import ANY_DEPTH, matching
 from loggos.jobs.inputs import formats, text, topics
 from loggos.jobs.limits import FILE_COST_BYTES, HEAD_BYTES, MAPS_MAX
 from loggos.jobs.places import Folder, resolved, speaks
@@ -66,21 +67,19 @@ def _files(spec: Spec, url: str) -> Iterator[_File]:
     fs, path = resolved(url)
     try:
         path = _pinned(fs, path, spec.id) if spec.settings.snapshot else path
-        top = _fixed_part(fs, path)
-        named = [fs.info(path)] if top == path else list(fs.glob(path, detail=True).values())
+        top = fs.info(fixed := _fixed_part(fs, path))
     except FileNotFoundError:
-        named = []
-    if not named:
+        found = {}
+    else:
+        pattern = [*filter(None, path.removeprefix(fixed).split("/")), ANY_DEPTH]
+        found = {info["name"]: info for info in matching(fs, top, pattern, lambda name: not name.startswith(("_", ".")))}
+    if not found:
         raise JobError(f"there is nothing at {url}: correct the input's path or pattern")
-    found: dict[str, Any] = {}
-    for info in named:
-        found |= fs.find(info["name"], detail=True, on_error="raise") if info["type"] == "directory" else {info["name"]: info}
     for name, info in sorted(found.items()):
-        if not any(part.startswith(("_", ".")) for part in name.lstrip("/").removeprefix(top.lstrip("/")).split("/")):
-            info = {**(fs.info(name) if info.get("islink") else info), "name": name}
-            if info["type"] != "file" or info["size"] is None:
-                raise JobError(f"{name} is a pipe, a link to a folder, or of unknown size: name files, which can be read again")
+        if info["type"] == "file" and info["size"] is not None:
             yield _File(url, info)
+        elif info["type"] != "directory":
+            raise JobError(f"{name} is a pipe, a device, or of unknown size: name files, which can be read again")
 
 
 def _within_reach(file: _File, work: Folder, number: int) -> _File:
