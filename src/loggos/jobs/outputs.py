@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Callable
-from itertools import chain
+from collections.abc import Callable, Sequence
 from typing import IO, Any, Final
 
 import msgspec
@@ -39,11 +38,17 @@ _JSON: Final = msgspec.json.Encoder(enc_hook=_plain, order="deterministic")
 _PLAIN: Final = {str, int, float}
 
 
+def plain_lines(keys: Sequence[Any], values: Sequence[Any]) -> bytes:
+    """Of pairs of text and numbers, in one call; nothing if there are others."""
+    fields = [None] * (2 * len(keys))
+    fields[::2], fields[1::2] = keys, values
+    return ("%s\t%s\n" * len(keys) % tuple(fields)).encode(errors="surrogateescape") if {*map(type, fields)} <= _PLAIN else b""
+
+
 def _text(items: list[Any]) -> bytes:
     """A line for each; a tuple's fields with tabs between them."""
-    is_pairs = {*map(type, items)} == {tuple} and {*map(len, items)} == {2}
-    if is_pairs and {*map(type, fields := tuple(chain.from_iterable(items)))} <= _PLAIN:
-        return ("%s\t%s\n" * len(items) % fields).encode(errors="surrogateescape")
+    if {*map(type, items)} == {tuple} and {*map(len, items)} == {2} and (text := plain_lines(*zip(*items, strict=True))):
+        return text
     return "\n".join([*map(_field, items), ""]).encode(errors="surrogateescape")
 
 

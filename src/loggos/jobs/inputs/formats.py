@@ -69,6 +69,10 @@ class Reader:
     def __init__(self, format: str, encoding: str, secret: bytes) -> None:
         self._format, _, size = format.partition(":")
         self._encoding, self._secret, self.record_bytes = encoding, secret, int(size or 0)
+        self._sound: list[str] = []  # the last block that was text as a whole
+
+    def has_bad(self, records: list[Any]) -> bool:
+        return records is not self._sound and Bad in map(type, records)
 
     def blocks(self, where: Range) -> Iterator[bytes]:
         if topics.is_topic(where.url):
@@ -95,7 +99,9 @@ class Reader:
         if size := self.record_bytes:
             return [block[at : at + size] for at in range(0, len(block), size)]
         if self._format == "text" and isinstance(whole := _text(block), str):
-            return whole.split("\n")[:-1]
+            self._sound = whole.split("\n")
+            self._sound.pop()
+            return self._sound
         lines = block.split(b"\n")[:-1]
         return list(map(_PARSERS[self._format], filter(bytes.strip, lines) if self._format == "jsonl" else lines))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from inspect import isgeneratorfunction
 from itertools import chain, islice
 from operator import length_hint
 from types import GeneratorType
@@ -14,7 +15,7 @@ from loggos.jobs.attempt import Attempt, Step
 from loggos.jobs.frames import Run
 from loggos.jobs.inputs.rows import Bad
 from loggos.jobs.limits import FRAME_VALUES, REDUCERS_MAX
-from loggos.jobs.outputs import ENCODERS
+from loggos.jobs.outputs import ENCODERS, plain_lines
 from loggos.jobs.records import MAP, JobError
 from loggos.jobs.steps.pairs import Collector, merged, stable
 
@@ -126,9 +127,16 @@ class _Work:
                 values.sort(key=order)
             return reduce(key, values) if reduce else [(key, value) for value in values]
 
-        for groups in merged(runs, self._attempt.task.secret, combine):
-            self._attempt.count("loggos:keys", len(groups))
-            self._give([groups] if combine and not reduce else self._each(function, groups))
+        attempt = self._attempt
+        is_text = combine and not reduce and attempt.task.is_last and self._step.output == "text"
+        for keys, values in merged(runs, attempt.task.secret, combine):
+            attempt.count("loggos:keys", len(keys))
+            if is_text and (text := plain_lines(keys, values)):
+                attempt.count("loggos:output records", len(keys))
+                attempt.sink().write(text)
+            else:
+                groups = list(zip(keys, values, strict=True))
+                self._give([groups] if combine and not reduce else self._each(function, groups))
             self._flush()
 
     def _each(self, function: Callable[[Any], Any], records: list[Any]) -> Iterator[Any]:
@@ -141,15 +149,18 @@ class _Work:
             return self._seen - behind, records[-1 - behind] if is_map else records[-1 - behind][0]
 
         attempt.current = current if records else None
-        if attempt.task.is_careful or (is_map and (attempt.settings.skip or Bad in map(type, records))):
-            for record in left:
-                yield self._carefully(function, record, current()[0])
-        else:
-            for record in left:
-                given = function(record)
-                yield given if type(given) is GeneratorType else _items(given)
-        attempt.current = None
-        attempt.beat(None)
+        if attempt.task.is_careful or (is_map and (attempt.settings.skip or attempt.reader.has_bad(records))):
+            given: Iterator[Any] = (self._carefully(function, record, current()[0]) for record in left)
+        elif isgeneratorfunction(function):
+            given = map(function, left)
+        else:  # not by `map`, which takes a StopIteration of the function for the end
+            given = (each if type(each := function(record)) is list else _items(each) for record in left)
+        return chain(given, self._blame_none())
+
+    def _blame_none(self) -> Iterator[Any]:
+        self._attempt.current = None
+        self._attempt.beat(None)
+        yield from ()
 
     def _carefully(self, function: Callable[[Any], Any], record: Any, number: int) -> Any:
         """All that it gives, counts and writes; or nothing of that, if it is skipped."""

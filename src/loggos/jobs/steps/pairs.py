@@ -12,7 +12,7 @@ import numbers
 import operator
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from decimal import Decimal
 from enum import Enum
 from itertools import accumulate, chain, compress, repeat
@@ -58,33 +58,50 @@ def _ordered(items: Iterable[Any], key: Callable[[Any], Any] | None = None) -> l
         raise JobError(f"keys cannot be put in order ({error}): give keys of one kind, and no None among others") from None
 
 
-def _join(held: dict[Any, Any], later: Iterable[tuple[Any, Any]], combine: Combine | None) -> None:
-    """In one pass: what this costs is a miss of the cache for each key."""
+def _join(held: dict[Any, Any], keys: Collection[Any], values: Iterable[Any], combine: Combine | None) -> None:
+    """Keys that differ from each other, in one pass: what this costs is a miss of the cache for each."""
     if not held:
-        held.update(later)
+        held.update(zip(keys, values, strict=True))
     elif combine is sum:
-        get = held.get
-        for key, value in later:
-            held[key] = get(key, 0) + value
+        held.update(zip(keys, map(operator.add, map(held.get, keys, repeat(0)), values), strict=True))
     elif combine is None:
-        for key, values in later:
-            if (own := held.setdefault(key, values)) is not values:
-                own += values
+        for key, later in zip(keys, values, strict=True):
+            if (own := held.setdefault(key, later)) is not later:
+                own += later
     else:
-        for key, value in later:
+        for key, value in zip(keys, values, strict=True):
             held[key] = combine([held[key], value]) if key in held else value
 
 
 def _dealt(numbers: list[int], keys: list[Any], values: list[Any]) -> dict[int, Columns]:
     parts: dict[int, Columns] = {number: ([], []) for number in dict.fromkeys(numbers)}
-    if len(parts) <= _FEW:
-        masks = {number: list(map(operator.eq, numbers, repeat(number))) for number in parts}
+    if len(parts) <= _FEW and all(type(number) is int and number in range(256) for number in parts):
+        packed = bytes(numbers)
+        masks = {number: packed.translate(bytes(number) + b"\1" + bytes(255 - number)) for number in parts}
         return {number: (list(compress(keys, mask)), list(compress(values, mask))) for number, mask in masks.items()}
     for number, key, value in zip(numbers, keys, values, strict=True):
         own, theirs = parts[number]
         own.append(key)
         theirs.append(value)
     return parts
+
+
+def _in_order(held: dict[Any, Any], step: int) -> Iterator[Columns]:
+    """Empties it."""
+    keys, values = list(held), list(held.values())
+    held.clear()
+    order = _ordered(range(len(keys)), keys.__getitem__)
+    while some := order[:step]:
+        del order[:step]
+        yield list(map(keys.__getitem__, some)), list(map(values.__getitem__, some))
+
+
+def _grouped(tables: list[Any], how: str, step: int) -> Iterator[Columns]:
+    whole = arrow().concat_tables(tables, promote_options="permissive")
+    table = whole.group_by("key", use_threads=False).aggregate([("value", how)]).combine_chunks().sort_by("key")
+    _ordered(table["key"][:1].to_pylist() + table["key"][1:][-1:].to_pylist())  # refuses a None, which stands last
+    for batch in table.to_batches(step):
+        yield batch["key"].to_pylist(), batch[f"value_{how}"].to_pylist()
 
 
 class Collector:
@@ -128,28 +145,27 @@ class Collector:
         self._keep({})
 
     def _keep(self, block: dict[Any, Any]) -> None:
-        _join(self._held, block.items(), self._combine)
+        _join(self._held, block, block.values(), self._combine)
         if self._bytes + PAIR_BYTES * len(self._held) > self._attempt.settings.spill_bytes:
             self.spill()
 
     def spill(self) -> None:
+        step = FRAME_VALUES * self._attempt.task.plan.reducers * 3 // 4  # about a frame for each
         if self._tables and self._combine is not None:
-            how = self._combine.__name__
-            whole = arrow().concat_tables(self._tables, promote_options="permissive")
-            table = whole.group_by("key", use_threads=False).aggregate([("value", how)]).sort_by("key")
-            self._write(table["key"].to_pylist(), table[f"value_{how}"].to_pylist(), not table["key"].null_count)
-        self._write(list(self._held), list(self._held.values()), False)
-        self._held, self._tables, self._bytes = {}, [], 0
+            self._write(_grouped(self._tables, self._combine.__name__, step))
+        self._write(_in_order(self._held, step))
+        self._tables, self._bytes = [], 0
 
-    def _write(self, keys: list[Any], values: list[Any], is_sorted: bool) -> None:
-        count = self._attempt.task.plan.reducers
-        for number, (own, theirs) in _dealt(self._partitions(keys), keys, values).items():
-            if number not in range(count):
-                raise JobError(f"partition gave {number!r:.80} for {own[0]!r:.80}: give a number from 0 to {count - 1}")
-            if not is_sorted:
-                order = _ordered(range(len(own)), own.__getitem__)
-                own, theirs = list(map(own.__getitem__, order)), list(map(theirs.__getitem__, order))
-            self._attempt.spill(int(number), self._frames(own, theirs))
+    def _write(self, slices: Iterable[Columns]) -> None:
+        """Keys in their order lie all over memory: so all is done to a slice of them while the cache has it."""
+        count, runs = self._attempt.task.plan.reducers, defaultdict[int, list[bytes]](list)
+        for keys, values in slices:
+            for number, (own, theirs) in _dealt(self._partitions(keys), keys, values).items():
+                if number not in range(count):
+                    raise JobError(f"partition gave {number!r:.80} for {own[0]!r:.80}: give a number from 0 to {count - 1}")
+                runs[int(number)] += self._frames(own, theirs)
+        for number, run in runs.items():
+            self._attempt.spill(number, run)
 
     def _partitions(self, keys: list[Any]) -> list[int]:
         count = self._attempt.task.plan.reducers
@@ -184,18 +200,18 @@ class _Head:
             self.keys, self._values, self._low = self.keys + keys, self._values + values, len(keys) // 2
         return bool(self.keys)
 
-    def up_to(self, bound: Any) -> Iterator[tuple[Any, Any]]:
+    def up_to(self, bound: Any) -> Columns:
         end = len(self.keys) if self.keys[-1] == bound else bisect_right(self.keys, bound)
-        taken = zip(self.keys[:end], self._values[:end], strict=True)
+        taken = self.keys[:end], self._values[:end]
         del self.keys[:end], self._values[:end]
         return taken
 
 
-def merged(runs: list[Run], secret: bytes, combine: Combine | None) -> Iterator[list[tuple[Any, Any]]]:
+def merged(runs: list[Run], secret: bytes, combine: Combine | None) -> Iterator[Columns]:
     """A reducer's side: each key once, in order, with all that belongs to it."""
     heads = [_Head(run, secret) for run in runs]
     while heads := [head for head in heads if head.fill()]:
         bound, window = _ordered({head.keys[-1] for head in heads})[0], dict[Any, Any]()
         for head in heads:
-            _join(window, head.up_to(bound), combine)
-        yield _ordered(window.items(), operator.itemgetter(0))
+            _join(window, *head.up_to(bound), combine)
+        yield (keys := _ordered(window)), list(map(window.__getitem__, keys))
