@@ -13,7 +13,8 @@ from loggos.app.clusters import free_base_port
 from loggos.app.processes import child_environment
 from loggos.jobs.ledger.entries import Began
 from tests.interop.cluster import eventually, pythonpath, refused
-from tests.jobs.kit import THREE, outcome, same, words
+from tests.jobs.kit import THREE, outcome, same, text, words
+from tests.jobs.test_poison import picky
 
 pytestmark = [pytest.mark.process, pytest.mark.interop]
 
@@ -70,6 +71,20 @@ def test_a_failure_comes_out_of_dask_with_its_record(dask):
         outcome(wrong, "out", engine=dask.engine, attempts=1)
 
 
+@pytest.mark.parametrize(
+    ("what", "options"),
+    [
+        ("os._exit(3)", {}),
+        pytest.param("time.sleep(600)", {"timeout_s": 3}, marks=pytest.mark.full),
+        pytest.param("held = b'x' * (900 << 20); time.sleep(600)", {"memory_bytes": 600 << 20}, marks=pytest.mark.full),
+    ],
+)
+def test_a_deadly_record_is_found_on_dask_and_costs_it_no_worker(what, options, dask):
+    result = picky(what).run("lines", "out", engine=dask.engine, skip=1, **options)
+    assert text("out") == "lines\t3\n" and [each.record for each in result.skipped] == ["'poison'"]
+    assert [process.poll() for process in dask.processes] == [None] * 3
+
+
 def held_up(here, gate):
     """A step whose reducers say who they are, and wait until the gate is open."""
 
@@ -78,7 +93,7 @@ def held_up(here, gate):
             import os
 
             while not (here / gate).exists():
-                (here / f"{gate}.{os.getpid()}").touch()
+                (here / f"{gate}.{os.getppid()}").touch()
                 time.sleep(0.02)
             self.count(gate)
             return [(key, value) for value in values]

@@ -82,3 +82,8 @@ def test_from_a_failure_by_replay_and_a_fix_to_the_result():
     assert "cannot be killed" in command("job", "kill", "j", code=2) and not list(Path().glob("_loggos*"))
     command("job", "rm", "other")
     assert [(job["id"], job["status"]) for job in json.loads(command("job", "ls", "--json"))] == [("j", "succeeded")]
+
+
+def test_a_mapper_that_raises_stop_iteration_does_not_end_its_block():
+    with pytest.raises(loggos.JobError, match="StopIteration"):
+        outcome(loggos.job(type("first", (), {"map": lambda self, line: [next(iter(line))]})), "out")

@@ -10,16 +10,17 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+import loggos
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.coordinator import Coordinator, Stopped, clean_up, kill
 from loggos.jobs.engines import Engine
-from loggos.jobs.ledger.entries import Began, Claimed, Committed, State
+from loggos.jobs.ledger.entries import Began, Claimed, Committed, Lost, State
 from loggos.jobs.ledger.ledger import Ledger
 from loggos.jobs.places import Folder
 from loggos.jobs.publishing import Publisher
 from loggos.jobs.records import Failure, JobError, Settings, Spec
 from loggos.jobs.scheduler import key_of
-from tests.jobs.kit import outcome, tree, two_steps
+from tests.jobs.kit import outcome, text, tree, two_steps
 
 SETTINGS = {"split_bytes": 4_000, "reducers": 2, "attempts": 50}
 
@@ -124,6 +125,12 @@ def kill_whole(trial):
         clean_up(trial.spec)
 
 
+def spoil(trial):
+    """Of the mappers' files, every other is gone and the rest are damaged."""
+    for number, file in enumerate(sorted(Path(trial.spec.work).glob("*.runs"))):
+        file.unlink() if number % 2 else file.write_bytes(file.read_bytes()[:-1])
+
+
 def faults(strike, scheme="", coordinator=Coordinator, state=State):
     expected = outcome(two_steps, "plain", "in/a", **SETTINGS)
     for at in count(2):
@@ -135,6 +142,7 @@ def faults(strike, scheme="", coordinator=Coordinator, state=State):
             if isinstance(entry, Began) and entry.task in committed:
                 yield "a committed task is done again"
             committed |= {entry.task} if isinstance(entry, Committed) else set()
+            committed -= {*entry.tasks} if isinstance(entry, Lost) else set()
         if trial.is_killed and Folder(trial.spec.output).has():
             yield "a killed job has an output"
         if not trial.is_killed and (tree(trial.spec.output), trial.ledger(trial, "j").state.counters()) != expected:
@@ -152,6 +160,28 @@ def faults(strike, scheme="", coordinator=Coordinator, state=State):
 @pytest.mark.parametrize("scheme", ["", "memory://"], ids=["by one rename", "file by file"])
 def test_at_every_step(strike, scheme):
     assert list(faults(strike, scheme)) == []
+
+
+def test_what_mappers_wrote_is_lost_at_every_step():
+    assert list(faults(spoil)) == []
+
+
+def test_a_mapper_that_draws_lots_and_runs_again_gives_each_record_once():
+    @loggos.job
+    class dealt:
+        def map(self, line):
+            yield random.random(), line
+
+        def reduce(self, lot, lines):
+            return lines
+
+    def lose(entry, state):
+        if isinstance(entry, Committed) and entry.task == "1-r-00000" and not state.failures:
+            next(Path(state.spec.work).glob("*.runs")).unlink()
+
+    Path("lines").write_text("\n".join(map(str, range(100))))
+    outcome(dealt, "out", "lines", told=lose)
+    assert sorted(map(int, text("out").split())) == [*range(100)]
 
 
 class PublishesThoughKilled(Coordinator):

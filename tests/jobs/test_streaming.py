@@ -19,10 +19,10 @@ pytestmark = pytest.mark.process
 LIB = "org.apache.hadoop.mapred.lib"
 
 
-def stream(content, options):
+def stream(content, options, **more):
     Path("lines").write_text(content)
     job, inputs, output, settings = parsed(["-input", "lines", "-output", "out", *shlex.split(options)])
-    return job.run(inputs, output, engine="inline", **settings)
+    return job.run(inputs, output, engine="inline", **settings, **more)
 
 
 def test_keys_of_several_fields_are_partitioned_and_compared_by_some():
@@ -55,6 +55,14 @@ def test_a_mapper_has_its_environment_and_need_not_read():
 def test_what_fails_says_why(options, said):
     with pytest.raises(loggos.JobError, match=said):
         stream("x", options)
+
+
+def test_the_line_that_ends_a_mapper_is_found_and_may_be_skipped():
+    lines, mapper = f"{'x' * 999}\n" * 5_000, """-mapper "awk '/poison/ {exit 3} END {print NR}'" """
+    with pytest.raises(loggos.JobError, match=r"status 3\nrecord 5001 of the task, in .*lines: b'poison'"):
+        stream(f"{lines}poison\n{lines}", mapper)
+    skipped = stream(f"poison\n{lines}poison\n{lines}", mapper, skip=2).skipped
+    assert text("out") == "10000\t\n" and [each.number for each in skipped] == [1, 5002]
 
 
 SCRIPT = r"""

@@ -12,6 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
 from functools import partial
+from itertools import starmap
 from operator import index
 from typing import Any, Final
 
@@ -27,10 +28,13 @@ from loggos.jobs.outputs import Sink
 from loggos.jobs.places import Folder
 from loggos.jobs.records import MAP, SKIPPED, Counters, Done, Failure, JobError, Range, Split, Task
 
-Spill = Callable[[int, Iterable[bytes]], None]  # takes a run: its partition and payloads
 Beat = Callable[[Failure | None], None]  # is told of progress, and by a careful attempt what to say if it dies
 _OUTPUT: Final = re.compile(r"(?!part-)[^\W_][\w.=-]{0,100}")
 _OURS: Final = os.path.dirname(__file__)
+
+
+class Deadly(JobError):
+    """The current record ends a command, so only another attempt can leave it out."""
 
 
 class Step(ABC):
@@ -51,14 +55,10 @@ class Step(ABC):
 
 
 class Attempt:
-    """`spill`, `runs`: the ends of an engine's own shuffle. `current`: gives the number and the record that is being worked
-    on."""
+    """`current`: gives the number and the record that is being worked on."""
 
-    def __init__(
-        self, task: Task, beat: Beat = lambda _: None, spill: Spill | None = None, runs: list[Run] | None = None
-    ) -> None:
+    def __init__(self, task: Task, beat: Beat = lambda _: None) -> None:
         self.task, self.settings, self.beat = task, task.spec.settings, beat
-        self.spill, self._given_runs = spill or self._spill_to_file, runs
         self.counters: Counters = {}
         self.file = ""
         self.current: Callable[[], tuple[int, Any]] | None = None
@@ -67,6 +67,8 @@ class Attempt:
         self._sinks: dict[str, Sink] = {}
         self._shuffle: Sink | None = None
         self._runs: list[tuple[int, int]] = []
+        self._carried: list[tuple[int, list[bytes]]] = []
+        self._unread = ""
         self._skipped: list[Failure] = []
 
     def run(self) -> Done | Failure:
@@ -74,7 +76,7 @@ class Attempt:
             return self.work(pickle.loads(self.task.code))
         except (Exception, SystemExit) as error:
             is_passing = isinstance(error, OSError | LoggosError) and not isinstance(error, JobError | InputError)
-            return replace(self.failure(error), is_passing=is_passing)
+            return replace(self.failure(error), is_passing=is_passing, is_death=isinstance(error, Deadly), unread=self._unread)
 
     def work(self, step: Step) -> Done:
         task = self.task
@@ -87,10 +89,18 @@ class Attempt:
             if task.kind == MAP:
                 step.map(self)
             else:
-                stored = [frames.payloads(partial(self.folder.read, file), start, end, file) for file, start, end in task.runs]
-                step.reduce(self, self._given_runs or stored)
+                step.reduce(self, [*map(iter, task.carried or ()), *starmap(self._stored, task.runs)])
         made, shuffle = tuple([sink.made for sink in self._sinks.values()]), self._shuffle.made.file if self._shuffle else ""
-        return Done(self.counters, made, shuffle, tuple(self._runs), tuple(self._skipped))
+        return Done(self.counters, made, shuffle, tuple(self._runs), tuple(self._skipped), tuple(self._carried))
+
+    def _stored(self, file: str, start: int, end: int) -> Run:
+        try:
+            yield from frames.payloads(partial(self.folder.read, file), start, end, file)
+        except (OSError, LoggosError) as error:
+            self._unread = file
+            if isinstance(error, FileNotFoundError):
+                raise JobError(f"{self.folder.at(file)} is gone: all workers must see the job's folder") from None
+            raise
 
     # --- for steps -------------------------------------------------------------------------------------------------------------
 
@@ -129,7 +139,12 @@ class Attempt:
         file = f"{self._stem}.{ending}"
         return Sink(self._open.enter_context(self.folder.writing(file, is_passing=not name)), file, name)
 
-    def _spill_to_file(self, partition: int, payloads: Iterable[bytes]) -> None:
+    def spill(self, partition: int, payloads: Iterable[bytes]) -> None:
+        """A run."""
+        if self.task.carried is not None:
+            self._carried.append((partition, list(payloads)))
+            self.beat(None)
+            return
         sink = self._shuffle = self._shuffle or self._begin("runs", "")
         start = sink.size
         for payload in payloads:

@@ -15,7 +15,7 @@ from loggos.base.errors import LoggosError
 from loggos.jobs.attempt import Step, storable
 from loggos.jobs.engines import Engine
 from loggos.jobs.inputs import splits
-from loggos.jobs.ledger.entries import Became, Began, Claimed, Committed, Entry, Failed, Status
+from loggos.jobs.ledger.entries import Became, Began, Claimed, Committed, Entry, Failed, Lost, Status
 from loggos.jobs.ledger.ledger import Ledger
 from loggos.jobs.limits import HOPELESS_MAX, LOOK_S
 from loggos.jobs.places import Folder
@@ -130,17 +130,27 @@ class Coordinator:
             raise JobError(f"step {turn.number + 1} was {planned.name}, and is {turn.step.name}: other steps are another job")
         if done < total:
             is_whole = self._engine.shuffles and planned.reducers and planned.maps and not done
-            for kind in (WHOLE,) if is_whole else (MAP, REDUCE):
-                self._phase([task for task in self._planner.tasks(turn, kind) if self.is_left(task)])
+            if not is_whole or self._phase(turn, WHOLE) is not None:
+                self._task_by_task(turn)
             for file in () if turn.is_last else self._planner.spent(turn.number):
                 self._work.remove(file)
+
+    def _task_by_task(self, turn: Turn) -> None:
+        for left in reversed(range(self._spec.settings.attempts)):
+            if (failure := self._phase(turn, MAP) or self._phase(turn, REDUCE)) is None:
+                return
+            self.note(Lost(self._planner.lost_with(turn.number, failure.unread)))
+            if not left:
+                raise JobError(f"task {failure.task}: {failure.why}")
 
     def is_left(self, task: Task) -> bool:
         return task.name not in self._state.commits
 
-    def _phase(self, tasks: list[Task]) -> None:
-        """The others go on when a task has no hope, so that a retry has less to do; unless all seem to fail."""
-        scheduler, engine, hopeless = Scheduler(tasks, self._spec.settings), self._engine, list[Failure]()
+    def _phase(self, turn: Turn, kind: str) -> Failure | None:
+        """The others go on when a task has no hope, so that a retry has less to do; unless all seem to fail. It ends early with a
+        failure that other tasks can mend: a mapper's file is lost, or a whole step has died, whose record is to be found."""
+        tasks = [task for task in self._planner.tasks(turn, kind) if self.is_left(task)]
+        scheduler, engine, hopeless = Scheduler(tasks, self._spec.settings, self._state.attempts), self._engine, list[Failure]()
         while scheduler.left and len(hopeless) < HOPELESS_MAX:
             for worker, hosts in engine.free():
                 if (task := scheduler.next(hosts, engine.now_s())) is not None:
@@ -155,11 +165,17 @@ class Coordinator:
                     self._commit(key[0], result)
                     for rival in scheduler.done(key, engine.now_s()):
                         engine.stop(rival)
-                else:
-                    self.note(Failed(result))
-                    hopeless += [] if scheduler.failed(key, result, engine.now_s()) else [result]
+                    continue
+                self.note(Failed(result))
+                has_hope = scheduler.failed(key, result, engine.now_s())
+                if (kind == WHOLE and result.is_death) or (result.unread and not (result.is_passing and has_hope)):
+                    for other in scheduler.running():
+                        engine.stop(other)
+                    return result
+                hopeless += [] if has_hope else [result]
         if hopeless:
             raise JobError(explained(hopeless[0], self._spec.id))
+        return None
 
     def _commit(self, task: str, done: Done) -> None:
         allowed = self._spec.settings.skip

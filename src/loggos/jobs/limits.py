@@ -31,3 +31,4 @@ RETRY_S: Final = 0.5  # before a task that could not read or write is tried agai
 CONNECT_S: Final = 30.0  # to a Dask scheduler or a broker
 CELL_PATIENCE_S: Final = 120.0  # then a coordinator whose cell is away gives up
 HOPELESS_MAX: Final = 3  # tasks that have used up their attempts, before the others are stopped
+GUEST_IDLE_S: Final = 5.0  # then a process that ran attempts for a Dask worker ends

@@ -22,7 +22,7 @@ from loggos.jobs.ledger.entries import Planned
 from loggos.jobs.ledger.ledger import Ledger
 from loggos.jobs.limits import REDUCER_BYTES, REDUCERS_MAX
 from loggos.jobs.places import Folder, resolved
-from loggos.jobs.records import MAP, REDUCE, WHOLE, JobError, Made, Plan, Range, Spec, Split, Task
+from loggos.jobs.records import MAP, REDUCE, WHOLE, JobError, Made, Plan, Range, Spec, Split, Task, task_name
 
 
 class Turn(NamedTuple):
@@ -98,6 +98,14 @@ class Planner:
             for partition, size in done.runs:
                 runs[partition].append((done.shuffle, at, at := at + size))
         return [replace(reduce_of(whole, number), runs=tuple(own)) for number, own in enumerate(runs)]
+
+    def lost_with(self, step: int, file: str) -> tuple[str, ...]:
+        """The map task that wrote it, and all whose files are gone. And the step's reducers: a mapper that draws lots gives other
+        pairs the next time."""
+        commits, planned = self._state.commits, self._state.plans[step]
+        files = {(name := task_name(step, MAP, number)): commits[name].shuffle for number in range(planned.maps)}
+        maps = [name for name, own in files.items() if own == file or (own and not self._work.has(own))]
+        return (*maps, *[name for number in range(planned.reducers) if (name := task_name(step, REDUCE, number)) in commits])
 
     def spent(self, step: int) -> list[str]:
         """The files that nobody reads once this step is committed."""

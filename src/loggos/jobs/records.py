@@ -103,6 +103,7 @@ class Failure(msgspec.Struct, frozen=True):
     file: str = ""
     is_death: bool = False
     is_passing: bool = False  # it lies with a disk or a network, so it is worth a wait
+    unread: str = ""  # the file of a map task that a reducer could not read
 
 
 class Done(msgspec.Struct, frozen=True):
@@ -113,6 +114,7 @@ class Done(msgspec.Struct, frozen=True):
     shuffle: str = ""
     runs: tuple[tuple[int, int], ...] = ()
     skipped: tuple[Failure, ...] = ()
+    carried: tuple[tuple[int, list[bytes]], ...] = ()  # instead, for an engine's own shuffle: partition and payloads
 
 
 class Task(msgspec.Struct, frozen=True):
@@ -132,6 +134,7 @@ class Task(msgspec.Struct, frozen=True):
     attempt: int = 0
     is_careful: bool = False
     deadly: tuple[Failure, ...] = ()
+    carried: tuple[list[bytes], ...] | None = None  # where the engine shuffles: a reducer's runs, and none for a mapper
 
     @property
     def name(self) -> str:

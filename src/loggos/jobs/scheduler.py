@@ -23,10 +23,12 @@ def key_of(task: Task) -> Key:
 
 
 class Scheduler:
-    """`left`: the tasks that are not committed."""
+    """`left`: the tasks that are not committed. `before`: attempts of earlier phases, of which a late one must not be taken for
+    one of these."""
 
-    def __init__(self, tasks: Iterable[Task], settings: Settings) -> None:
+    def __init__(self, tasks: Iterable[Task], settings: Settings, before: int = 0) -> None:
         self.left, self._settings = {task.name: task for task in tasks}, settings
+        self._before = before
         self._waiting = dict.fromkeys(self.left, 0.0)  # not before
         self._hosts = {name: task.plan.splits[0][0].hosts for name, task in self.left.items() if task.kind == MAP}
         self._running: dict[Key, float] = {}  # since
@@ -42,14 +44,18 @@ class Scheduler:
             return None
         self._waiting.pop(name, None)
         self._tries[name] += 1
-        self._running[name, self._tries[name]] = now_s
-        return replace(self.left[name], attempt=self._tries[name])
+        task = replace(self.left[name], attempt=self._before + self._tries[name])
+        self._running[key_of(task)] = now_s
+        return task
 
     def _straggler(self, now_s: float) -> str | None:
         if not self._settings.speculate or not self._took_s:
             return None
         long_s = max(STRAGGLER_TIMES * self._took_s[len(self._took_s) // 2], STRAGGLER_S)
         return next((name for (name, _), at_s in self._running.items() if now_s - at_s > long_s and self._tries[name] == 1), None)
+
+    def running(self) -> list[Key]:
+        return list(self._running)
 
     def counts(self, key: Key) -> bool:
         """Does anybody wait for this attempt?"""

@@ -17,9 +17,10 @@ from itertools import groupby
 from typing import Any, Final
 
 import distributed
+from msgspec.structs import replace
 
-from loggos.jobs.attempt import Attempt
 from loggos.jobs.engines import Ended, Engine
+from loggos.jobs.engines.guest import supervised
 from loggos.jobs.limits import CONNECT_S, SKIPPED_KEPT
 from loggos.jobs.planning import maps_of, reduce_of
 from loggos.jobs.records import WHOLE, Done, Failure, JobError, Task, summed
@@ -33,12 +34,17 @@ class _Failed(Exception):
     """Carries a Failure out of a graph."""
 
 
+def _supervised(task: Task) -> Done | Failure:
+    worker = distributed.get_worker()
+    return supervised(task, (worker.memory_manager.memory_limit or 0) // worker.state.nthreads)
+
+
 def _attempt(task: bytes) -> Done | Failure:
-    return Attempt(pickle.loads(task)).run()
+    return _supervised(pickle.loads(task))
 
 
-def _done(attempt: Attempt) -> Done:
-    if isinstance(result := attempt.run(), Failure):
+def _done(task: Task, runs: Iterable[list[bytes]] = ()) -> Done:
+    if isinstance(result := _supervised(replace(task, carried=tuple(runs))), Failure):
         raise _Failed(result)
     return result
 
@@ -52,14 +58,10 @@ def _frame(rows: list[Row]) -> Any:
 
 
 def _map(pickled: bytes) -> Any:
-    task, rows = pickle.loads(pickled), list[Row]()
-
-    def spill(partition: int, payloads: Iterable[bytes]) -> None:
-        run = len(rows)
-        rows.extend([(partition, task.number, run, number, payload) for number, payload in enumerate(payloads)])
-
-    done = _done(Attempt(task, spill=spill))
-    return _frame([*rows, (0, task.number, _RESULT, 0, pickle.dumps(done))])
+    done, rows = _done(task := pickle.loads(pickled)), list[Row]()
+    for run, (partition, payloads) in enumerate(done.carried):
+        rows += [(partition, task.number, run, number, payload) for number, payload in enumerate(payloads)]
+    return _frame([*rows, (0, task.number, _RESULT, 0, pickle.dumps(replace(done, carried=())))])
 
 
 def _reduce(frame: Any, task: bytes) -> list[Done]:
@@ -67,7 +69,7 @@ def _reduce(frame: Any, task: bytes) -> list[Done]:
     payload = frame["payload"].array.__getitem__
     runs = [(run, [place[3] for place in own]) for (_, run), own in groupby(places, lambda place: place[:2])]
     maps = [pickle.loads(payload(rows[0])) for run, rows in runs if run == _RESULT]
-    return [*maps, _done(Attempt(pickle.loads(task), runs=[map(payload, rows) for run, rows in runs if run != _RESULT]))]
+    return [*maps, _done(pickle.loads(task), [[*map(payload, rows)] for run, rows in runs if run != _RESULT])]
 
 
 def _together(*parts: list[Done]) -> Done:

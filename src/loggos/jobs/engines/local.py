@@ -88,11 +88,11 @@ class _Worker:
 
 
 class Local(Engine):
-    """`workers`: one for each core, unless told."""
+    """`workers`: one for each core, unless told. `share_bytes`: of memory, for each."""
 
-    def __init__(self, workers: int = 0) -> None:
+    def __init__(self, workers: int = 0, share_bytes: int = 0) -> None:
         self._most = workers or (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
-        self._share_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // (self._most + 1)
+        self._share_bytes = share_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // (self._most + 1)
         self._hosts = "127.0.0.1", "localhost", socket.gethostname()
         self._workers = [_Worker()]  # it starts while the job is planned
         self._looked_s = time.monotonic() + LOOK_S

@@ -54,13 +54,19 @@ class Failed(_Entry, frozen=True):
     failure: Failure
 
 
+class Lost(_Entry, frozen=True):
+    """These commits do not count: what a map task wrote cannot be read."""
+
+    tasks: tuple[str, ...]
+
+
 class Became(_Entry, frozen=True):
     status: Status
     at_ms: int
     why: str = ""
 
 
-Entry = Claimed | Planned | Began | Committed | Failed | Became
+Entry = Claimed | Planned | Began | Committed | Failed | Lost | Became
 
 
 class State:
@@ -92,6 +98,8 @@ class State:
                 self.commits.setdefault(entry.task, entry.done)
             case Failed():
                 self.failures.append(entry.failure)
+            case Lost():
+                self.commits = {task: done for task, done in self.commits.items() if task not in entry.tasks}
             case Became():
                 self.status, self.why = entry.status, entry.why
                 self.is_decided |= entry.status is Status.PUBLISHING

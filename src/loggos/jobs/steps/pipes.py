@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 from zlib import crc32
 
-from loggos.jobs.attempt import Attempt, Step
+from loggos.jobs.attempt import Attempt, Deadly, Step
 from loggos.jobs.frames import Run
 from loggos.jobs.limits import BLOCK_BYTES, RECORD_BYTES_MAX, TRACE_LETTERS
 from loggos.jobs.records import MAP, JobError
@@ -29,6 +29,7 @@ from loggos.jobs.steps.keys import Keyed, by_fields
 from loggos.jobs.steps.lines import Order, gathered
 
 _COUNTER: Final = re.compile(r"reporter:counter:([^,]*),([^,]*),\s*(-?\d+)\s*")
+_LAST_BLOCKS: Final = 3  # that a mapper was fed: more than a pipe and its own buffer hold
 _LAST_LINES: Final = 30  # of stderr, shown when it fails
 COMPRESS: Final = "mapreduce.output.fileoutputformat.compress"
 
@@ -66,7 +67,7 @@ class Commands(Step):
     def map(self, attempt: Attempt) -> None:
         keyed, order = self._keyed("map"), self._order()
         with self._room(attempt) as room:
-            given = (block for where in attempt.ranges() for block in room.piped(self.mapper, attempt.reader.blocks(where)))
+            given = (block for where in attempt.ranges() for block in room.mapped(attempt.reader.blocks(where)))
             if not attempt.task.plan.reducers:
                 self._give(attempt, map(keyed.with_tab, given))
             for data in gathered(map(keyed.with_tab, given), attempt.settings.spill_bytes // 16):
@@ -115,11 +116,16 @@ def _lay_down(path: Path, content: bytes, is_archive: bool) -> None:
             archive.extractall(path, filter="tar")
 
 
+class _Ended(JobError):
+    """A command, with a status that is not 0."""
+
+
 class _Room:
     """Where one task's commands run."""
 
     def __init__(self, step: Commands, attempt: Attempt, directory: str) -> None:
         self._step, self._attempt, self._directory = step, attempt, directory
+        self._lines = 0  # of the task, that a careful attempt has read
 
     def _environment(self) -> dict[str, str]:
         task, file = self._attempt.task, self._attempt.file
@@ -140,6 +146,36 @@ class _Room:
         except OSError as error:
             advice = "ship a script with -files, and begin it with a #! line that ends without a carriage return"
             raise JobError(f"`{command}` cannot be started: {error.strerror}; {advice}") from None
+
+    def mapped(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
+        """A command reads ahead, so nobody sees where it ends. A careful attempt finds the line by halving what it fed last."""
+        fed = deque[list[tuple[int, bytes]]](maxlen=_LAST_BLOCKS)
+        try:
+            yield from self.piped(self._step.mapper, self._noted(blocks, fed) if self._attempt.task.is_careful else blocks)
+        except _Ended as ended:
+            if not (suspects := [each for block in fed for each in block]) or self._fails_at([]):
+                raise
+            while half := suspects[: len(suspects) // 2]:
+                suspects = half if self._fails_at(half) else suspects[len(half) :]
+            if not self._fails_at(suspects):
+                raise
+            self._attempt.current = lambda: suspects[0]
+            raise Deadly(str(ended)) from None
+
+    def _noted(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
+        """Without the lines that are to be skipped."""
+        attempt, deadly = self._attempt, {failure.number: failure for failure in self._attempt.task.deadly}
+        for block in blocks:
+            lines = list(enumerate(block.split(b"\n")[:-1], self._lines + 1))
+            self._lines += len(lines)
+            fed.append([each for each in lines if each[0] not in deadly or not attempt.skips(deadly[each[0]])])
+            yield b"".join([line + b"\n" for _, line in fed[-1]])
+
+    def _fails_at(self, lines: list[tuple[int, bytes]]) -> bool:
+        with suppress(_Ended):
+            deque(self.piped(self._step.mapper, [b"".join([line + b"\n" for _, line in lines])]), maxlen=0)
+            return False
+        return True
 
     def piped(self, command: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
         """What it makes of these, in blocks of whole lines."""
@@ -163,7 +199,7 @@ class _Room:
             process.stdout.close()
             threads.shutdown(wait=False)
         if status and self._step.conf.get("stream.non.zero.exit.is.failure", "").lower() != "false":
-            raise JobError(f"`{command}` ended with the status {status}\n{said[-TRACE_LETTERS // 2 :]}".rstrip())
+            raise _Ended(f"`{command}` ended with the status {status}\n{said[-TRACE_LETTERS // 2 :]}".rstrip())
         for name, count in counts.items():
             self._attempt.count(name, count)
 

@@ -1,0 +1,34 @@
+"""Attempts on another system's worker. Each runs in a process of the local engine: a thread that hangs could not be stopped, and
+one that exits or eats memory would take that worker along, and the work of others."""
+
+from __future__ import annotations
+
+import threading
+from typing import Final
+
+from loggos.jobs.engines.local import Local
+from loggos.jobs.limits import GUEST_IDLE_S, LOOK_S
+from loggos.jobs.records import Done, Failure, Task
+
+_IDLE: Final[dict[object, Local]] = {}  # whoever takes one out has it
+
+
+def _retire(ticket: object) -> None:
+    if (engine := _IDLE.pop(ticket, None)) is not None:
+        engine.close()
+
+
+def supervised(task: Task, share_bytes: int) -> Done | Failure:
+    """In any thread."""
+    try:
+        engine = _IDLE.popitem()[1]
+    except KeyError:
+        engine = Local(1, share_bytes)
+    engine.start(task, "")
+    while not (ended := engine.wait(LOOK_S)):
+        pass
+    _IDLE[ticket := object()] = engine
+    timer = threading.Timer(GUEST_IDLE_S, _retire, (ticket,))
+    timer.daemon = True
+    timer.start()
+    return ended[0][1]
