@@ -15,6 +15,7 @@ REDUCERS_MAX: Final = 1_000
 REDUCER_BYTES: Final = 128 << 20  # of input for each reducer, unless told
 FRAME_BYTES: Final = 256 << 10  # of a run of lines
 FRAME_VALUES: Final = 8_192  # of a run of pairs
+HOT_KEYS: Final = 16_384  # that a combiner's dict holds: about what the processor's cache does
 PAIR_BYTES: Final = 100  # what a key or a value counts as in memory, beside the input that it came from
 SORT_SAMPLES: Final = 100  # places in the input
 OUTPUTS_MAX: Final = 100  # named ones, of one task: each is an open file

@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import datetime
 import numbers
-import operator
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from decimal import Decimal
 from enum import Enum
-from itertools import accumulate, chain, compress, repeat
+from itertools import accumulate, chain, compress
 from typing import Any, Final
 from uuid import UUID
 from zlib import crc32
@@ -24,13 +23,14 @@ from loggos.jobs import frames
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.frames import Run
 from loggos.jobs.inputs.formats import arrow
-from loggos.jobs.limits import BLOCK_BYTES, FRAME_VALUES, PAIR_BYTES
+from loggos.jobs.limits import BLOCK_BYTES, FRAME_VALUES, HOT_KEYS, PAIR_BYTES
 from loggos.jobs.records import JobError
 
 Combine = Callable[[list[Any]], Any]
 Partition = Callable[[Any, int], int]
 Columns = tuple[list[Any], list[Any]]
 _IN_ARROW: Final = (sum, min, max)
+_SAMPLED: Final = 200
 _FEW: Final = 4  # partitions, for each of which a pass in C is quicker than one pass of the interpreter
 
 
@@ -63,7 +63,9 @@ def _join(held: dict[Any, Any], keys: Collection[Any], values: Iterable[Any], co
     if not held:
         held.update(zip(keys, values, strict=True))
     elif combine is sum:
-        held.update(zip(keys, map(operator.add, map(held.get, keys, repeat(0)), values), strict=True))
+        get = held.get
+        for key, value in zip(keys, values, strict=True):
+            held[key] = get(key, 0) + value
     elif combine is None:
         for key, later in zip(keys, values, strict=True):
             if (own := held.setdefault(key, later)) is not later:
@@ -91,25 +93,28 @@ def _in_order(held: dict[Any, Any], step: int) -> Iterator[Columns]:
     keys, values = list(held), list(held.values())
     held.clear()
     order = _ordered(range(len(keys)), keys.__getitem__)
-    while some := order[:step]:
-        del order[:step]
+    for some in (order[at : at + step] for at in range(0, len(order), step)):
         yield list(map(keys.__getitem__, some)), list(map(values.__getitem__, some))
 
 
-def _grouped(tables: list[Any], how: str, step: int) -> Iterator[Columns]:
+def _grouped(tables: list[Any], how: str) -> Iterator[Columns]:
     whole = arrow().concat_tables(tables, promote_options="permissive")
     table = whole.group_by("key", use_threads=False).aggregate([("value", how)]).combine_chunks().sort_by("key")
     _ordered(table["key"][:1].to_pylist() + table["key"][1:][-1:].to_pylist())  # refuses a None, which stands last
-    for batch in table.to_batches(step):
+    for batch in table.to_batches(FRAME_VALUES // 2):
         yield batch["key"].to_pylist(), batch[f"value_{how}"].to_pylist()
 
 
 class Collector:
-    """A mapper's side. Each block has a small dict of its own, which stays in the processor's cache."""
+    """A mapper's side. In a large dict each key costs several misses of the processor's cache, and as many again to be sorted.
+    So what is combined is put away as a run in memory while its dict is small, and a spill merges those; unless a third of
+    one block's keys come again in the next, for then each would be sorted many times."""
 
     def __init__(self, attempt: Attempt, combine: Combine | None, partition: Partition | None) -> None:
         self._attempt, self._combine, self._partition = attempt, combine, partition
         self._held: dict[Any, Any] = {}
+        self._sample: list[Any] = []  # of the keys of the last block
+        self._runs: list[Run] = []
         self._tables: list[Any] = []
         self._bytes = 0  # beside the keys that are held
 
@@ -145,27 +150,45 @@ class Collector:
         self._keep({})
 
     def _keep(self, block: dict[Any, Any]) -> None:
-        _join(self._held, block, block.values(), self._combine)
+        do_recur = 3 * sum(map(block.__contains__, self._sample)) >= len(self._sample)
+        self._sample = list(block)[:: len(block) // _SAMPLED + 1]
+        if self._held:
+            _join(self._held, block, block.values(), self._combine)
+        else:
+            self._held = block
+        if self._combine is not None and len(self._held) > HOT_KEYS and not do_recur:
+            self._put_away()
         if self._bytes + PAIR_BYTES * len(self._held) > self._attempt.settings.spill_bytes:
             self.spill()
 
+    def _put_away(self) -> None:
+        self._bytes += PAIR_BYTES // 2 * len(self._held)
+        self._runs.append(iter([frames.pickled(b"", each) for each in _in_order(self._held, FRAME_VALUES // 16)]))
+
     def spill(self) -> None:
-        step = FRAME_VALUES * self._attempt.task.plan.reducers * 3 // 4  # about a frame for each
         if self._tables and self._combine is not None:
-            self._write(_grouped(self._tables, self._combine.__name__, step))
-        self._write(_in_order(self._held, step))
-        self._tables, self._bytes = [], 0
+            self._write(_grouped(self._tables, self._combine.__name__))
+        if self._runs:
+            self._put_away()
+        self._write(merged(self._runs, b"", self._combine) if self._runs else _in_order(self._held, FRAME_VALUES // 2))
+        self._runs, self._tables, self._bytes = [], [], 0
 
     def _write(self, slices: Iterable[Columns]) -> None:
-        """Keys in their order lie all over memory: so all is done to a slice of them while the cache has it."""
-        count, runs = self._attempt.task.plan.reducers, defaultdict[int, list[bytes]](list)
+        """All is done to a slice while the cache has it."""
+        count, runs, waiting = self._attempt.task.plan.reducers, defaultdict[int, list[bytes]](list), dict[int, Columns]()
         for keys, values in slices:
             for number, (own, theirs) in _dealt(self._partitions(keys), keys, values).items():
                 if number not in range(count):
                     raise JobError(f"partition gave {number!r:.80} for {own[0]!r:.80}: give a number from 0 to {count - 1}")
-                runs[int(number)] += self._frames(own, theirs)
+                part = waiting.setdefault(number, ([], []))
+                part[0].extend(own)
+                part[1].extend(theirs)
+                if len(part[0]) >= FRAME_VALUES // 4:
+                    runs[number] += self._frames(*waiting.pop(number))
+        for number, part in waiting.items():
+            runs[number] += self._frames(*part)
         for number, run in runs.items():
-            self._attempt.spill(number, run)
+            self._attempt.spill(int(number), run)
 
     def _partitions(self, keys: list[Any]) -> list[int]:
         count = self._attempt.task.plan.reducers
