@@ -18,7 +18,7 @@ from loggos import __version__
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.cli.fleet import fleet_app
-from loggos.cli.job.main import job_app
+from loggos.cli.job.main import PASS_ON, job_app
 from loggos.cli.plan import plan_app
 from loggos.cli.topic import group_app, topic_app
 
@@ -38,7 +38,6 @@ app.add_typer(job_app, name="job", short_help="MapReduce that resumes")
 app.add_typer(plan_app, name="plan", short_help="How many machines, and which services")
 
 DEFAULT_CLUSTER = "127.0.0.1:2181"
-PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True}  # commands with a parser of their own
 ClusterOption = Annotated[str, typer.Option("--cluster", envvar="LOGGOS_CLUSTER", help="HOST:PORT[,…] of any node")]
 JsonOption = Annotated[bool, typer.Option("--json", help="JSON for programs")]
 
@@ -228,9 +227,16 @@ def prepare_streams() -> None:
         sys.stdout.reconfigure(errors="replace")
 
 
+def keep_only_group(words: list[str]) -> None:
+    """That they begin with, if they do: Typer builds the options of all commands before it looks at the first word."""
+    if found := [each for each in app.registered_groups if [each.name] == words[:1]]:
+        app.registered_groups, app.registered_commands = found, []
+
+
 def main() -> None:
     """The entry point: errors that are ours to explain become one line and an exit code."""
     prepare_streams()
+    keep_only_group(sys.argv[1:])
     if not (sys.stdout.isatty() and sys.stderr.isatty()):
         app.rich_markup_mode = None  # help and usage errors without boxes
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 from contextlib import closing
 from typing import Annotated, Any
@@ -10,7 +11,7 @@ import typer
 from typer import Argument, Option
 
 job_app = typer.Typer(help="MapReduce that resumes: on this machine's cores, or on Dask.", no_args_is_help=True)
-PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True}
+PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True}  # commands with a parser of their own
 
 Id = Annotated[str, Argument(help="As `loggos job ls` shows it")]
 Cluster = Annotated[str, Option(envvar="LOGGOS_CLUSTER", help="HOST:PORT[,…] of the cell that keeps the job's state")]
@@ -65,6 +66,7 @@ def run(
         from loggos.cli.job.watching import watched
         from loggos.jobs.loading import loaded
 
+        gc.freeze()  # or all that is imported is searched for garbage at the exit
         raise typer.Exit(watched(loaded([job]), input, output, {**settings, "engine": started}, as_json))
 
 

@@ -5,6 +5,7 @@ Ours and the plain programs take turns in every round. The slow peers run once, 
 
 from __future__ import annotations
 
+import compileall
 import os
 import resource
 import shutil
@@ -133,6 +134,7 @@ def run(asked: workspace.Asked) -> Report:
         report.facts |= probe.machine_facts(home)
         report.facts["method"] = f"whole commands; medians of {asked.repeats} rounds in turns; Hadoop, Spark, Dask and mrjob once"
         report.notes += probe.warnings()
+        compileall.compile_dir(HERE.parents[2], quiet=2)  # as pip does, and a checkout may not have
         bench = _Bench(asked, home.absolute(), report)
         try:
             for part in (bench.words, bench.sort):
