@@ -1,22 +1,26 @@
 """The same bytes and counters inline, on processes, and on a Dask cluster that was started by itself and loses its processes."""
 
+import os
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import distributed
 import pytest
 
 import loggos
 from loggos.app.clusters import free_base_port
 from loggos.app.processes import child_environment
+from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.jobs.ledger.entries import Began
 from tests.interop.cluster import eventually, pythonpath, refused
 from tests.jobs.kit import THREE, outcome, same, text, words
 from tests.jobs.test_poison import picky
 
 pytestmark = [pytest.mark.process, pytest.mark.interop]
+WORKER_HOSTS = ("127.0.0.2" if sys.platform == "linux" else "127.0.0.1", "127.0.0.1")
 
 
 class DaskCluster:
@@ -25,13 +29,14 @@ class DaskCluster:
         self.engine = f"dask://127.0.0.1:{self.port}"
 
     def start(self):
-        self._spawn("scheduler", "--port", str(self.port))
-        for _ in range(2):
-            self._spawn("worker", f"127.0.0.1:{self.port}", "--nthreads=1", "--no-nanny", f"--local-directory={self.folder}")
+        self._spawn("scheduler", f"--port={self.port}", "--host=127.0.0.1")
+        for host in WORKER_HOSTS:
+            own = f"--host={host}", f"--local-directory={self.folder}"
+            self._spawn("worker", f"127.0.0.1:{self.port}", "--nthreads=1", "--no-nanny", *own)
         eventually("the scheduler listens", lambda: not refused(("127.0.0.1", self.port)))
 
     def _spawn(self, *words):
-        command = [sys.executable, "-m", "dask", *words, "--host=127.0.0.1", "--no-dashboard", "--dashboard-address=127.0.0.1:0"]
+        command = [sys.executable, "-m", "dask", *words, "--no-dashboard", "--dashboard-address=127.0.0.1:0"]
         environment = child_environment() | {"PYTHONPATH": pythonpath(Path(__file__).parents[2])}
         self.processes.append(subprocess.Popen(command, env=environment, cwd=self.folder))
 
@@ -65,6 +70,26 @@ def test_dask_with_one_split_and_with_empty_partitions(job, reducers, dask):
     assert outcome(job, "out", "one", reducers=reducers, engine=dask.engine) == outcome(job, "inline", "one", reducers=reducers)
 
 
+@loggos.job
+class whereabouts:
+    def map_keys(self, line):
+        return [os.getppid()]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it takes a second loopback address")
+@pytest.mark.parametrize("shuffle", ["p2p", "files"])
+def test_a_mapper_runs_on_the_host_of_its_block(shuffle, dask, cell, top):
+    LoggosFileSystem(cell.hosts).pipe_file(f"{top}/in", b"x" * 300_000)
+    with distributed.Client(f"127.0.0.1:{dask.port}", set_as_default=False) as client:
+        client.wait_for_workers(2)
+        near = next(worker for worker in client.nthreads() if "127.0.0.1" in worker)
+        ballast = client.scatter(bytes(1 << 20), workers=[near])  # so that Dask itself would take the other
+        url = f"loggos://{cell.hosts}{top}/in"
+        outcome(whereabouts, "out", url, engine=f"{dask.engine}?shuffle={shuffle}", split_bytes=1 << 20)
+        ballast.release()
+    assert text("out") == f"{dask.processes[2].pid}\t1\n"
+
+
 def test_a_failure_comes_out_of_dask_with_its_record(dask):
     wrong = loggos.job(type("wrong", (), {"map": lambda self, line: [(1 / len(line), 1)], "combine": sum}))
     with pytest.raises(loggos.JobError, match=r"1-m-\d+: ZeroDivisionError.*\nrecord \d+ "):
@@ -90,8 +115,6 @@ def held_up(here, gate):
 
     class waits:
         def reduce(self, key, values):
-            import os
-
             while not (here / gate).exists():
                 (here / f"{gate}.{os.getppid()}").touch()
                 time.sleep(0.02)

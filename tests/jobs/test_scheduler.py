@@ -28,3 +28,9 @@ def test_what_may_pass_is_waited_for_and_attempts_are_counted():
     tasks = scheduler("a", attempts=2)
     assert tasks.failed(key_of(tasks.next("", 0)), Failure("", is_passing=True), 0) and tasks.next("", 0.5) is None
     assert not tasks.failed(key_of(tasks.next("", 1)), Failure(""), 1) and not tasks.left
+
+
+def test_a_worker_with_nothing_near_leaves_tasks_to_the_free_workers_of_their_hosts():
+    free = [("on c", "c"), ("on a", "a"), ("also on a", "a"), ("on b", "b")]
+    assert [(task.number, worker) for task, worker in scheduler("ba").deal(free, 0)] == [(1, "on a"), (0, "on b")]
+    assert [worker for _, worker in scheduler("bb").deal(free, 0)] == ["on b", "on c"]

@@ -152,9 +152,8 @@ class Coordinator:
         tasks = [task for task in self._planner.tasks(turn, kind) if self.is_left(task)]
         scheduler, engine, hopeless = Scheduler(tasks, self._spec.settings, self._state.attempts), self._engine, list[Failure]()
         while scheduler.left and len(hopeless) < HOPELESS_MAX:
-            for worker, hosts in engine.free():
-                if (task := scheduler.next(hosts, engine.now_s())) is not None:
-                    self.note(Began(task.name, engine.start(task, worker)))
+            for task, worker in scheduler.deal(engine.free(), engine.now_s()):
+                self.note(Began(task.name, engine.start(task, worker)))
             if not (ended := engine.wait(LOOK_S)):
                 self._ledger.catch_up()
                 self.check()

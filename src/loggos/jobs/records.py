@@ -140,6 +140,11 @@ class Task(msgspec.Struct, frozen=True):
     def name(self) -> str:
         return task_name(self.step, self.kind, self.number)
 
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """That hold a mapper's first block."""
+        return self.plan.splits[0][0].hosts if self.kind == MAP else ()
+
 
 def task_name(step: int, kind: str, number: int) -> str:
     return f"{step + 1}-{kind}-{number:05}"

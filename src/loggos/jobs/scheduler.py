@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import insort
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -16,6 +16,7 @@ from loggos.jobs.limits import RETRY_S, STRAGGLER_S, STRAGGLER_TIMES
 from loggos.jobs.records import MAP, Failure, Settings, Task
 
 Key = tuple[str, int]  # of an attempt: its task's name, and its number
+Free = tuple[str, Collection[str]]  # room for an attempt: a worker, and the names of its machine
 
 
 def key_of(task: Task) -> Key:
@@ -30,16 +31,26 @@ class Scheduler:
         self.left, self._settings = {task.name: task for task in tasks}, settings
         self._before = before
         self._waiting = dict.fromkeys(self.left, 0.0)  # not before
-        self._hosts = {name: task.plan.splits[0][0].hosts for name, task in self.left.items() if task.kind == MAP}
+        self._hosts = {name: task.hosts for name, task in self.left.items()}
         self._running: dict[Key, float] = {}  # since
         self._tries, self._failures = Counter[str](), Counter[str]()
         self._deaths = Counter[tuple[str, int]]()  # by task and record
         self._took_s: list[float] = []
 
+    def deal(self, free: Sequence[Free], now_s: float) -> Iterator[tuple[Task, str]]:
+        """Attempts and their workers. One with nothing on its host does not take what lies on another's that is free."""
+        left = list(free)
+        while left:
+            wanted = {host for name in self._waiting for host in self._hosts[name]}
+            left.remove(taker := next((each for each in left if not wanted.isdisjoint(each[1])), left[0]))
+            if (task := self.next(taker[1], now_s)) is None:
+                return
+            yield task, taker[0]
+
     def next(self, hosts: Collection[str], now_s: float) -> Task | None:
         """`hosts`: the names of the worker's machine."""
         ready = [name for name, at_s in self._waiting.items() if at_s <= now_s]
-        near = (name for name in ready if any(host in hosts for host in self._hosts.get(name, ())))
+        near = (name for name in ready if any(host in hosts for host in self._hosts[name]))
         if (name := next(near, ready[0]) if ready else self._straggler(now_s)) is None:
             return None
         self._waiting.pop(name, None)

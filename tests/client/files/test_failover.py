@@ -1,4 +1,4 @@
-"""A client whose node is killed goes on at another."""
+"""Which node a client asks: one on its own machine, and another when that is killed."""
 
 import random
 from concurrent.futures import ThreadPoolExecutor
@@ -6,8 +6,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.client.files.nodes import nearest_first
 from loggos.testing import start_cluster
 from tests.interop.cluster import eventually
+
+
+def test_a_node_on_this_machine_is_asked_first():
+    far, farther, here = "http://203.0.113.9:9870", "http://[2001:db8::1]:9870", "http://localhost:9870"
+    assert nearest_first([far, farther, here, far]) == [here, far, farther]
 
 
 @pytest.mark.process

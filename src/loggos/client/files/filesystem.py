@@ -265,8 +265,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return self.api.read(found["name"], found["ino"], *slice(start, end).indices(found["size"])[:2])
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
-        if not start and end is None:
-            return self.api.content(self._strip_protocol(path))
+        if min(start or 0, end or 0) >= 0:
+            return self.api.content(self._strip_protocol(path), start or 0, end)
         return b"".join(self.stream(path, start, end))
 
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:

@@ -1,4 +1,4 @@
-"""Which node is asked: the same one until it fails, then the next.
+"""Which node is asked: one on this machine if there is any, and the same until it fails; then the next.
 
 Rules: a request is sent again here only if it reads, or surely was not carried out; a change whose answer is lost is the caller's
 to settle. A cluster that has answered is waited for; an address at which nothing ever did is most likely wrong, and fails soon.
@@ -124,7 +124,7 @@ class Nodes:
             self._has_answered = True
             found += _origins(door, 9870) if door else []
             if door and (others := self._others(found[-1])):
-                self._origins = list(dict.fromkeys([found[-1], *others]))
+                self._origins = nearest_first([found[-1], *others])
                 return
             troubles[member] = f"{urlsplit(member).netloc} does not serve yet"
         self._origins = list(dict.fromkeys([*found, *self._origins]))
@@ -134,6 +134,21 @@ class Nodes:
             told = json.loads(whole(self._connections.exchange(origin, "GET", f"{PREFIX}/?op=GETNODES", None, GREETING_S)))
             return [f"http://{node['webhdfs']}" for node in told["Nodes"] if node["webhdfs"]]
         return []
+
+
+def nearest_first(origins: list[str]) -> list[str]:
+    """A task that was sent to its block's machine must not fetch that block through another."""
+    return sorted(dict.fromkeys(origins), key=lambda origin: not _is_here(urlsplit(origin).hostname))
+
+
+def _is_here(host: str | None) -> bool:
+    """Only an address of this machine can be bound. Nothing is sent."""
+    with suppress(OSError):
+        family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.bind(address)
+            return True
+    return False
 
 
 def _door(member: str) -> str | None:

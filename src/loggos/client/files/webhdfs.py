@@ -86,15 +86,20 @@ class WebHdfs:
             if not entries or not page["remainingEntries"]:
                 return
 
-    def content(self, path: str) -> bytes:
-        """By one request, so it is one version however often the file is replaced."""
+    def content(self, path: str, start: int = 0, end: int | None = None) -> bytes:
+        """What the file has of this range. By one request, so it is one version however often the file is replaced."""
+        request = self._request("GET", "OPEN", path, {"offset": start, "length": None if end is None else max(end - start, 0)})
         try:
-            with self.nodes.ask(self._request("GET", "OPEN", path, {}), lambda reply: reply) as reply:
+            with self.nodes.ask(request, lambda reply: reply) as reply:
                 return reply.read()
         except OutcomeUnknown:
             self.nodes.avoid(reply.origin)
-            status = self.status(path)
-            return b"".join(self.read(path, status["fileId"], 0, status["length"]))
+        except OSError as error:
+            if not str(error.strerror).startswith(f"Offset={start} out of the range"):
+                raise
+            return b""
+        status = self.status(path)
+        return b"".join(self.read(path, status["fileId"], *slice(start, end).indices(status["length"])[:2]))
 
     def read(self, path: str, identity: int, start: int, end: int) -> Iterator[bytes]:
         """Exactly these bytes of the file with this id, in pieces. OSError ESTALE: it was replaced or cut."""

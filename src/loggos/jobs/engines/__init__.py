@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Collection
 
 from loggos.jobs.records import Done, Failure, Task
-from loggos.jobs.scheduler import Key
+from loggos.jobs.scheduler import Free, Key
 
 Ended = list[tuple[Key, Done | Failure]]
 
@@ -18,8 +17,8 @@ class Engine(ABC):
     shuffles = False
 
     @abstractmethod
-    def free(self) -> list[tuple[str, Collection[str]]]:
-        """For each attempt that it has room for: a worker, and the names of its machine."""
+    def free(self) -> list[Free]:
+        """One for each attempt that it has room for."""
 
     @abstractmethod
     def start(self, task: Task, worker: str) -> str:

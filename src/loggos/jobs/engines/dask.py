@@ -2,7 +2,7 @@
 
 With its P2P shuffle a step is one graph and one commit: frames cross as an Arrow column, in the bytes that files would have had.
 Dask may run a task twice; counters travel with the data, so they count once. With `shuffle=files` each task is sent by itself, as
-on the local engine: a lost scheduler then costs less, and tasks go where their blocks are.
+on the local engine: a lost scheduler then costs less. Either way mappers prefer the hosts of their blocks.
 """
 
 from __future__ import annotations
@@ -10,13 +10,14 @@ from __future__ import annotations
 import logging
 import pickle
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from itertools import groupby
 from typing import Any, Final
 
 import distributed
+from distributed.comm import get_address_host
 from msgspec.structs import replace
 
 from loggos.jobs.engines import Ended, Engine
@@ -24,9 +25,10 @@ from loggos.jobs.engines.guest import supervised
 from loggos.jobs.limits import CONNECT_S, SKIPPED_KEPT
 from loggos.jobs.planning import maps_of, reduce_of
 from loggos.jobs.records import WHOLE, Done, Failure, JobError, Task, summed
-from loggos.jobs.scheduler import Key, key_of
+from loggos.jobs.scheduler import Free, Key, key_of
 
 _RESULT: Final = -1  # in the place of a run's number: the row has its task's result
+_LOST: Final = OSError, CancelledError, distributed.client.ClosedClientError, AttributeError  # the last: it has no scheduler
 Row = tuple[int, int, int, int, bytes]  # partition, map, run, frame, payload
 
 
@@ -78,11 +80,33 @@ def _together(*parts: list[Done]) -> Done:
     return Done(summed([done.counters for done in all]), tuple([made for done in all for made in done.made]), skipped=skipped)
 
 
-def _graph(whole: Task) -> Any:
+def _preferring(workers: list[str]) -> dict[str, Any]:
+    return {"workers": workers, "allow_other_workers": True} if workers else {}
+
+
+def _holders(task: Task, hosts: dict[str, str]) -> list[str]:
+    """`hosts`: by worker. None where all are: Dask hands out tasks without a preference only as workers get free."""
+    near = [worker for worker, host in hosts.items() if host in task.hosts]
+    return near if len(near) < len(hosts) else []
+
+
+def _whole(client: Any, whole: Task) -> Any:
+    """Mappers are sent by themselves, for a data frame's graph loses where its tasks should run. The graph goes before them, and
+    alone refers to them: so what one has made is shuffled and dropped before many more have run."""
+    hosts = {worker: get_address_host(worker) for worker in client.nthreads()}
+    maps = [client.submit(_map, pickle.dumps(task), pure=False, **_preferring(_holders(task, hosts))) for task in maps_of(whole)]
+    try:
+        return client.compute(_graph(whole, maps), priority=1)
+    finally:
+        for future in maps:
+            future.release()
+
+
+def _graph(whole: Task, maps: list[Any]) -> Any:
     import dask.dataframe
 
     with dask.config.set({"dataframe.convert-string": False}):
-        mapped = dask.dataframe.from_map(_map, list(map(pickle.dumps, maps_of(whole))), meta=_frame([]))
+        mapped = dask.dataframe.from_delayed(maps, meta=_frame([]), verify_meta=False)
         parts = mapped.set_index("part", divisions=list(range(whole.plan.reducers + 1)), shuffle_method="p2p").to_delayed()
     assert len(parts) == whole.plan.reducers
     reduced = [dask.delayed(_reduce)(part, pickle.dumps(reduce_of(whole, number))) for number, part in enumerate(parts)]
@@ -106,27 +130,27 @@ class Dask(Engine):
         except (OSError, ValueError):
             raise JobError(f"no Dask scheduler answers at {self._address}: start it, or name another --engine") from None
 
-    def free(self) -> list[tuple[str, Collection[str]]]:
+    def free(self) -> list[Free]:
         """A scheduler that was lost is waited for."""
-        with suppress(OSError, CancelledError, AttributeError):  # the last: a client that has just lost it has none
+        with suppress(*_LOST):
             if self._client.status == "running":
                 busy, threads = [worker for _, worker in self._futures.values()], self._client.nthreads()
                 if not threads and not busy:  # a cluster that adapts starts workers only for what waits
                     return [("", ())]
                 free = [worker for worker, count in threads.items() for _ in range(count - busy.count(worker))]
-                return [(worker, (distributed.comm.get_address_host(worker),)) for worker in free]
+                return [(worker, (get_address_host(worker),)) for worker in free]
         if not self._futures:
             self._client.close()
             self._client = self._connected()
         return []
 
     def start(self, task: Task, worker: str) -> str:
-        client, future, near = self._client, None, {"workers": [worker], "allow_other_workers": True} if worker else {}
-        with suppress(OSError, distributed.client.ClosedClientError):
+        client, future = self._client, None
+        with suppress(*_LOST):
             if task.kind == WHOLE:
-                future = client.compute(_graph(task))
+                future = _whole(client, task)
             else:
-                future = client.submit(_attempt, pickle.dumps(task), pure=False, **near)
+                future = client.submit(_attempt, pickle.dumps(task), pure=False, **_preferring([worker] if worker else []))
         self._futures[key_of(task)] = future, worker
         return "dask" if task.kind == WHOLE else worker
 

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
 
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.engines import Ended, Engine
 from loggos.jobs.records import Task
-from loggos.jobs.scheduler import Key, key_of
+from loggos.jobs.scheduler import Free, Key, key_of
 
 
 class Inline(Engine):
     _task: Task | None = None
 
-    def free(self) -> list[tuple[str, Collection[str]]]:
+    def free(self) -> list[Free]:
         return [] if self._task else [("inline", ())]
 
     def start(self, task: Task, worker: str) -> str:

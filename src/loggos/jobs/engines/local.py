@@ -10,7 +10,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Collection
 from contextlib import ExitStack, suppress
 from multiprocessing.connection import Pipe, wait
 
@@ -20,7 +19,7 @@ from msgspec.structs import replace
 from loggos.jobs.engines import Ended, Engine, worker
 from loggos.jobs.limits import CONNECT_S, LOOK_S, TRACE_LETTERS
 from loggos.jobs.records import Done, Failure, Task
-from loggos.jobs.scheduler import Key, key_of
+from loggos.jobs.scheduler import Free, Key, key_of
 
 _SOURCE = __file__.rsplit(os.sep, 4)[0]
 
@@ -97,7 +96,7 @@ class Local(Engine):
         self._workers = [_Worker()]  # it starts while the job is planned
         self._looked_s = time.monotonic() + LOOK_S
 
-    def free(self) -> list[tuple[str, Collection[str]]]:
+    def free(self) -> list[Free]:
         return [("", self._hosts)] * (self._most - sum([each.task is not None for each in self._workers]))
 
     def start(self, task: Task, worker: str) -> str:

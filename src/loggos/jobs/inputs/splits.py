@@ -4,8 +4,10 @@ settings alone, and so does the output. Names that begin with _ or . are left ou
 from __future__ import annotations
 
 import posixpath
+import socket
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import lru_cache
 from glob import has_magic
 from typing import Any, NamedTuple
 
@@ -93,6 +95,15 @@ def _within_reach(file: _File, work: Folder, number: int) -> _File:
     return _File(work.url, {**work.fs.info(work.at(name)), "name": work.at(name)})
 
 
+@lru_cache(1024)
+def _spellings(host: str) -> tuple[str, ...]:
+    """A file system may name a machine that an engine knows by its address."""
+    try:
+        return tuple(dict.fromkeys([host, *[str(found[4][0]) for found in socket.getaddrinfo(host, None)]]))
+    except (OSError, UnicodeError):
+        return (host,)
+
+
 def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[Range]:
     """A line end may stand inside a field, so CSV is not cut."""
     fs, path, size = resolved(file.url)[0], file.info["name"], file.info["size"]
@@ -103,7 +114,8 @@ def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[Rang
     blocks = fs.block_locations(path) if size > FILE_COST_BYTES and hasattr(fs, "block_locations") else []
     for start in range(0, size, step):
         hosts = next((block.hosts for block in blocks if start < block.offset + block.length), ())
-        yield Range(file.url, path, start, min(start + step, size), size, _version(file.info), hosts)
+        spelled = tuple([each for host in hosts for each in _spellings(host)])
+        yield Range(file.url, path, start, min(start + step, size), size, _version(file.info), spelled)
 
 
 def grouped(ranges: Iterable[Range], split_bytes: int) -> list[Split]:
