@@ -22,6 +22,12 @@ from loggos.jobs.records import Done, Failure, Task
 from loggos.jobs.scheduler import Free, Key, key_of
 
 _SOURCE = __file__.rsplit(os.sep, 4)[0]
+_UNLESS_TOLD = {
+    "OMP_NUM_THREADS": "1",  # there is a worker for each core
+    # glibc gives large buffers back to the system at once, which clears their pages again: a third of a sort. See mallopt(3).
+    "MALLOC_MMAP_THRESHOLD_": str(32 << 20),
+    "MALLOC_TRIM_THRESHOLD_": str(96 << 20),
+}
 
 
 class _Worker:
@@ -36,7 +42,7 @@ class _Worker:
         os.ftruncate(self._pulse, worker.PULSE_BYTES)
         given = theirs.fileno(), lifeline, self._pulse, self._stack
         begin = f"import sys; sys.path.insert(0, {_SOURCE!r}); from {worker.__name__} import main; main{(*given, scratch)}"
-        environment = {"OMP_NUM_THREADS": "1", **os.environ, "TMPDIR": scratch}
+        environment = {**_UNLESS_TOLD, **os.environ, "TMPDIR": scratch}
         self.process = subprocess.Popen(
             [sys.executable, "-Pc", begin], stdin=subprocess.DEVNULL, stdout=2, pass_fds=given, env=environment, process_group=0
         )
