@@ -4,13 +4,16 @@ import json
 import re
 import subprocess
 import sys
+import threading
+import time
 
 import pytest
 
 from loggos.app.processes import child_environment
 from loggos.base.errors import ClientError
 from loggos.cli.fs.main import main
-from loggos.cli.fs.shell import VERBS
+from loggos.cli.fs.shell import VERBS, Shell
+from loggos.cli.fs.transfers import copying
 from loggos.client.files.draft import draft_beside
 from loggos.client.files.filesystem import LoggosFileSystem
 from tests.client.files.servers import cell, top, with_trash
@@ -99,3 +102,26 @@ def test_a_folder_that_may_not_be_listed_is_not_taken_for_an_empty_one(fs, top, 
     assert f"{top}/a/shut/f" in fs(f"ls {top}/*/s?ut/[^g]")
     with pytest.raises(PermissionError):
         LoggosFileSystem(cell.hosts, user="eve").find(top)
+
+
+def test_many_files_are_copied_and_each_that_fails_is_named(fs, top, tmp_path):
+    (here := tmp_path / "here").joinpath("deep").mkdir(parents=True)
+    for number in range(60):
+        (here / ("deep" if number % 2 else "") / str(number)).write_bytes(b"%d" % number * (10**6 if number == 33 else number))
+    fs(f"put {here} {top}/")
+    fs(f"cp -t 3 {top}/here {top}/copy")
+    fs(f"get {top}/copy {tmp_path}/back")
+    assert tree(tmp_path / "back") == tree(here)
+    (here / "dangling").symlink_to("nowhere")
+    said = fs(f"put {here} {top}", 1)
+    assert said.count("File exists") == 60 and "dangling': No such file" in said
+
+
+def test_small_files_go_together_but_not_those_with_one_target():
+    shell, both, order = Shell("put", "127.0.0.1:1", as_json=False), threading.Barrier(2, timeout=60), []
+    with copying(shell, "2") as copies:
+        for name in "ab":
+            copies.add(name, name, 1, lambda callback: both.wait())
+        copies.add("slow", "c", 1, lambda callback: (time.sleep(0.1), order.append("slow")))
+        copies.add("quick", "c", 1, lambda callback: order.append("quick"))
+    assert order == ["slow", "quick"]

@@ -7,12 +7,14 @@ import os
 import posixpath
 import shutil
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
+from functools import partial
 from itertools import chain, filterfalse
 from typing import Any
 
-from loggos.cli.fs.shell import Shell, is_folder, number, progress, size_text, verb
+from loggos.cli.fs.shell import Shell, is_folder, number, size_text, verb
+from loggos.cli.fs.transfers import copying
 from loggos.client.files.draft import is_draft, local_draft
 from loggos.client.files.limits import PIECE_BYTES
 from loggos.client.files.mirror import Mirror
@@ -34,56 +36,79 @@ def _local(text: str) -> str:
     return os.path.abspath(text.removeprefix("file://"))
 
 
-@verb("put copyFromLocal", "[-f] [--replication N] [--blocksize BYTES] SOURCES... TARGET")
+def _local_tree(shell: Shell, source: str, target: str, above: tuple[str, ...] = ()) -> Iterator[tuple[str, str, int]]:
+    """Its files with their targets and sizes; the folders are made on the way."""
+    with shell.trying(source):
+        if not os.path.isdir(source):
+            yield source, target, os.path.getsize(source) if os.path.isfile(source) else _of_stream(source)
+            return
+        if (real := os.path.realpath(source)) in above:
+            raise failure(errno.ELOOP, source)
+        shell.fs.makedirs(target, exist_ok=True)
+        for name in sorted(os.listdir(source)):
+            yield from _local_tree(shell, f"{source}/{name}", f"{target}/{name}", (*above, real))
+
+
+def _of_stream(path: str) -> int:
+    """A pipe or a device may go on for long, so it counts as large."""
+    os.stat(path)
+    return PIECE_BYTES + 1
+
+
+@verb("put copyFromLocal", "[-f] [-t THREADS] [--replication N] [--blocksize BYTES] SOURCES... TARGET")
 def _put(shell: Shell, given: Any) -> None:
     """Local files and folders into the cluster. The source - is stdin."""
     options: dict[str, Any] = {name: number(vars(given)[name]) for name in ("replication", "blocksize") if vars(given)[name]}
-
-    def put(source: str, target: str, above: tuple[str, ...]) -> None:
-        with shell.trying(source):
-            if (real := os.path.realpath(source)) in above:
-                raise failure(errno.ELOOP, source)
-            with progress(source) as callback:
-                shell.fs.put_file(source, target, callback, "overwrite" if given.f else "create", **options)
-            for name in sorted(os.listdir(source)) if os.path.isdir(source) else ():
-                put(f"{source}/{name}", f"{target}/{name}", (*above, real))
-
     if given.sources == ["-"]:
         with shell.fs.open(shell.path(given.target), "wb" if given.f else "xb", **options) as file:
             shutil.copyfileobj(sys.stdin.buffer, file, PIECE_BYTES)
         return
-    for source, target in in_cluster(shell, list(map(_local, given.sources)), given.target):
-        put(source, target, ())
+    options["mode"] = "overwrite" if given.f else "create"
+    tops = in_cluster(shell, list(map(_local, given.sources)), given.target)
+    with copying(shell, given.t) as copies:
+        found = [each for top in tops for each in _local_tree(shell, *top)]
+        copies.total = sum([size for _, _, size in found])
+        for source, target, size in found:
+            copies.add(source, target, size, partial(shell.fs.put_file, source, target, **options))
 
 
-def _copy_tree(shell: Shell, source: str, target: str, is_taken: Callable[[str], bool], copy: Callable[[str, str], None]) -> None:
-    for path, status in [each for each in shell.each([source], deep=True) if each[0] == source or not is_draft(each[0])]:
-        with shell.trying(path):
-            to = posixpath.normpath(f"{target}/{posixpath.relpath(path, source)}")
-            if not is_folder(status) and is_taken(to):
-                raise failure(errno.EEXIST, to)
-            copy(path, to)
+def _copy_trees(
+    shell: Shell, given: Any, tops: Iterable[tuple[str, str]], is_taken: Callable[[str], bool], copy: Callable[..., None]
+) -> None:
+    """`copy`: makes a folder, too."""
+
+    def copy_file(path: str, to: str, callback: Any) -> None:
+        if not given.f and is_taken(to):
+            raise failure(errno.EEXIST, to)
+        copy(path, to, callback)
+
+    with copying(shell, given.t) as copies:
+        for source, target in tops:
+            found = [each for each in shell.each([source], deep=True) if each[0] == source or not is_draft(each[0])]
+            copies.total += sum([status["length"] for _, status in found])
+            for path, status in found:
+                to = posixpath.normpath(f"{target}/{posixpath.relpath(path, source)}")
+                if is_folder(status):
+                    with shell.trying(path):
+                        copy(path, to)
+                else:
+                    copies.add(path, to, status["length"], partial(copy_file, path, to))
 
 
-@verb("get copyToLocal", "[-f] PATHS...")
+@verb("get copyToLocal", "[-f] [-t THREADS] PATHS...")
 def _get(shell: Shell, given: Any) -> None:
     """Files and folders to this machine. The last of several paths is where to."""
-
-    def get(path: str, to: str) -> None:
-        with progress(path) as callback:
-            shell.fs.get_file(path, to, callback)
-
     text = given.paths.pop() if len(given.paths) > 1 else "."
     sources = [path for path, _ in shell.each(given.paths)]
-    for source, target in targets(sources, _local(text), text.endswith("/") or os.path.isdir(_local(text))):
-        _copy_tree(shell, source, target, lambda to: not given.f and os.path.isfile(to), get)
+    tops = targets(sources, _local(text), text.endswith("/") or os.path.isdir(_local(text)))
+    _copy_trees(shell, given, tops, os.path.isfile, shell.fs.get_file)
 
 
-@verb("cp", "[-f] SOURCES... TARGET")
+@verb("cp", "[-f] [-t THREADS] SOURCES... TARGET")
 def _cp(shell: Shell, given: Any) -> None:
     """Copy within the cluster."""
-    for source, target in in_cluster(shell, [path for path, _ in shell.each(given.sources)], given.target):
-        _copy_tree(shell, source, target, lambda to: not given.f and shell.fs.exists(to), shell.fs.cp_file)
+    tops = in_cluster(shell, [path for path, _ in shell.each(given.sources)], given.target)
+    _copy_trees(shell, given, tops, shell.fs.exists, shell.fs.cp_file)
 
 
 @verb("getmerge", "[-nl] SOURCES... TARGET")
@@ -107,21 +132,23 @@ def _append(shell: Shell, given: Any) -> None:
             shutil.copyfileobj(source, file, PIECE_BYTES)
 
 
-@verb("mirror", "[--delete] [--dry-run] [--json] SOURCE TARGET")
+@verb("mirror", "[--delete] [--dry-run] [--json] [-t THREADS] SOURCE TARGET")
 def _mirror(shell: Shell, given: Any) -> None:
     """Make a folder like another; each is a local path or any URL of fsspec's, such as loggos:///data. Every copy is read back
     and compared. Run it again to go on. --delete removes files that the source has not."""
     mirror = Mirror(*[url.replace("loggos:///", f"loggos://{shell.fs.cluster}/", 1) for url in (given.source, given.target)])
-    counts = {"copied": 0, "same": 0, "deleted": 0}
-    with progress(given.source) as callback:
-        callback.set_size(total := sum(mirror.sizes.values()))
+    were_same: list[bool] = []
+
+    def make_alike(name: str, callback: Any) -> None:
+        if not (is_same := mirror.is_same(name)) and not given.dry_run:
+            mirror.copy(name, callback.relative_update)
+        were_same.append(is_same)
+
+    with copying(shell, given.t) as copies:
+        copies.total = total = sum(mirror.sizes.values())
         for name, size in mirror.sizes.items():
-            with shell.trying(name):
-                if (is_same := mirror.is_same(name)) or given.dry_run:
-                    callback.relative_update(size)
-                else:
-                    mirror.copy(name, callback.relative_update)
-                counts["same" if is_same else "copied"] += 1
+            copies.add(name, name, size, partial(make_alike, name))
+    counts = {"copied": were_same.count(False), "same": were_same.count(True), "deleted": 0}
     if not shell.code:
         counts["deleted"] = len(mirror.surplus) if given.delete else 0
         if not given.dry_run:

@@ -14,8 +14,6 @@ from contextlib import contextmanager
 from glob import has_magic
 from typing import Any, Final, NamedTuple
 
-from fsspec.callbacks import Callback
-
 from loggos.base.errors import ConfigError
 from loggos.base.listings import matching
 from loggos.client.files.filesystem import LoggosFileSystem
@@ -71,31 +69,6 @@ def number(text: str) -> int:
 
 def is_folder(status: Status | None) -> bool:
     return status is not None and bool(status["type"] == "DIRECTORY")
-
-
-class _Bar(Callback):  # type: ignore[misc]
-    def __init__(self, show: Callable[..., None]) -> None:
-        super().__init__()
-        self._show = show
-
-    def call(self, *_: Any, **__: Any) -> None:
-        self._show(total=self.size, completed=self.value)
-
-
-@contextmanager
-def progress(name: str) -> Iterator[Any]:
-    """A callback of fsspec's, which is a bar on a terminal."""
-    if not sys.stderr.isatty():
-        yield Callback()
-        return
-    from rich import progress as bars
-    from rich.console import Console
-
-    title = bars.TextColumn("{task.description}", markup=False)
-    columns = title, bars.BarColumn(), bars.DownloadColumn(), bars.TransferSpeedColumn(), bars.TimeRemainingColumn()
-    with bars.Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task(name[-30:])
-        yield _Bar(lambda **values: bar.update(task, **values))
 
 
 class Shell:

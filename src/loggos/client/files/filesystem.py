@@ -311,12 +311,13 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             with local_draft(lpath) as file:
                 self.get_file(rpath, file, callback)
 
-    def cp_file(self, path1: str, path2: str, **options: Any) -> None:
+    def cp_file(self, path1: str, path2: str, callback: Any = DEFAULT_CALLBACK, **options: Any) -> None:
         if self.isdir(path1):
             self.makedirs(path2, exist_ok=True)
             return
         with self.open(path2, "wb", **options) as file:
-            file.writelines(self.stream(path1))
+            for piece in self.stream(path1):
+                callback.relative_update(file.write(piece))
 
     def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
         try:

@@ -7,8 +7,10 @@ takes its name only when it has been read back.
 from __future__ import annotations
 
 import errno
+import os
 import posixpath
 from collections.abc import Callable, Iterator
+from hashlib import blake2s
 from operator import itemgetter
 from typing import Any
 
@@ -73,7 +75,7 @@ class Mirror:
 
     def copy(self, name: str, advanced: Callable[[int], object]) -> None:
         fs, top, crc = self._target.fs, self._target.top, 0
-        draft = posixpath.join(posixpath.dirname(name), f".{crc32c(name.encode(errors='replace')):08x}{_DRAFT}")
+        draft = posixpath.join(posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{_DRAFT}")
         fs.makedirs(posixpath.dirname(top + name), exist_ok=True)
         with fs.open(top + draft, "wb") as file:
             for piece in self._source.pieces(name):
