@@ -122,6 +122,8 @@ def test_an_empty_input_gives_an_empty_output():
         ({}, {}, "neither map nor reduce"),
         ({"map": lambda self, line: (line, 1)}, {}, "yield that"),
         ({"map": lambda self, line: [line], "combine": sum}, {}, "yield key, value"),
+        ({"map": lambda self, line: ["de"], "reducers": 1}, {}, "yield key, value"),
+        ({"map": lambda self, line: [line], "output": "bytes"}, {}, "yield bytes"),
         ({"map": lambda self, line: [(float("nan"), 1)], "combine": sum}, {}, "cannot be a key"),
         ({"map": lambda self, line: [(line or None, 1)], "combine": sum}, {}, "keys of one kind"),
         ({"map": lambda self, line: [(1, 1)], "partition": lambda *_: 9}, {}, "partition gave 9"),

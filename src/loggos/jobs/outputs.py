@@ -10,7 +10,7 @@ from typing import IO, Any, Final
 import msgspec
 from crc32c import crc32c
 
-from loggos.jobs.records import Made
+from loggos.jobs.records import JobError, Made
 
 
 def _sorted_sets(value: object) -> object:
@@ -59,11 +59,19 @@ def _csv(items: list[Any]) -> bytes:
     return out.getvalue().encode(errors="surrogateescape")
 
 
+def _bytes(items: list[Any]) -> bytes:
+    try:
+        return b"".join(items)
+    except TypeError:
+        other = next(item for item in items if not isinstance(item, bytes | bytearray | memoryview))
+        raise JobError(f'the output is "bytes", and {other!r:.80} was given: yield bytes, or take another output') from None
+
+
 ENCODERS: Final[dict[str, Callable[[list[Any]], bytes]]] = {
     "text": _text,
     "jsonl": _JSON.encode_lines,
     "csv": _csv,
-    "bytes": b"".join,
+    "bytes": _bytes,
 }
 
 

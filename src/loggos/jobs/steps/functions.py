@@ -17,7 +17,7 @@ from loggos.jobs.inputs.rows import Bad
 from loggos.jobs.limits import FRAME_VALUES, REDUCERS_MAX
 from loggos.jobs.outputs import ENCODERS, plain_lines
 from loggos.jobs.records import MAP, JobError
-from loggos.jobs.steps.pairs import Collector, merged, stable
+from loggos.jobs.steps.pairs import Collector, merged, pair, stable
 
 _MAPPERS: Final = ("map", "map_keys", "map_block", "map_batch")
 _SHUFFLING: Final = ("map_keys", "combine", "partition", "sort", "reduce", "reducers")
@@ -185,9 +185,7 @@ class _Work:
     def _checked(self, items: list[Any]) -> list[Any]:
         if self._attempt.task.kind == MAP and self._step.reducers != 0 and self._step.mapper != "map_keys":
             for item in items:
-                if not isinstance(item, tuple | list) or len(item) != 2:
-                    raise JobError(f"the mapper gave {item!r:.80}: yield key, value")
-                stable(item[0])
+                stable(pair(item)[0])
                 if self._combine is sum:
                     sum(item[1:])
         return items

@@ -22,14 +22,13 @@ from zlib import crc32
 from loggos.jobs import frames
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.frames import Run
-from loggos.jobs.inputs.formats import arrow
 from loggos.jobs.limits import BLOCK_BYTES, FRAME_VALUES, HOT_KEYS, PAIR_BYTES
 from loggos.jobs.records import JobError
+from loggos.jobs.steps import tables
 
 Combine = Callable[[list[Any]], Any]
 Partition = Callable[[Any, int], int]
 Columns = tuple[list[Any], list[Any]]
-_IN_ARROW: Final = (sum, min, max)
 _SAMPLED: Final = 200
 _FEW: Final = 4  # partitions, for each of which a pass in C is quicker than one pass of the interpreter
 
@@ -49,6 +48,20 @@ def stable(key: Any) -> bytes:
     if key is None or isinstance(key, datetime.date | UUID | Enum):
         return str(key).encode()
     raise JobError(f"{key!r:.80} cannot be a key: use text, bytes, numbers but NaN, dates, or tuples of these")
+
+
+def pair(item: Any) -> Any:
+    if not isinstance(item, tuple | list) or len(item) != 2:
+        raise JobError(f"the mapper gave {item!r:.80}: yield key, value")
+    return item
+
+
+def _first_checked(given: Iterator[Iterable[Any]]) -> Iterable[Iterable[Any]]:
+    """Unpacking refuses all else that is no pair, but would take a country's "de" for "d", "e"."""
+    for items in map(iter, given):
+        for first in items:
+            return chain(([pair(first)], items), given)
+    return ()
 
 
 def _ordered(items: Iterable[Any], key: Callable[[Any], Any] | None = None) -> list[Any]:
@@ -97,14 +110,6 @@ def _in_order(held: dict[Any, Any], step: int) -> Iterator[Columns]:
         yield list(map(keys.__getitem__, some)), list(map(values.__getitem__, some))
 
 
-def _grouped(tables: list[Any], how: str) -> Iterator[Columns]:
-    whole = arrow().concat_tables(tables, promote_options="permissive")
-    table = whole.group_by("key", use_threads=False).aggregate([("value", how)]).combine_chunks().sort_by("key")
-    _ordered(table["key"][:1].to_pylist() + table["key"][1:][-1:].to_pylist())  # refuses a None, which stands last
-    for batch in table.to_batches(FRAME_VALUES // 2):
-        yield batch["key"].to_pylist(), batch[f"value_{how}"].to_pylist()
-
-
 class Collector:
     """A mapper's side. In a large dict each key costs several misses of the processor's cache, and as many again to be sorted.
     So what is combined is put away as a run in memory while its dict is small, and a spill merges those; unless a third of
@@ -115,11 +120,12 @@ class Collector:
         self._held: dict[Any, Any] = {}
         self._sample: list[Any] = []  # of the keys of the last block
         self._runs: list[Run] = []
-        self._tables: list[Any] = []
+        self._tables: dict[object, list[Any]] = {}  # by their types
         self._bytes = 0  # beside the keys that are held
 
     def take(self, given: Iterable[Iterable[tuple[Any, Any]]]) -> None:
         """What each record of a block gave."""
+        given = _first_checked(iter(given))
         if self._combine is sum:
             sums: dict[Any, Any] = {}
             get = sums.get
@@ -142,12 +148,13 @@ class Collector:
 
     def take_table(self, table: Any) -> None:
         """Arrow's, of keys and values."""
-        if self._combine not in _IN_ARROW:
+        is_fold = self._combine in tables.FOLDS
+        if not is_fold or not tables.can_be_folded(table := tables.tidied(table)):
             self.take([zip(table[0].to_pylist(), table[1].to_pylist(), strict=True)])
-            return
-        self._tables.append(arrow().Table.from_arrays(table.columns, ["key", "value"]))
-        self._bytes += 3 * table.nbytes
-        self._keep({})
+        elif len(table):
+            self._tables.setdefault(tuple(table.schema.types), []).append(table)
+            self._bytes += 3 * table.nbytes
+            self._keep({})
 
     def _keep(self, block: dict[Any, Any]) -> None:
         do_recur = 3 * sum(map(block.__contains__, self._sample)) >= len(self._sample)
@@ -166,12 +173,13 @@ class Collector:
         self._runs.append(iter([frames.pickled(b"", each) for each in _in_order(self._held, FRAME_VALUES // 16)]))
 
     def spill(self) -> None:
-        if self._tables and self._combine is not None:
-            self._write(_grouped(self._tables, self._combine.__name__))
+        for alike in self._tables.values():
+            assert self._combine is not None
+            self._write(tables.folded(alike, self._combine, FRAME_VALUES // 2))
         if self._runs:
             self._put_away()
         self._write(merged(self._runs, b"", self._combine) if self._runs else _in_order(self._held, FRAME_VALUES // 2))
-        self._runs, self._tables, self._bytes = [], [], 0
+        self._runs, self._tables, self._bytes = [], {}, 0
 
     def _write(self, slices: Iterable[Columns]) -> None:
         """All is done to a slice while the cache has it."""

@@ -1,0 +1,57 @@
+"""Keys and values that a mapper gave as Arrow columns, combined while they are columns.
+
+Only where that gives what Python would: keys whose equality and order are Python's, and numbers, whose sums do not overflow.
+Arrow's own `group_by` wraps around at 64 bits, and imports pandas, which costs a worker as much as combining a million keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from importlib.util import find_spec
+from typing import Any, Final
+
+from loggos.jobs.inputs.formats import arrow
+
+FOLDS: Final[dict[Callable[..., Any], str]] = {sum: "add", min: "fmin", max: "fmax"}  # and what numpy calls each
+_KEYS: Final = ("string", "large_string", "binary", "large_binary", "integer", "date")
+
+
+def tidied(table: Any) -> Any:
+    """As "key" and "value", without dictionaries and without the rows whose value is null."""
+    pa = arrow()
+    columns = [each.cast(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in table.columns]
+    table = pa.Table.from_arrays(columns, ["key", "value"])
+    return table.filter(table["value"].is_valid()) if table["value"].null_count else table
+
+
+def can_be_folded(table: Any) -> bool:
+    types, (keys, values) = arrow().types, table.columns
+    has_keys = not keys.null_count and any(getattr(types, f"is_{kind}")(keys.type) for kind in _KEYS)
+    return has_keys and (types.is_integer(values.type) or types.is_floating(values.type)) and find_spec("numpy") is not None
+
+
+def _numbers(column: Any) -> Any:
+    """`to_numpy` would import pandas, too."""
+    import numpy as np
+
+    return np.from_dlpack(column)
+
+
+def folded(tables: list[Any], combine: Callable[..., Any], step: int) -> Iterator[tuple[list[Any], list[Any]]]:
+    """Of tables with one schema and some rows: each key once, in order, so many at a time."""
+    import numpy as np
+    import pyarrow.compute as pc
+
+    keys, values = (column.combine_chunks() for column in arrow().concat_tables(tables).columns)
+    encoded, values = keys.dictionary_encode(), _numbers(values)
+    if values.dtype.kind == "f":
+        values = values.astype(np.float64)
+    else:
+        values = values.astype(np.int64 if max(int(values.max()), -int(values.min())) * len(values) < 1 << 63 else object)
+    places, results = _numbers(encoded.indices), np.zeros(len(encoded.dictionary), values.dtype)
+    if combine is not sum:
+        results[places] = values
+    getattr(np, FOLDS[combine]).at(results, places, values)
+    order = pc.sort_indices(encoded.dictionary)
+    for some in (order[at : at + step] for at in range(0, len(order), step)):
+        yield encoded.dictionary.take(some).to_pylist(), results[_numbers(some)].tolist()
