@@ -1,4 +1,4 @@
-"""Load on any WebHDFS, as stock clients make it: a kept connection for the first step, and another each time for the second."""
+"""Load on any WebHDFS: a kept connection for the first step, and another each time for the second, as a DataNode demands."""
 
 from __future__ import annotations
 
@@ -39,20 +39,22 @@ def _target(path: str, op: str) -> str:
     return f"/webhdfs/v1{path}?op={op}&user.name={own_user()}"
 
 
-async def transfer(port: int, op: str, paths: list[str], size: int, clients: int) -> None:
-    """CREATE or OPEN; every byte that is read is compared."""
+async def transfer(port: int, op: str, paths: list[str], size: int, clients: int, keeps: bool = False) -> None:
+    """CREATE or OPEN; every byte that is read is compared. `keeps`: a redirect to the same port is followed on the same
+    connection, as the `hdfs` package and fsspec do."""
     left, method = iter(paths), "PUT" if op == "CREATE" else "GET"
 
     async def client() -> None:
         kept = await _connected(port)
         for path in left:
             there, target = _LOCATION.findall(await _asked(kept, port, method, _target(path, op), 0, 307))[0]
-            reader, writer = second = await _connected(int(there))
+            reader, writer = second = kept if keeps and int(there) == port else await _connected(int(there))
             await _asked(second, int(there), method, target, *((size, 201) if op == "CREATE" else (0, 200)))
             for at in range(0, size if op == "OPEN" else 0, MB):
                 if await reader.readexactly(min(MB, size - at)) != _BYTES[: size - at]:
                     raise ClusterError(f"{path} does not hold what was written")
-            writer.close()
+            if second is not kept:
+                writer.close()
         kept[1].close()
 
     await asyncio.gather(*[client() for _ in range(clients)])

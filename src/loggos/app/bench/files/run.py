@@ -27,14 +27,23 @@ WARM_UPS: Final = 2
 DELETING_S: Final = 5  # that both take to let go of a large file
 
 
-class Kind(NamedTuple):
-    """`floors`: of CREATE and OPEN, as the times that Hadoop may take."""
+class Row(NamedTuple):
+    """`floor`: the times that Hadoop must take, if there is one."""
 
+    op: str
+    floor: int = 0
+    keeps: bool = False
+
+    def name(self, kind: Kind) -> str:
+        return f"{self.op} {kind.name}{', connections kept' * self.keeps}"
+
+
+class Kind(NamedTuple):
     name: str
     size: int
     files: int
     clients: int
-    floors: tuple[int, int]
+    rows: tuple[Row, ...]
 
 
 @dataclass
@@ -56,9 +65,10 @@ class System:
 
 def run(asked: workspace.Asked) -> Report:
     report, size = Report("files: three nodes, three replicas, WebHDFS in two steps"), int(1_000 * asked.share)
+    small = Row("CREATE", 20), Row("OPEN", 20), Row("OPEN", keeps=True)
     both = {
-        "small": Kind("10 KB, 32 clients", 10_000, int(1_500 * asked.share), 32, (20, 20)),
-        "large": Kind(f"{size:,} MB", size * load.MB, 1, 1, (2, 5)),
+        "small": Kind("10 KB, 32 clients", 10_000, int(1_500 * asked.share), 32, small),
+        "large": Kind(f"{size:,} MB", size * load.MB, 1, 1, (Row("CREATE", 2), Row("OPEN", 5))),
     }
     loop.keep_buffers()  # or this client is slower than either server
     kinds = [kind for name, kind in both.items() if asked.only in (None, name)]
@@ -89,12 +99,12 @@ def run(asked: workspace.Asked) -> Report:
 
 def _round(system: System, kind: Kind, say: Callable[[str], None]) -> None:
     paths = [f"/bench/{number}" for number in range(kind.files)]
-    for op in ("CREATE", "OPEN"):
+    for row in kind.rows:
         cpu_s, began_s = system.cpu_s(), time.monotonic()
-        loop.run(partial(load.transfer, system.port, op, paths, kind.size, kind.clients))
+        loop.run(partial(load.transfer, system.port, row.op, paths, kind.size, kind.clients, row.keeps))
         took = (system.cpu_s() - cpu_s) / kind.files, (time.monotonic() - began_s) / kind.files
-        system.rounds[f"{op} {kind.name}"].append(took)
-        say(f"{system.label}, {op} {kind.name}: {took[0] * 1e3:,.2f} ms of CPU")
+        system.rounds[row.name(kind)].append(took)
+        say(f"{system.label}, {row.name(kind)}: {took[0] * 1e3:,.2f} ms of CPU")
     loop.run(partial(load.delete, system.port, "/bench"))
     time.sleep(DELETING_S if kind.size > 100 * load.MB else 0)
     probe.wait_until_idle(system.cpu_s)
@@ -103,11 +113,11 @@ def _round(system: System, kind: Kind, say: Callable[[str], None]) -> None:
 def _present(report: Report, systems: list[System], kinds: list[Kind]) -> None:
     def row(name: str, figures: list[float], floor: int, rates: str = "") -> tuple[str, ...]:
         ratio = f"1/{figures[1] / figures[0]:.1f}" if len(figures) > 1 and figures[0] else ""
-        return name, *[f"{each:,.{2 if each < 100 else 0}f}" for each in figures], ratio, f"1/{floor}", rates
+        return name, *[f"{each:,.{2 if each < 100 else 0}f}" for each in figures], ratio, f"1/{floor}" * bool(floor), rates
 
     rows = []
     for kind in kinds:
-        for name, floor in zip((f"CREATE {kind.name}", f"OPEN {kind.name}"), kind.floors, strict=True):
+        for name, floor in [(each.name(kind), each.floor) for each in kind.rows]:
             amount, unit = (1, "files/s") if kind.files > 1 else (kind.size // load.MB, "MB/s")
             rates = " and ".join([f"{amount / each.median(name, 1):,.0f}" for each in systems])
             rows.append(row(f"{name}: CPU ms", [each.median(name, 0) * 1e3 for each in systems], floor, f"{rates} {unit}"))
