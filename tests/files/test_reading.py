@@ -1,8 +1,9 @@
-"""Long ranges."""
+"""Long ranges, and long listings."""
 
 import asyncio
 import gc
 
+from loggos.files.limits import LISTING_ENTRIES
 from tests.files.simulation.kit import BLOCK, shelf_of
 from tests.files.simulation.play import data, story
 
@@ -28,3 +29,16 @@ async def test_what_was_read_does_not_wait_for_the_garbage_collector(play):
     finally:
         gc.set_debug(0)
         gc.garbage.clear()
+
+
+@story(nodes=1)
+async def test_many_snapshots_are_listed_page_by_page(play):
+    names = [f"s{number:04}" for number in range(LISTING_ENTRIES + 2)]
+    await play.do("PUT", "/d", "MKDIRS")
+    await play.do("PUT", "/d", "ALLOWSNAPSHOT")
+    for at in range(0, len(names), 50):
+        await asyncio.gather(*[play.do("PUT", "/d", "CREATESNAPSHOT", snapshotname=name) for name in names[at : at + 50]])
+    listed = (await play.do("GET", "/d/.snapshot", "LISTSTATUS")).json["FileStatus"]
+    assert [each["pathSuffix"] for each in listed] == names
+    assert [each["dirStatus"]["pathSuffix"] for each in (await play.do("GET", "/d", "GETSNAPSHOTLIST")).json] == names
+    assert (await play.do("GET", "/d/.snapshot", "LISTSTATUS_BATCH")).json["remainingEntries"] == 2

@@ -18,7 +18,6 @@ DIFFERENCES = {  # by reason: our status for each number
     "one port serves both steps": {64: 200, 66: 307},
     "a file is truncated at once": {104: 200, 105: 200, 106: 200, 107: 200},
     "blocks lie on other nodes": {145: 200, 147: 200},
-    "a snapshot counts its own children, not the present ones": {229: 200, 234: 200},
     "no tokens, storage policies or erasure coding": {220: 400, 245: 400, 246: 400, 247: 200, 249: 400},
     "control characters in names would reach terminals": {263: 400, 271: 200},
 }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
+
 from msgspec.structs import replace
 
 from loggos.base.table import Record, Table
@@ -61,10 +63,23 @@ class Snapshots:
             checks.below_file(trail, Kind.DENIED)
         return trail.node
 
-    def of(self, folder: Folder) -> list[tuple[str, Folder]]:
-        """By name; each counts as modified when it was taken."""
-        taken = [self.all[key] for key in self.by_folder.of(folder.id)]
-        return [(each.name, replace(self._tree.folders[each.key], modified_ms=each.taken_ms)) for each in taken]
+    def page(self, folder: Folder, after: str, count: int) -> list[tuple[str, Folder]]:
+        """So many by name, from the one behind this. As in HDFS, each counts as modified when it was taken, and shows how many
+        children its folder has at present."""
+        taken = [self.all[key] for key in self._behind(folder, after)[:count]]
+        rows, children = self._tree.folders, self._present(folder).children
+        return [(each.name, replace(rows[each.key], modified_ms=each.taken_ms, children=children)) for each in taken]
+
+    def _present(self, folder: Folder) -> Folder:
+        """FOLDER/.snapshot is no row."""
+        return checks.folder(self._tree.walk(paths.split(self.allowed[folder.id].path)))
+
+    def count_behind(self, folder: Folder, name: str) -> int:
+        return len(self._behind(folder, name))
+
+    def _behind(self, folder: Folder, name: str) -> list[tuple[int, str]]:
+        keys = self.by_folder.of(folder.id)
+        return keys[bisect_right(keys, (folder.id, name)) :]
 
     def refuse_plain(self, folder: Node, path: str) -> None:
         if folder.id not in self.allowed:

@@ -4,7 +4,7 @@ by its time (UTC) once an hour, or once an interval if that is shorter; checkpoi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
@@ -28,17 +28,21 @@ def root(user: str) -> str:
     return f"{home(user)}/.Trash"
 
 
-def roots(tree: Tree) -> Iterator[tuple[str, Folder]]:
-    """Of all users that have one."""
+def users(tree: Tree) -> Iterator[str]:
     if isinstance(homes := tree.walk(["user"]).node, Folder):
-        for user, _ in walks.children(tree, homes):
-            if isinstance(trash := tree.walk(["user", user, ".Trash"]).node, Folder):
-                yield root(user), trash
+        yield from (user for user, _ in walks.children(tree, homes))
+
+
+def roots(tree: Tree, of: Iterable[str]) -> Iterator[tuple[str, Folder]]:
+    """Of those of these users that have one."""
+    for user in of:
+        if isinstance(trash := tree.walk(["user", user, ".Trash"]).node, Folder):
+            yield root(user), trash
 
 
 def due(tree: Tree, by: Caller, now_ms: int, minutes: int) -> Iterator[Asked]:
     now = datetime.fromtimestamp(now_ms // 1000, UTC)
-    for path, trash in roots(tree):
+    for path, trash in roots(tree, users(tree)):
         for name, _ in walks.children(tree, trash):
             if name == "Current":
                 yield Rename(by, f"{path}/{name}", f"{path}/{now.strftime(_CHECKPOINT)}")

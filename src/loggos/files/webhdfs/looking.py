@@ -10,6 +10,9 @@ from loggos.files.errors import Kind, Refusal
 from loggos.files.limits import LISTING_ENTRIES
 from loggos.files.namespace import acls, checks, paths
 from loggos.files.namespace.records import File, Folder, Node, usage
+from loggos.files.namespace.snapshots import Snapshots
+from loggos.files.namespace.tree import Tree
+from loggos.files.site import paced
 from loggos.files.upkeep import trash
 from loggos.files.webhdfs import shapes
 from loggos.files.webhdfs.call import EMPTY, JSON, LONG_MAX, Call, Operations, json, outside
@@ -25,16 +28,18 @@ async def file_status(call: Call) -> Reply:
 
 
 def _page(call: Call, after: str) -> tuple[Node, list[shapes.Shape]]:
-    """What is listed, and its entries behind that name. Snapshots all come in the first."""
+    """What is listed, and its entries behind that name."""
     node = call.found()
     if node is None:
         raise Refusal(Kind.NOT_FOUND, f"File {call.path} does not exist.")
     if isinstance(node, File):
         return node, [_status(call, node)]
     checks.access(call.by, node, call.path, checks.READ | checks.EXECUTE)
-    if call.path.endswith(f"/{paths.SNAPSHOTS}"):
-        return node, [_status(call, each, name) for name, each in call.machine.snapshots.of(node) if name > after]
-    return node, [_status(call, each, name) for name, each in call.machine.tree.page(node, after, LISTING_ENTRIES)]
+    return node, [_status(call, each, name) for name, each in _listed(call).page(node, after, LISTING_ENTRIES)]
+
+
+def _listed(call: Call) -> Snapshots | Tree:
+    return call.machine.snapshots if call.path.endswith(f"/{paths.SNAPSHOTS}") else call.machine.tree
 
 
 def _lines(page: list[shapes.Shape]) -> bytes:
@@ -64,7 +69,7 @@ async def list_status(call: Call) -> Reply:
 async def list_batch(call: Call) -> Reply:
     await call.files.current()
     node, page = _page(call, call.text("startafter"))
-    left = call.machine.tree.count_behind(node, page[-1]["pathSuffix"]) if page and isinstance(node, Folder) else 0
+    left = _listed(call).count_behind(node, page[-1]["pathSuffix"]) if page and isinstance(node, Folder) else 0
     return json({"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": page}}, "remainingEntries": left}})
 
 
@@ -125,13 +130,12 @@ async def trash_root(call: Call) -> Reply:
 
 async def trash_roots(call: Call) -> Reply:
     await call.files.current()
-    of_all, own = call.flag("allusers") and call.by.is_super, trash.root(call.by.user)
+    tree, of_all = call.machine.tree, call.flag("allusers") and call.by.is_super
     found = [
         {"path": path, "length": 0, "isdir": True, "block_replication": 0, "blocksize": 0}
         | {"modification_time": folder.modified_ms, "access_time": folder.accessed_ms}
         | {"permission": f"{folder.mode:o}", "owner": folder.owner, "group": folder.group}
-        for path, folder in trash.roots(call.machine.tree)
-        if of_all or path == own
+        async for path, folder in paced(trash.roots(tree, trash.users(tree) if of_all else [call.by.user]))
     ]
     return json({"Paths": found or None})
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 from loggos.files.commands import AllowSnapshots, DropSnapshot, RenameSnapshot, TakeSnapshot
 from loggos.files.errors import Kind, Refusal
-from loggos.files.limits import NAME_BYTES_MAX, SNAPSHOTS_MAX
+from loggos.files.limits import LISTING_ENTRIES, NAME_BYTES_MAX, SNAPSHOTS_MAX
 from loggos.files.namespace import checks, paths, walks
 from loggos.files.namespace.diff import Diff
 from loggos.files.namespace.records import Folder
@@ -57,11 +57,15 @@ async def _folder(call: Call) -> Folder:
 
 
 async def listed(call: Call) -> Reply:
-    found = [
-        {"deletionStatus": "ACTIVE", "dirStatus": shapes.status(each, name), "fullPath": _path(call, name)}
-        | {"snapshotID": each.key % (1 << 31)}  # an int for Java
-        for name, each in call.machine.snapshots.of(await _folder(call))
-    ]
+    """Page by page, each behind a barrier of its own."""
+    found, after = list[shapes.Shape](), ""
+    while page := call.machine.snapshots.page(await _folder(call), after, LISTING_ENTRIES):
+        found += [
+            {"deletionStatus": "ACTIVE", "dirStatus": shapes.status(each, name), "fullPath": _path(call, name)}
+            | {"snapshotID": each.key % (1 << 31)}  # an int for Java
+            for name, each in page
+        ]
+        after = page[-1][0]
     return json({"SnapshotList": found})
 
 
