@@ -1,10 +1,17 @@
 """Which node a client asks: one on its own machine, and another when that is killed."""
 
+import ctypes
+import errno
 import random
+import socket
+import struct
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from loggos.client.errors import OutcomeUnknown
+from loggos.client.files.connections import Connections
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.nodes import nearest_first
 from loggos.testing import start_cluster
@@ -14,6 +21,44 @@ from tests.interop.cluster import eventually
 def test_a_node_on_this_machine_is_asked_first():
     far, farther, here = "http://203.0.113.9:9870", "http://[2001:db8::1]:9870", "http://localhost:9870"
     assert nearest_first([far, farther, here, far]) == [here, far, farther]
+
+
+def deafen(link):
+    """It drops every packet, as a machine that is gone does: SO_ATTACH_FILTER with the one instruction "return 0"."""
+    program = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
+    link.setsockopt(socket.SOL_SOCKET, 26, struct.pack("HP", 1, ctypes.addressof(program)))
+
+
+@pytest.mark.process
+@pytest.mark.skipif(sys.platform != "linux", reason="it takes a socket filter")
+@pytest.mark.parametrize("hears_request", [False, True])
+def test_a_machine_that_is_gone_is_given_up_by_tcp_and_not_by_the_timeout(hears_request):
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as thread:
+        connections, origin = Connections(), f"http://127.0.0.1:{server.getsockname()[1]}"
+
+        def ask():
+            with connections.exchange(origin, "GET", "/", None, 120) as reply:
+                reply.read()
+
+        first = thread.submit(ask)
+        with server.accept()[0] as link:
+            link.recv(1000)
+            link.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+            first.result()
+            hears_request or deafen(link)
+            second = thread.submit(ask)
+            if hears_request:
+                link.recv(1000)
+                deafen(link)
+            assert isinstance(error := second.exception(), OutcomeUnknown) and error.__cause__.errno == errno.ETIMEDOUT
+
+
+@pytest.mark.process
+@pytest.mark.skipif(sys.platform != "linux", reason="it takes a socket filter")
+def test_the_nodes_are_found_when_the_first_machine_is_gone():
+    with socket.create_server(("127.0.0.1", 0)) as gone, start_cluster(1, files=True) as cluster:
+        deafen(gone)
+        assert LoggosFileSystem(f"127.0.0.1:{gone.getsockname()[1]},{cluster.hosts}").ls("/") == []
 
 
 @pytest.mark.process

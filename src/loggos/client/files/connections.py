@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import os
 import select
+import socket
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -14,7 +15,7 @@ from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 
 from loggos.client.errors import OutcomeUnknown
-from loggos.client.files.limits import GREETING_S, IDLE_CONNECTIONS_MAX, IDLE_S
+from loggos.client.files.limits import BUFFERED_BYTES, GREETING_S, IDLE_CONNECTIONS_MAX, IDLE_S, MACHINE_SILENCE_S
 from loggos.client.files.refusals import NotDone
 
 
@@ -64,6 +65,7 @@ class Connections:
         connection = self._kept(origin) or _connect(origin, min(timeout_s, GREETING_S))
         try:
             connection.sock.settimeout(timeout_s)
+            _watch_machine(connection.sock, is_long=body is not None and body.size > BUFFERED_BYTES)
             connection.putrequest(method, target)
             if method != "GET":
                 connection.putheader("Content-Type", "application/octet-stream")
@@ -110,6 +112,17 @@ def _connect(origin: str, timeout_s: float) -> HTTPConnection:
         connection.close()
         raise NotDone(f"{origin}: {error.strerror or error}") from error
     return connection
+
+
+def _watch_machine(link: socket.socket, is_long: bool) -> None:
+    """A node may be silent for long, but its machine answers TCP's probes. Linux also counts a body that the node does not take
+    as unconfirmed, so a long one has only the probes. Source: tcp(7)."""
+    link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    half_s, unconfirmed_ms = MACHINE_SILENCE_S // 2, 0 if is_long else 1000 * MACHINE_SILENCE_S
+    options = {"TCP_KEEPIDLE": half_s, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": half_s, "TCP_USER_TIMEOUT": unconfirmed_ms}
+    for name, value in options.items():
+        if hasattr(socket, name):
+            link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _send(origin: str, connection: HTTPConnection, body: Body | None) -> bool:

@@ -18,7 +18,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from loggos.base.errors import ClientError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.files.connections import Body, Connections, Reply
-from loggos.client.files.limits import CONF_BYTES_MAX, GREETING_S, PAUSE_S, PAUSE_S_MAX
+from loggos.client.files.limits import CONF_BYTES_MAX, GREETING_S, HASTE_S, PAUSE_S, PAUSE_S_MAX
 from loggos.client.files.refusals import NotDone, refusal
 
 T = TypeVar("T")
@@ -111,11 +111,15 @@ class Nodes:
     def _discover(self, troubles: dict[str, str]) -> None:
         """Ask members of the cell where their WebHDFS is, until one also tells of the others."""
         found: list[str] = []
-        for member in self._cell:
+        tries = [(member, GREETING_S if member == self._cell[-1] else HASTE_S) for member in self._cell]
+        for member, connect_s in tries:
             try:
-                door = _door(member)
+                door = _door(member, connect_s)
             except OSError as error:
-                self._has_answered |= isinstance(error, TimeoutError)  # busy rather than absent
+                if isinstance(error, TimeoutError) and connect_s < GREETING_S:
+                    tries.append((member, GREETING_S))
+                elif isinstance(error, TimeoutError):
+                    self._has_answered = True  # busy rather than absent
                 troubles[member] = f"{urlsplit(member).netloc}: {error.strerror or error}"
                 continue
             if door is None:
@@ -151,10 +155,11 @@ def _is_here(host: str | None) -> bool:
     return False
 
 
-def _door(member: str) -> str | None:
+def _door(member: str, connect_s: float) -> str | None:
     """By the four-letter word `conf`. "": the node has no leader just now, and does not say. None: it has none."""
     address = urlsplit(member)
-    with socket.create_connection((address.hostname, address.port or 0), GREETING_S) as connection:
+    with socket.create_connection((address.hostname, address.port or 0), connect_s) as connection:
+        connection.settimeout(GREETING_S)
         connection.sendall(b"conf")
         with connection.makefile("rb") as answer:
             text = answer.read(CONF_BYTES_MAX).decode(errors="replace")
