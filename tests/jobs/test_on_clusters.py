@@ -1,5 +1,6 @@
 """Jobs on every kind of file system, on topics, and with their ledger in a cell that is killed with them."""
 
+import gc
 import subprocess
 import sys
 from pathlib import Path
@@ -11,6 +12,7 @@ import loggos
 from loggos.app.processes import child_environment
 from loggos.base.users import own_user
 from loggos.jobs.ledger.entries import Began, Planned
+from loggos.jobs.places import resolved
 from loggos.testing import start_cluster
 from tests.interop.cluster import eventually
 from tests.jobs.kit import THREE, command, counted, outcome, same, text, words
@@ -26,6 +28,17 @@ def upload(url):
     return fs, top
 
 
+@pytest.fixture
+def forgotten_afterwards():
+    """fsspec drops the file systems that it keeps in a forked child, where one of hdfs-native then waits for its threads for
+    ever. Later tests fork."""
+    yield
+    resolved.cache_clear()
+    fsspec.get_filesystem_class("hdfs").clear_instance_cache()
+    gc.collect()
+
+
+@pytest.mark.usefixtures("forgotten_afterwards")
 @pytest.mark.parametrize("scheme", ["file", "memory", "loggos", "webhdfs", pytest.param("hdfs", marks=pytest.mark.full)])
 def test_the_same_on_every_file_system(scheme, cell, top, here, request):
     web = cell.webhdfs[0].replace("http://", f"{own_user()}@")
