@@ -21,6 +21,7 @@ from tests.streams.simulation.client import batch
 pytestmark = [pytest.mark.process]
 
 ALL = (TOPIC, COPY)
+REFUSALS = (Code.KAFKA_STORAGE_ERROR, Code.NOT_ENOUGH_REPLICAS)  # the leader may see its full disk first, or its followers do
 
 
 @contextmanager
@@ -74,7 +75,7 @@ def test_where_no_broker_has_room_reads_go_on_and_writes_return_with_the_space(t
                 records = batch([b"refused"], time.time_ns() // 1_000_000)
                 data = [{"topic_id": topic.topic_id, "partition_data": [{"index": 0, "records": records}]}]
                 told = kafka.broker(leader).ask("Produce", {"acks": -1, "timeout_ms": 1_000, "topic_data": data})
-            return bool(told.responses[0].partition_responses[0].error_code == Code.KAFKA_STORAGE_ERROR)
+            return bool(told.responses[0].partition_responses[0].error_code in REFUSALS)
 
         eventually("writes are refused", refused)
         for node in brokers.nodes:
