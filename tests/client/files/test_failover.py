@@ -55,10 +55,29 @@ def test_a_machine_that_is_gone_is_given_up_by_tcp_and_not_by_the_timeout(hears_
 
 @pytest.mark.process
 @pytest.mark.skipif(sys.platform != "linux", reason="it takes a socket filter")
-def test_the_nodes_are_found_when_the_first_machine_is_gone():
-    with socket.create_server(("127.0.0.1", 0)) as gone, start_cluster(1, files=True) as cluster:
-        deafen(gone)
-        assert LoggosFileSystem(f"127.0.0.1:{gone.getsockname()[1]},{cluster.hosts}").ls("/") == []
+def test_a_member_that_was_passed_over_in_haste_is_asked_again():
+    """The first hears nothing until the second, which has no WebHDFS, has been asked."""
+
+    def members(far, near, door):
+        far.settimeout(30)
+        near.settimeout(30)
+        with near.accept()[0] as link:
+            link.recv(4)
+            far.setsockopt(socket.SOL_SOCKET, 27, 0)  # SO_DETACH_FILTER
+        with far.accept()[0] as link:
+            link.recv(4)
+            link.sendall(f"webhdfs={door}\n".encode())
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as far,
+        socket.create_server(("127.0.0.1", 0)) as near,
+        start_cluster(1, files=True) as cluster,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        deafen(far)
+        answered = thread.submit(members, far, near, cluster.webhdfs[0])
+        assert LoggosFileSystem(",".join([f"127.0.0.1:{each.getsockname()[1]}" for each in (far, near)])).ls("/") == []
+        answered.result()
 
 
 @pytest.mark.process
