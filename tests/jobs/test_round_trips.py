@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from loggos.base.errors import InputError
 from loggos.jobs.inputs.formats import Reader
 from loggos.jobs.outputs import ENCODERS
 from loggos.jobs.records import Range
@@ -100,14 +101,67 @@ def test_a_tab_separated_file_with_quoted_names_and_plain_numbers():
     assert read(b'"a"\t"b"\n1\t2\n3\t4\n', "csv") == [{"a": "1", "b": "2"}, {"a": "3", "b": "4"}]
 
 
-def test_one_column_that_could_be_a_table_below_a_title_is_read_with_a_warning():
+@pytest.mark.parametrize("delimiter", ",;|\t")
+@pytest.mark.parametrize(
+    ("title", "table"),
+    [
+        ("Trees", "name,city\nash,Oslo"),
+        ("trees_export", "name,city\nash,Oslo\nelm,Rome"),
+        ("Staff list 2025", "Name,City (home),E-Mail\nAnn,Oslo,none\nBob,Rome,b@example.org"),
+        ("Survey\nsecond round", "who,Q1,Q2\nann,yes,no\nbob,no,no"),
+        ("Staff", "Name,City\nAnn,Oslo\nBob,Rome\nEnd of the list"),
+        ("सूची", "नाम,शहर\nराम,पुणे"),
+    ],
+    ids=range(6),
+)
+def test_a_title_directly_above_a_table_of_text_is_left_out(title, table, delimiter):
+    def records(content, warn):
+        return [getattr(record, "raw", record) for record in read(content.encode(), "csv", warn)]
+
+    clean = table.replace(",", delimiter)
     warnings = []
-    assert len(read(b"Trees\nname;city\nash;Oslo\n", "csv", warnings.append)) == 2
+    assert records(f"{title}\n{clean}", warnings.append) == records(clean, pytest.fail)
+    assert len(warnings) == 1
+    assert "title" in warnings[0]
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["tags", "red;green", "blue;yellow"],
+        ["Tags", "red|green", "blue|red"],
+        ["Log line", "job1\tstarted", "job2\tdone"],
+        ["Full name", "Smith; John", "Doe; Jane"],
+        ["User Agent", "A (X;L)", "B (Y;M)"],
+        ["Path", "/bin;/usr", "/opt;/srv"],
+        ["To", "a@example.org;b@example.org", "c@example.org;d@example.org"],
+        ["Preis", "1,5", "2", "1.200,25"],
+    ],
+    ids=lambda lines: lines[0],
+)
+def test_one_column_that_could_be_a_table_below_a_title_is_read_with_a_warning(lines):
+    warnings = []
+    assert read("\n".join(lines).encode(), "csv", warnings.append) == [{lines[0]: line} for line in lines[1:]]
     assert len(warnings) == 1
     assert "one column" in warnings[0]
-    assert read(b"Trees\n\nname;city\nash;Oslo\n", "csv") == [{"name": "ash", "city": "Oslo"}]
+
+
+def test_an_empty_line_or_a_named_delimiter_decides_whether_there_is_a_title():
+    assert read(b"tags\n\nred;green\nblue;yellow\n", "csv") == [{"red": "blue", "green": "yellow"}]
     assert len(read(b"Trees\nname;city\nash;Oslo\n", "csv?delimiter=,", pytest.fail)) == 2
     assert len(read(b"name\nash;x\nelm\noak\n", "csv", pytest.fail)) == 3
+
+
+def test_the_only_row_is_not_taken_for_a_header():
+    with pytest.raises(InputError, match="expected after"):
+        read(b'last;first;year\n"\tDoe;Jane"\t;1971\n', "csv")
+
+
+@pytest.mark.parametrize("content", [b"a,b\n1,2\n", b"Report\t\na\tb\n", b'"a"\t"b"\n1\t2\n'])
+def test_a_file_that_is_no_plain_tsv_is_read_as_such_with_a_warning(content):
+    warnings = []
+    assert len(read(content, "tsv", warnings.append)) == 1
+    assert "--format csv" in warnings[0]
 
 
 def test_outputs_lose_nothing():

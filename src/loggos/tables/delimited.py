@@ -34,6 +34,10 @@ _DATE: Final = re.compile(
     r"|(?:[A-Za-z]{3,9},? )?[A-Za-z]{3,9}\.? \d{1,2},? \d{4}",
     re.ASCII,
 )
+_NAME: Final = re.compile(r"(?![/.]|.*://)(?=.*[^\W\d]|[#%]$)(?:[^][(){}<>@=\\\n]|\([^()]*\)|\[[^][]*\])+")  # "Size (m)"
+_NAME_CHARS_MAX: Final = 200
+_DIGITS: Final = re.compile(r"\d+")
+_DECIMAL_COMMA: Final = re.compile(r"[-+]?\d[\d.]*(?:,\d+)?")
 _LIMIT_LOCK: Final = threading.RLock()
 
 
@@ -208,7 +212,7 @@ def delimiter_of(lines: Sequence[str], decimal: str = "", cell_chars_max: int = 
     samples = {dialect.delimiter: sample_rows(lines, dialect) for dialect in dialects}
     exact = sample_rows(lines, Dialect(",", strict=True, cell_chars_max=cell_chars_max))
     may_be_one_column = len(exact) == len(samples.get(",", ())) and all(len(row.cells) == 1 for row in exact)
-    fits = {mark: fit for mark, rows in samples.items() if (fit := _fit(rows, may_be_one_column))}
+    fits = {mark: fit for mark, rows in samples.items() if (fit := _fit(rows, mark, may_be_one_column))}
     return max(fits, key=fits.__getitem__, default=",")
 
 
@@ -217,12 +221,46 @@ def delimiter_below_title(lines: Sequence[str]) -> str:
     for mark in DELIMITERS:
         rows = sample_rows(lines[: 100 * SAMPLE_ROWS], dialect_of(mark))
         table = rows[header_index(rows) :]
-        if len(table) > 1 and len(table[0].cells) > 1 and not _misfits([row.cells for row in table]):
+        if len(table) > 1 and len(table[0].cells) > 1 and 4 * _misfits([row.cells for row in table]) <= len(table):
             return mark
     return ""
 
 
-def _fit(rows: Sequence[Row], may_be_one_column: bool) -> tuple[bool, int, float, int] | None:
+def is_column_of_decimal_commas(lines: Sequence[str]) -> bool:
+    """Return whether the lines are one name above numbers such as 1,5, which a spreadsheet that uses ";" does not quote."""
+    filled = [line.strip() for line in lines[:SAMPLE_ROWS] if line.strip()]
+    if len(filled) < 2 or any(mark in filled[0] for mark in DELIMITERS) or is_datum(filled[0]):
+        return False
+    return any("," in line for line in filled) and all(map(_DECIMAL_COMMA.fullmatch, filled[1:]))
+
+
+def _is_text_table(title: str, header: Sequence[str], body: Sequence[Row], delimiter: str) -> bool:
+    """Return whether rows of text are a table below a title, and not one column of lists such as "red;green" below its name."""
+    names = [name.strip() for name in header if name.strip()]
+    are_names = all(len(name) <= _NAME_CHARS_MAX and _NAME.fullmatch(name) for name in names)
+    even = [row.cells for row in body if len(row.cells) == len(header)]
+    if not even or not are_names or len(set(names)) < max(len(names), 2):
+        return False
+    stems = {_DIGITS.sub("0", name) for name in names}
+    if any(_DIGITS.sub("0", cell.strip()) in stems for cells in even for cell in cells):  # "tag1;x" above "tag2;y"
+        return False
+    has_footer = len(body[-1].cells) == 1
+    misfits = len(body) - len(even) - has_footer
+    shapes = [{_shape(cell) for cell in column if cell.strip()} for column in zip(*even, strict=True)]
+    stands_out = any(name and len(own) == 1 and _shape(name) not in own for name, own in zip(header, shapes, strict=True))
+    if stands_out or delimiter == "\t":  # values hardly ever contain tabs
+        return 4 * misfits <= len(body)
+    is_column_name = title.isidentifier() and title.islower()
+    is_prose = any(name.startswith(" ") for name in header)  # "Smith; John"
+    return not (misfits or is_column_name or is_prose)
+
+
+def _shape(cell: str) -> tuple[bool, bool]:
+    """Return whether the cell begins with a capital, and whether it is an e-mail address or a URL."""
+    return cell.lstrip()[:1].isupper(), "@" in cell or "://" in cell
+
+
+def _fit(rows: Sequence[Row], delimiter: str, may_be_one_column: bool) -> tuple[bool, int, float, int] | None:
     """Rank a delimiter by the rows that it gives. A consistent table that discards the fewest leading lines ranks highest."""
     index = header_index(rows)
     if index == len(rows):
@@ -233,10 +271,13 @@ def _fit(rows: Sequence[Row], may_be_one_column: bool) -> tuple[bool, int, float
     if max(widths) == 1 or len(header.cells) == 1:
         return None
     titles = [row for row in rows[:index] if len(row.cells) == 1 and not row.cells[0].startswith("#")]
+    if titles and not body and header.line == titles[-1].line + 1:  # this reading would leave no record
+        return None
     if titles and may_be_one_column:
         # Either a title above a table, or one column whose values contain the mark. Only evidence justifies dropping a line.
         is_set_apart = header.line > titles[-1].line + 1 and not any("\n" in cell or "\r" in cell for cell in header.cells)
-        if not is_set_apart and not is_header_of(header.cells, body):
+        is_table = is_header_of(header.cells, body) or _is_text_table(titles[0].cells[0], header.cells, body, delimiter)
+        if not is_set_apart and not is_table:
             return None
     width = len(header.cells)
     share = (widths[width] + 1) / (widths.total() + 1)

@@ -88,6 +88,10 @@ class RecordReader:
             return CsvReader(Dialect(options.delimiter, options.quoted, False, True, self._cell_chars_max), self._source), 0
         if delimiter := delimited.declared_delimiter(group[0]) if group else "":
             group[0] = "\n"
+        elif delimited.is_column_of_decimal_commas(group):
+            advice = f"if the first line is a title above two columns, remove it; {_option(';')} avoids this warning"
+            self._warn(f"{self._source} is read as one column of numbers with a decimal comma: {advice}")
+            return CsvReader(Dialect(";", True, False, True, self._cell_chars_max), self._source), 0
         delimiter = delimiter or delimited.delimiter_of(group, cell_chars_max=self._cell_chars_max)
         dialect = delimited.dialect_of(delimiter)._replace(cell_chars_max=self._cell_chars_max)
         sample = delimited.sample_rows(group, dialect)
@@ -101,7 +105,8 @@ class RecordReader:
             dialect = dialect._replace(padded=options.header and is_padded and f"{delimiter} " in group[header_line - 1])
             if index:
                 title = delimiter.join(sample[0].cells)[:80]
-                self._warn(f"{self._source}: {index} row(s) above the header were left out as a title, beginning with {title!r}")
+                what = f"{index} row(s) above the header were left out as a title, beginning with {title!r}"
+                self._warn(f"{self._source}: {what}; if that is the header, name the delimiter, as in {_option(',')}")
             elif not later_names and (mark := delimited.delimiter_below_title(group)):
                 advice = f"if the first line is a title, put an empty line after it; {_option(delimiter)} avoids this warning"
                 self._warn(f"{self._source} is read as one column, although its values contain {mark!r}: {advice}")
@@ -124,6 +129,8 @@ class RecordReader:
             if any(map(delimited.is_datum, names)) and body and _kinds(names) == _kinds(body[0].cells):
                 advice = "if the file has no header, use --format 'csv?header=no'"
                 self._warn(f"{self._source}: the header {names[:5]} looks like a row of data; {advice}")
+        elif not self._options.quoted and (doubt := _doubt_about_tsv(header.cells)):
+            self._warn(f"{self._source} is read as plain TSV, but its header {doubt}; --format csv detects the layout")
         if repeated := [name for name, count in Counter(self._names).items() if count > 1]:
             advice = "give them different names, or use --format 'csv?header=no'"
             raise InputError(f"{self._source} has several columns called {repeated[0]!r}: {advice}")
@@ -181,6 +188,17 @@ class RecordReader:
 
 def _option(delimiter: str) -> str:
     return f"--format 'csv?delimiter={delimiter}'".replace("\t", "tab")
+
+
+def _doubt_about_tsv(names: Sequence[str]) -> str:
+    """Return what suggests that a file with this header is not plain tab-separated values, or "" if nothing does."""
+    if len(names) == 1 and any(mark in names[0] for mark in delimited.DELIMITERS):
+        return f"{names[0][:80]!r} contains no tab"
+    if len(names) > 1 and not any(names[1:]):
+        return f"{names[0][:80]!r} looks like a title"
+    if all(len(name) > 1 and name[0] == name[-1] == '"' for name in names):
+        return "is in quotation marks, which are kept"
+    return ""
 
 
 def _kinds(cells: Sequence[str]) -> list[bool]:
