@@ -69,7 +69,13 @@ def unpin(spec: Spec) -> None:
                     fs.delete_snapshot(folder, spec.id)
 
 
-def _files(spec: Spec, url: str) -> Iterator[_File]:
+def _is_data(name: str, format: str) -> bool:
+    """As in Spark, a Parquet partition is data also if its column's name begins with "_"."""
+    is_partition = format == "parquet" and "=" in name
+    return not name.startswith("." if is_partition else ("_", "."))
+
+
+def _files(spec: Spec, url: str, format: str) -> Iterator[_File]:
     fs, path = resolved(url)
     try:
         path = _pinned(fs, path, spec.id) if spec.settings.snapshot else path
@@ -78,7 +84,7 @@ def _files(spec: Spec, url: str) -> Iterator[_File]:
         found = {}
     else:
         pattern = [*filter(None, path.removeprefix(fixed).split("/")), ANY_DEPTH]
-        found = {info["name"]: info for info in matching(fs, top, pattern, lambda name: not name.startswith(("_", ".")))}
+        found = {info["name"]: info for info in matching(fs, top, pattern, lambda name: _is_data(name, format))}
     if not found:
         raise JobError(f"there is nothing at {url}: correct the input's path or pattern")
     for name, info in sorted(found.items()):
@@ -163,7 +169,7 @@ def of(spec: Spec, format: str, work: Folder, lines_per_split: int = 0) -> tuple
     if format not in formats.LINES and any(map(topics.is_topic, spec.inputs)):
         raise JobError(f"a topic's records cannot be read as {format}: give text, bytes or jsonl")
     urls = [url for url in spec.inputs if not topics.is_topic(url)]
-    found = [(number, file) for number, url in enumerate(urls) for file in _files(spec, url)]
+    found = [(number, file) for number, url in enumerate(urls) for file in _files(spec, url, format)]
     files = [_within_reach(file, work, number) for number, file in found]
     if lines_per_split:
         if len(urls) < len(spec.inputs):
