@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import loggos
+from loggos.cli.job.keeping import shown
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.ledger.entries import Committed
 from loggos.jobs.records import REDUCE, Plan, Settings, Spec, Task
@@ -122,13 +123,15 @@ def test_generic_functions_and_methods_are_sent_by_value():
 
 
 @pytest.mark.process
-def test_each_line_has_its_own_mapper_whose_stderr_is_kept():
+def test_each_line_has_its_own_mapper_whose_stderr_is_kept(capsys):
     entries = []
     options = f"""-inputformat {LIB}.NLineInputFormat -mapper "sh -c 'echo odd >&2; cat'" """
-    stream("one\r\ntwo\n", options, told=lambda entry, _: entries.append(entry))
+    stream("one\r\ntwo\n", options, id="raw", told=lambda entry, _: entries.append(entry))
     assert text("out") == "0\tone\n5\ttwo\n"
     logs = [log for entry in entries if isinstance(entry, Committed) for log in entry.done.logs]
     assert logs == [("1-m-00000", "odd\n"), ("1-m-00001", "odd\n")]
+    shown("raw", "", as_json=False)
+    assert "log of task 1-m-00001:\nodd" in capsys.readouterr().out
 
 
 JOB_WITH_SIBLING = """

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import loggos
 from loggos.base.errors import InputError
 from loggos.jobs.inputs.formats import Reader
 from loggos.jobs.outputs import ENCODERS
@@ -164,6 +165,14 @@ def test_a_file_that_is_no_plain_tsv_is_read_as_such_with_a_warning(content):
     assert "--format csv" in warnings[0]
 
 
+@pytest.mark.parametrize("output", ["jsonl", "text"])
+def test_half_an_emoji_is_copied_as_json_and_can_be_skipped_as_text(output):
+    copy = loggos.job(type("copy", (), {"format": "jsonl", "output": output, "map": lambda self, record: [record]}))
+    Path("one").write_text('"whole"\n"cut \\ud83d"\n"last"\n')
+    outcome(copy, "out", "one", skip=1)
+    assert text("out") == (Path("one").read_text() if output == "jsonl" else "whole\nlast\n")
+
+
 def test_outputs_lose_nothing():
     import numpy as np
 
@@ -199,11 +208,27 @@ def test_arrays_are_whole_wherever_they_are(output):
 
 
 @pytest.mark.slow
+def test_labels_and_missing_values_of_pandas_are_written():
+    import pandas as pd
+
+    frame = pd.DataFrame({"city": ["Oslo", "Rome", "Oslo"], "n": pd.array([1, None, 3], "Int64")})
+    fields = [frame.groupby("city")["n"].sum(), frame.groupby("city").sum(), frame.set_index("city")["n"], frame["n"][1:]]
+    assert list(map(json.loads, ENCODERS["text"](pytest.fail)(fields).splitlines())) == [
+        {"Oslo": 4, "Rome": 0},
+        [{"city": "Oslo", "n": 4}, {"city": "Rome", "n": 0}],
+        [["Oslo", 1], ["Rome", None], ["Oslo", 3]],
+        [None, 3],
+    ]
+    assert ENCODERS["jsonl"](pytest.fail)([[pd.NA, pd.NaT, pd.Timedelta("1s")]]) == b'[null,null,"P0DT0H0M1S"]\n'
+
+
+@pytest.mark.slow
 def test_partition_columns_of_parquet():
     import pandas as pd
 
-    rows = [{"n": 1, "year": 2025, "city": "a/b"}, {"n": 2, "year": 2026, "city": "007"}]
-    pd.DataFrame(rows).to_parquet(Path("sales"), partition_cols=["year", "city"])
+    rows = [{"n": 1, "year": 2025, "_city": "a/b"}, {"n": 2, "year": 2026, "_city": "007"}]
+    pd.DataFrame(rows).to_parquet(Path("sales"), partition_cols=["year", "_city"])
+    Path("sales/_metadata").write_text("no data")
     outcome(same, "out", "sales", format="parquet")
     assert list(map(json.loads, text("out").splitlines())) == rows
 

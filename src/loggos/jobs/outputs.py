@@ -28,6 +28,20 @@ def _is_array(value: object) -> bool:
     return hasattr(value, "to_pylist")
 
 
+def _has_labels(value: Any) -> bool:
+    """Return whether it is a Series or DataFrame of pandas whose index is data, and not just row numbers."""
+    if not hasattr(value, "reset_index") or not hasattr(index := getattr(value, "index", None), "names"):
+        return False
+    return any(name is not None for name in index.names) or (len(index) > 0 and index.dtype.kind not in "iu")
+
+
+def _with_labels(value: Any) -> Any:
+    """Return a labelled Series as a dict, or as pairs if a label repeats. Other values are returned as they are."""
+    if not _has_labels(value) or hasattr(value, "columns"):
+        return value
+    return value.to_dict() if value.index.is_unique else list(value.items())
+
+
 def _whole_text(value: object) -> str:
     """Like str(), but a numpy array inside the value, such as a field of a dataclass, keeps all its numbers."""
     text = str(value)
@@ -44,13 +58,17 @@ def _field(value: object) -> str:
         return value.decode(errors="surrogateescape")
     if isinstance(value, tuple):
         return "\t".join(map(_field, value))
-    if isinstance(value, list | dict | set | frozenset) or _is_array(value):
+    if isinstance(value, list | dict | set | frozenset):
         return _json(value).decode()
+    if _is_array(value):
+        return _json(_with_labels(value)).decode()
     return "" if value is None else _whole_text(value)
 
 
 def _plain(value: Any) -> Any:
-    if isinstance(value, datetime.date):  # a subclass, such as pandas' Timestamp
+    if type(value).__name__ in ("NAType", "NaTType"):  # pandas' missing values
+        return None
+    if isinstance(value, datetime.date | datetime.timedelta) and hasattr(value, "isoformat"):  # pandas' subclasses
         return value.isoformat()
     if isinstance(value, complex):
         return str(value)
@@ -61,7 +79,8 @@ def _plain(value: Any) -> Any:
             return getattr(value, method)()
     if _is_array(value):
         if hasattr(value, "columns"):  # a DataFrame of pandas
-            return value.to_dict("records")
+            has_own_labels = _has_labels(value) and not all(name in value.columns for name in value.index.names)
+            return (value.reset_index() if has_own_labels else value).to_dict("records")
         return (value.toarray() if hasattr(value, "toarray") else value.__array__()).tolist()
     raise TypeError(f"a {type(value).__name__} cannot be written as JSON")
 
