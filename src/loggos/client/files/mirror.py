@@ -11,11 +11,12 @@ import os
 import posixpath
 import re
 import secrets
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from hashlib import blake2s
 from operator import itemgetter
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 import fsspec
@@ -32,6 +33,7 @@ from loggos.client.files.refusals import failure
 _DRAFT = "._MIRRORING_"
 _DRAFT_NAME = re.compile(rf"\.[0-9a-f]{{24}}{re.escape(_DRAFT)}")
 _URL = re.compile(r"(\w+::)*(?P<scheme>[\w+.-]+)://")
+_Inode = tuple[int, int]  # the device and the inode number
 
 
 class _Local(LocalFileSystem):  # type: ignore[misc]
@@ -64,6 +66,11 @@ def _resolve(url: str) -> tuple[Any, str]:
     return kind(**kind._get_kwargs_from_urls(url)), kind._strip_protocol(url)
 
 
+def _inode(path: str | Path) -> _Inode:
+    status = os.stat(path)
+    return status.st_dev, status.st_ino
+
+
 class _Side:
     def __init__(self, url: str) -> None:
         try:
@@ -77,6 +84,14 @@ class _Side:
         top = {"name": self.top, "type": "directory"}
         found = matching(self.fs, top, [ANY_DEPTH], lambda name: not is_draft(name), follows)
         return dict(sorted([(posixpath.relpath(f"/{info['name']}", f"/{self.top}"), info) for info in found], key=itemgetter(0)))
+
+    def inodes(self, entries: dict[str, Any]) -> dict[str, _Inode]:
+        """Returns the inode of each local folder, or of the folder that a link leads to. Some file systems report none."""
+        if not isinstance(self.fs, _Local):
+            return {}
+        return {
+            name: _inode(info["name"]) for name, info in entries.items() if info["type"] == "directory" and info.get("ino", 1)
+        }
 
     def pieces(self, name: str) -> Iterator[bytes]:
         with self.fs.open(self.top + name, "rb") as file:
@@ -119,20 +134,50 @@ def _sees_writes(source: _Side, target: _Side) -> bool:
             target.fs.rm_file(probe)
 
 
+def _share_a_folder(in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> bool:
+    """Returns whether a bind mount or a link makes a folder of the target a different folder of the source."""
+    inodes = set(in_source.values())
+    return any(inode in inodes and (name == "." or in_source.get(name) != inode) for name, inode in in_target.items())
+
+
 class Mirror:
     """`sizes`: of the source's files. `surplus`: the target's other files."""
 
     def __init__(self, source: str, target: str, dry_run: bool = False) -> None:
         self._source, self._target = one, other = _Side(source), _Side(target)
+        overlap = f"one of {source} and {target} lies in the other"
         if _overlap(one, other, dry_run):
-            raise ClientError(f"one of {source} and {target} lies in the other: name folders that are apart")
+            raise ClientError(f"{overlap}: name folders that are apart")
         for url, side in ((source, one), (target, other)):
             if (side is one or side.fs.exists(side.top)) and side.fs.info(side.top)["type"] != "directory":
                 raise failure(errno.ENOTDIR, url, "mirror takes folders")
         self._entries = one.entries(follows=True)
         self._there = other.entries(follows=False) if other.fs.exists(other.top) else {}
+        in_source = one.inodes(self._entries)
+        in_target = other.inodes(self._there)
+        if _share_a_folder(in_source, self._writable_folders(in_target)):
+            raise ClientError(f"{overlap}, through a mount or a symbolic link: name folders that are apart")
+        self._aliases = self._find_aliases(in_source, in_target)
         self.sizes = {name: info["size"] for name, info in self._entries.items() if info["type"] == "file"}
         self.surplus = [name for name, info in self._there.items() if info["type"] == "file" and name not in self._entries]
+
+    def _writable_folders(self, in_target: dict[str, _Inode]) -> dict[str, _Inode]:
+        """Returns the target's folders without its links or, if it does not exist, the folder in which it will be created."""
+        if self._there or not isinstance(self._target.fs, _Local):
+            return {name: inode for name, inode in in_target.items() if not self._there[name].get("islink")}
+        return {".": _inode(next(parent for parent in Path(self._target.top).parents if parent.exists()))}
+
+    def _find_aliases(self, in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> set[str]:
+        """Returns the target's links, such as `current -> v1`, through which a copy would overwrite another mirrored folder."""
+        uses = Counter([*in_source.values(), *in_target.values()])
+        links = [name for name in in_target if self._there[name].get("islink") and name in self._entries]
+        return {name for name in links if uses[in_target[name]] > 1 and not self._entries[name].get("is_broken")}
+
+    def _refuse_alias(self, name: str) -> None:
+        for alias in self._aliases:
+            if f"{name}/".startswith(f"{alias}/"):
+                why = f"{alias} links to another folder of the source or target: remove the link, or use --delete"
+                raise failure(errno.ELOOP, self._target.top + name, why)
 
     def is_same(self, name: str) -> bool:
         if self._entries[name].get("is_broken"):
@@ -142,7 +187,8 @@ class Mirror:
             raise failure(
                 errno.EISDIR, self._target.top + name, "the source has a file of this name: remove the folder, or use --delete"
             )
-        if there.get("is_broken"):
+        self._refuse_alias(name)
+        if there.get("islink") or there.get("type") != "file":  # a link is no copy: this run may change or delete its file
             return False
         return there.get("size") == self.sizes[name] and self._source.checksum(name) == self._target.checksum(name)
 
@@ -179,9 +225,11 @@ class Mirror:
             fs.mv(draft, path)
 
     def remove_conflicts(self, dry_run: bool) -> int:
-        """Deletes what is a file on one side and a folder on the other from the target. Returns the number of files."""
+        """Deletes what is a file on one side and a folder on the other, and aliases, from the target. Counts the files."""
         known = {name: info for name, info in self._entries.items() if not info.get("is_broken")}
         conflicts = {name for name, info in self._there.items() if known.get(name, info)["type"] != info["type"]}
+        conflicts |= self._aliases
+        self._aliases = set()
         doomed = [
             name for name in self._there if name in conflicts or conflicts.intersection(map(str, PurePosixPath(name).parents))
         ]
@@ -207,9 +255,10 @@ class Mirror:
 
     def missing_folders(self) -> list[str]:
         folders = [name for name, info in self._entries.items() if info["type"] == "directory"]
-        return [name for name in folders if self._there.get(name, {}).get("type") != "directory"]
+        return [name for name in folders if self._there.get(name, {}).get("type") != "directory" or name in self._aliases]
 
     def make_folder(self, name: str) -> None:
+        self._refuse_alias(name)
         self._target.fs.makedirs(self._target.top + ("" if name == "." else name), exist_ok=True)
 
     def finish(self, deletes: bool) -> None:
