@@ -100,6 +100,17 @@ def test_a_parquet_writer_that_is_never_closed_is_reported(fs, top, caplog):
     assert "was never closed" in caplog.text and not fs.exists(f"{top}/f")
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_appended_text_has_one_byte_order_mark(fs, top, encoding):
+    for _ in range(2):
+        with fs.open(f"{top}/f", "a", encoding=encoding) as file:
+            file.write("row\n")
+    with io.TextIOWrapper(fs.open(f"{top}/f", "ab"), encoding) as file:  # as pandas opens it
+        assert file.tell() == file.seek(0, os.SEEK_END) == fs.size(f"{top}/f")
+        file.write("last\n")
+    assert fs.cat(f"{top}/f") == "row\nrow\nlast\n".encode(encoding)
+
+
 def test_a_pickled_reader_notices_a_rewrite_in_place(fs, top):
     fs.pipe(path := f"{top}/f", b"0123")
     pickled = pickle.dumps(fs.open(path))
@@ -124,3 +135,14 @@ def test_mirror_replaces_a_file_by_a_folder_and_reports_odd_names(fs, cell, top,
     errors = capsys.readouterr().err
     assert "caf\\xe9" in errors and "\x1b" not in errors
     assert fs.find(top) == [f"{top}/x/f", f"{top}/y"]
+
+
+def test_put_reports_odd_names_and_copies_the_rest(fs, cell, top, tmp_path, capsys):
+    for name in (b"caf\xe9", b"red\x1b", b"z"):
+        (tmp_path / os.fsdecode(name)).touch()
+    assert main(["put", str(tmp_path), f"{top}/cli", "--cluster", cell.hosts]) == 1
+    errors = capsys.readouterr().err
+    assert "caf\\xe9" in errors and "red\\x1b" in errors and "\x1b" not in errors
+    with pytest.raises(OSError, match="not UTF-8"):
+        fs.put(str(tmp_path), f"{top}/api", recursive=True)
+    assert fs.find(top) == [f"{top}/api/z", f"{top}/cli/z"]

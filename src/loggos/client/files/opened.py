@@ -222,6 +222,16 @@ class Appender(_Output):
         super().__init__(path, length)
         self._api, self._waiting = api, bytearray()
 
+    def seekable(self) -> bool:
+        """A text wrapper asks for the position only if this is true. Otherwise it writes a byte order mark on every append."""
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        """Returns the position, and raises unless the target is the end of the file."""
+        if offset or whence == os.SEEK_SET:
+            raise io.UnsupportedOperation(f"{self.path} is open for appending, so it can only be written at its end")
+        return self._position
+
     def write(self, data: Any) -> int:
         view = self._bytes_of(data)
         self._waiting += view
