@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pyarrow
 import pytest
 from fsspec.core import OpenFile
+from fsspec.implementations.zip import ZipFileSystem
 from pyarrow import parquet
 
 from loggos.cli.fs.main import main
@@ -109,6 +110,14 @@ def test_appended_text_has_one_byte_order_mark(fs, top, encoding):
         assert file.tell() == file.seek(0, os.SEEK_END) == fs.size(f"{top}/f")
         file.write("last\n")
     assert fs.cat(f"{top}/f") == "row\nrow\nlast\n".encode(encoding)
+
+
+def test_an_archive_of_fsspecs_zip_file_system_is_written(fs, top):
+    archive = ZipFileSystem(fs.unstrip_protocol(f"{top}/a.zip"), mode="w")
+    archive.pipe("member", b"content")
+    archive.close()
+    del archive
+    assert ZipFileSystem(fs.unstrip_protocol(f"{top}/a.zip")).cat("member") == b"content"
 
 
 def test_a_pickled_reader_notices_a_rewrite_in_place(fs, top):

@@ -195,7 +195,8 @@ def _failed_caller() -> Literal["__exit__", "__del__"] | None:
         if module != __name__ and module.partition(".")[0] not in _WRAPPERS and code.co_qualname != "closing.__exit__":
             return None
         if code.co_name == "__del__":
-            return "__del__"
+            # fsspec's zip file system closes its file only here, even after its own close().
+            return None if code.co_qualname == "ZipFileSystem.__del__" else "__del__"
         if code.co_name == "__exit__":
             arguments = [each for value in frame.f_locals.values() for each in (value if type(value) is tuple else [value])]
             if any(isinstance(each, BaseException) for each in arguments):
