@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,6 +13,7 @@ import pytest
 from loggos.base.errors import NotReadyError
 from loggos.host.world import HostWorld
 from loggos.streams.kafka.apis import Answer, Api, Ask, Handler
+from loggos.streams.kafka.connection import Request
 from loggos.streams.kafka.door import Door
 from loggos.streams.machine import StreamsMachine
 
@@ -52,3 +54,16 @@ def test_a_failed_request_ends_its_connection_alone(tmp_path: Path, handler: Han
         await world.close()
 
     asyncio.run(run())
+
+
+def test_a_request_that_arrives_at_shutdown_leaves_no_coroutine_behind(tmp_path: Path, recwarn: pytest.WarningsRecorder) -> None:
+    async def run() -> None:
+        world = HostWorld(tmp_path, lambda name, error: None)
+        broker: Any = SimpleNamespace(site=SimpleNamespace(world=world), machine=StreamsMachine())
+        door = Door(broker, [Api("Heartbeat", range(5), is_not_ready)])
+        door.take(Request(door.connection(), memoryview(HEARTBEAT)[4:]))
+        await world.close()
+
+    asyncio.run(run())
+    gc.collect()
+    assert not [each for each in recwarn if "is_not_ready" in str(each.message)]

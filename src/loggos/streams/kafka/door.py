@@ -10,8 +10,9 @@ import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Iterable, Mapping
 from functools import partial
+from inspect import iscoroutinefunction
 from itertools import count
-from typing import Any
+from typing import Any, cast
 
 from loggos.base.errors import FrameError, NotReadyError, OverloadedError
 from loggos.base.limits import CONNECTIONS_MAX
@@ -71,10 +72,11 @@ MODULES = (
 class Served:
     """One API with its messages."""
 
-    __slots__ = ("api", "request", "response")
+    __slots__ = ("api", "is_async", "request", "response")
 
     def __init__(self, api: Api) -> None:
         self.api = api
+        self.is_async = iscoroutinefunction(api.answer)
         self.request: Message = messages()[api.name, "request"]
         self.response: Message = messages()[api.name, "response"]
 
@@ -135,11 +137,12 @@ class Door:
             self._holding.took(request, began_s)
 
     def _ask(self, served: Served, request: Request, ask: Ask) -> None:
-        answer = served.api.answer(self._broker, ask)
+        if served.is_async:  # the task calls the handler, because a shutdown may cancel it before it starts
+            self._spawner.spawn(self._answer_later(served, request, ask), served.api.name)
+            return
+        answer = cast("Answer | Later", served.api.answer(self._broker, ask))
         if isinstance(answer, Later):
             answer.then(partial(self._answer, served, request, request.version))
-        elif isinstance(answer, Awaitable):
-            self._spawner.spawn(self._answer_later(served, request, answer), served.api.name)
         else:
             self._answer(served, request, request.version, answer)
 
@@ -155,9 +158,10 @@ class Door:
         read = served.api.read
         return read(body, request.version) if read else reader(served.api.name, "request", request.version)(body)
 
-    async def _answer_later(self, served: Served, request: Request, answer: Awaitable[Answer]) -> None:
+    async def _answer_later(self, served: Served, request: Request, ask: Ask) -> None:
         try:
-            self._answer(served, request, request.version, await answer)
+            answer = await cast("Awaitable[Answer]", served.api.answer(self._broker, ask))
+            self._answer(served, request, request.version, answer)
         except Exception as error:
             self._fail(served, request, error)
 
