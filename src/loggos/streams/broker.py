@@ -164,7 +164,8 @@ class Broker(Listening):
             if partition is None:
                 partition = self.partitions[key] = self.PARTITION(self, row, self.store.log(*key), 1)
             settings = settings_of((*defaults, *self.topics.topics[row.topic].settings))
-            partition.in_sync_min = min(settings.min_insync_replicas, len(row.replicas))
+            replication_factor = len(row.replicas) - len(row.adding)  # a reassignment must not stop writes while it copies
+            partition.in_sync_min = min(settings.min_insync_replicas, replication_factor)
             partition.log.settings = settings
             partition.changed(row, self._part)
             if row.start > partition.log.start:

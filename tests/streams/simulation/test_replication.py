@@ -6,6 +6,7 @@ import asyncio
 import logging
 import weakref
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import ClassVar
 
 import pytest
@@ -20,6 +21,7 @@ from loggos.sim.world import SimWorld
 from loggos.streams import why
 from loggos.streams.broker import Broker
 from loggos.streams.errors import Code
+from loggos.streams.kafka.replicas import move_partitions
 from loggos.streams.replicas.partition import ALL
 from loggos.streams.topics.changes import DeleteBefore
 from loggos.streams.topics.planning import Wanted, more_partitions
@@ -99,6 +101,12 @@ class Scene:
         self.replica(1).produce(memoryview(batch_of(pairs, time_ms=time_ms)), ALL, answers.append)
         await until(lambda: answers)
         assert answers[0].error == Code.NONE
+
+    async def reassign(self, *nodes):
+        topic = SimpleNamespace(name="t", partitions=[SimpleNamespace(partition_index=0, replicas=nodes)])
+        message = SimpleNamespace(allow_replication_factor_change=True, topics=[topic])
+        response = await move_partitions(self.brokers[1], SimpleNamespace(message=message))
+        return response["responses"][0]["partitions"][0]["error_code"]
 
     def block_replica_port(self, node, protocol):
         """Hand connections to this port to another protocol, and return a function that undoes that."""
@@ -205,6 +213,40 @@ def test_new_partitions_get_all_replicas_while_a_broker_is_down():
         assert {row.leader for row in broker.topics.partitions} == {1, 2}
         two = await broker.create_topic(Wanted("two", 4, 2))
         assert {tuple(sorted(nodes)) for nodes in two.assignment} == {(1, 2)}
+
+    scene.play(scenario)
+
+
+def test_a_reassignment_to_a_broker_that_is_down_finishes_when_it_returns():
+    scene = Scene()
+
+    async def scenario():
+        await scene.produce([("key", "value")])
+        scene.cluster.hosts[2].power_cut()
+        await until(lambda: scene.in_sync() == [1, 2])
+        assert await scene.reassign(1, 4) == Code.INVALID_REPLICA_ASSIGNMENT
+        assert await scene.reassign(1, 3) == Code.INVALID_REPLICA_ASSIGNMENT, "it would leave one replica in sync"
+        assert [await scene.reassign(*nodes) for nodes in ((1, 3, 2), (1, 2), (1, 3))] == [Code.NONE] * 3
+        await scene.produce([("key", "value")])
+        assert scene.in_sync() == [1, 2]
+
+    async def restart():
+        scene.cluster.start(scene.cluster.hosts[2])
+        await until(lambda: scene.replica(1).row.replicas == (1, 3))
+        assert scene.replica(3).log.flushed == 2
+
+    scene.play(scenario, restart)
+
+
+def test_a_partition_with_one_replica_accepts_writes_while_it_is_reassigned():
+    scene = Scene()
+
+    async def scenario():
+        assert await scene.reassign(1) == Code.NONE
+        scene.block_replica_port(3, Closing)
+        assert await scene.reassign(3) == Code.NONE
+        await until(lambda: scene.replica(1).row.moves)
+        await scene.produce([("key", "value")])
 
     scene.play(scenario)
 

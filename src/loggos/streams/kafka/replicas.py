@@ -126,9 +126,15 @@ async def _move(broker: Broker, name: str, asked: Any, may_change: bool) -> dict
 def _refuse_bad(broker: Broker, row: Partition, nodes: tuple[int, ...], may_change: bool) -> None:
     if not nodes or len(set(nodes)) < len(nodes):
         raise Wrong(Code.INVALID_REPLICA_ASSIGNMENT, "a partition has at least one replica, and each on a node of its own")
-    unknown = [node for node in nodes if node not in broker.topics.brokers]
+    known = broker.racks()  # as in Kafka, a reassignment waits for a broker that is down
+    unknown = [node for node in nodes if node not in known]
     if unknown:
-        raise Wrong(Code.INVALID_REPLICA_ASSIGNMENT, f"no broker {unknown[0]} is live")
+        raise Wrong(Code.INVALID_REPLICA_ASSIGNMENT, f"the cluster has no broker {unknown[0]}; it has {sorted(known)}")
+    live = broker.topics.brokers
+    down = [node for node in nodes if node in row.replicas and node not in row.adding and node not in live]
+    if down and len(nodes) - len(down) < sum(node in live for node in row.in_sync):  # only added replicas are waited for
+        why = f"broker {down[0]} is down, so fewer replicas would be in sync than are now: start it first, or keep another one"
+        raise Wrong(Code.INVALID_REPLICA_ASSIGNMENT, why)
     had = len(row.replicas) - len(row.adding)
     if not may_change and len(nodes) != had:
         raise Wrong(Code.INVALID_REPLICATION_FACTOR, f"the partition has {had} replicas, and the request forbids to change that")
