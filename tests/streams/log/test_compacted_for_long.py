@@ -10,11 +10,13 @@ from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
 from loggos.sim.inodes import all_files
 from loggos.sim.world import SimWorld
-from loggos.streams.log.batch import header, stamp
+from loggos.streams.log.batch import batches, header, stamp
 from loggos.streams.log.markers import Marker, marker_batch, marker_of
 from loggos.streams.log.producers import Producers
+from loggos.streams.replicas.partition import Partition
+from loggos.streams.topics.records import Partition as Row
 from loggos.streams.topics.settings import TopicSettings
-from tests.streams.log.lives import TOPIC, Lives, batch, flushed, on_disk
+from tests.streams.log.lives import TOPIC, Home, Lives, batch, flushed, on_disk
 from tests.streams.log.test_compaction import put, read
 
 SETTINGS = TopicSettings(cleanup_policy=("compact",), segment_bytes=600, delete_retention_ms=5_000, min_cleanable_dirty_ratio=0.0)
@@ -54,10 +56,10 @@ async def age(store, log):
         await store.compact(number * LATE_MS)
 
 
-def committed(batches, producers):
+def committed(stored, producers):
     """As clients read with read_committed: a producer is passed over from an aborted transaction's start to its abort marker."""
     coming, passed_over, found = sorted(producers.aborted, key=lambda each: each.first), set(), {}
-    for whole in batches:
+    for whole in stored:
         head = header(whole)
         while coming and coming[0].first < head.end:
             passed_over.add(coming.pop(0).producer)
@@ -195,3 +197,20 @@ def test_offsets_that_a_leader_has_compacted_away_are_no_damage(lives):
 
     lives.run(copy, survival="none")
     assert lives.run(lambda store: on_disk(compacted(store))) == copied
+
+
+@pytest.mark.parametrize("size_max", [1, 1 << 20])
+def test_a_fetch_never_returns_only_empty_batches_while_records_follow(lives, size_max):
+    """KafkaJS advances only by the records that it gets, so it would repeat that fetch for ever."""
+
+    async def program(store):
+        log = compacted(store)
+        await fill(log, 40)
+        await store.compact(2_000)
+        assert not header((await on_disk(log))[0]).records
+        partition = Partition(Home(), Row(TOPIC, 0, (1,), ()), log, 1)
+        for offset in range(log.end):
+            found = await partition.read(offset, size_max, log.end)
+            assert any(each.records for _, each in batches(b"".join(found.chunks))), offset
+
+    lives.run(program)

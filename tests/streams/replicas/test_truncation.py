@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+import msgspec
 import pytest
 
+from loggos.node.wire import frame
 from loggos.sim.world import SimWorld
+from loggos.streams.log.batch import header, stamp
+from loggos.streams.replicas.following import Following
 from loggos.streams.replicas.partition import Partition
-from loggos.streams.replicas.rules import Epoch
-from loggos.streams.replicas.wire import Held
+from loggos.streams.replicas.rules import Epoch, shared_end
+from loggos.streams.replicas.wire import Held, Place, Type, encode_follows, encode_held
 from loggos.streams.topics.records import Partition as Row
-from tests.streams.log.lives import TOPIC, Home, Lives, flushed
+from loggos.streams.topics.records import Replica
+from tests.streams.log.lives import TOPIC, Home, Lives, batch, flushed, on_disk
 from tests.streams.log.test_compacted_for_long import compacted, fill
-from tests.streams.log.test_compaction import put
+from tests.streams.log.test_compaction import batch_of, put
 
 
 @pytest.fixture
@@ -20,8 +27,8 @@ def lives():
         yield Lives(world)
 
 
-def follower(log):
-    return Partition(Home(), Row(TOPIC, 0, (1, 2), (), 2, 1, 2, 1), log, 1)
+def follower(log, isr=()):
+    return Partition(Home(), Row(TOPIC, 0, (1, 2), isr, 2, 1, 2, 1), log, 1)
 
 
 def leader_ends_at(log, end):
@@ -69,3 +76,83 @@ def test_a_follower_loses_only_its_uncommitted_records_after_a_clean_election(li
         assert partition.follow(leader_ends_at(log, committed)) == committed
 
     lives.run(follow)
+
+
+async def copy_from_leader(store, bases):
+    """Receive committed batches at these offsets, each in a frame of its own."""
+    home, log, place = Home(), compacted(store), Place((TOPIC, 0), 2).packed()
+    home.partitions[TOPIC, 0] = follower(log)
+    following, end = Following(home, lambda _: None), bases[-1] + 1
+    following.connection_made(SimpleNamespace(writelines=lambda chunks: None))
+
+    def receive(*parts):
+        data = b"".join(frame(*parts))
+        following.get_buffer(-1)[: len(data)] = data
+        following.buffer_updated(len(data))
+
+    receive(Type.HELLO, msgspec.json.encode(Home(2).hello()))
+    receive(Type.OPEN, place, encode_held(0, end, end, [Epoch(1, 0)]))
+    for base in bases:
+        receive(Type.RECORDS, place, encode_follows(log.end, end), batch(base))
+    await flushed(log)
+    assert log.end == end
+
+
+@pytest.mark.parametrize(("has_checkpoint", "leader_end"), [(False, 5), (True, 5), (True, 12)])
+def test_a_follower_that_copied_a_compacted_log_knows_that_after_a_restart(lives, has_checkpoint, leader_end):
+    """Offsets 1 to 9 were removed in favor of later ones. A log that ended inside that gap would look damaged."""
+
+    async def copy(store):
+        await copy_from_leader(store, [0, 10, 11, 12])
+        if has_checkpoint:
+            await store.remember()
+
+    async def follow(store):
+        log = compacted(store)
+        return follower(log).follow(leader_ends_at(log, leader_end))
+
+    lives.run(copy)
+    assert lives.run(follow) == 0
+
+
+def test_a_restarted_follower_keeps_a_copied_log_after_a_clean_election(lives):
+    async def copy(store):
+        await copy_from_leader(store, [0, 10, 11])
+        await fill(compacted(store), 2)
+        await store.remember()
+
+    async def follow(store):
+        log = compacted(store)
+        return follower(log).follow(leader_ends_at(log, 12))
+
+    lives.run(copy)
+    assert lives.run(follow) == 12
+
+
+def test_a_follower_in_the_isr_never_discards_its_log(lives):
+    async def follow(store):
+        log = compacted(store)
+        await fill(log)
+        log.sparse_end = 100  # from a leader whose records an earlier unclean election has discarded
+        return follower(log, (Replica(1, 1), Replica(2, 1))).follow(leader_ends_at(log, 8))
+
+    assert lives.run(follow) == 8
+
+
+def test_a_copy_of_a_compacted_log_has_the_same_leader_epochs(lives):
+    """Otherwise a former leader that follows this copy would keep records that were never committed."""
+
+    async def program(store):
+        log, copy = compacted(store), store.log(TOPIC, 1)
+        for epoch in [1] * 3 + [2] * 3 + [3] * 20:
+            records = batch_of([("key", "value")])
+            stamp(records, 0, log.end, epoch)
+            log.append(records, header(records))
+            await flushed(log)
+        await store.compact(2_000)
+        for records in await on_disk(log):
+            copy.append(records, header(records))
+        assert copy.epochs[-2:] == [Epoch(2, 3), Epoch(3, 6)]
+        assert shared_end([Epoch(1, 0), Epoch(2, 3)], 9, copy.epochs, copy.end) == 6
+
+    lives.run(program)

@@ -32,7 +32,8 @@ _CRC_BYTES: Final = 4
 class Remembered(msgspec.Struct, frozen=True, array_like=True):
     """`until`: the offset after the last batch that it covers. `producers`: as they were then. No `segments`: nothing but `start`
     is known. `written`: the write times of segments without timestamps; a release that lacks the field ignores it.
-    `spilled`: the aborted transactions that are in a file of their own instead of `producers`."""
+    `spilled`: the aborted transactions that are in a file of their own instead of `producers`. `sparse_end`: see
+    PartitionLog."""
 
     start: int
     until: int
@@ -42,6 +43,7 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True):
     compacted: tuple[Compacted, ...] = ()
     written: tuple[tuple[Name, Written], ...] = ()
     spilled: Spilled | None = None
+    sparse_end: int = 0
 
 
 class _Content(msgspec.Struct, frozen=True, array_like=True):

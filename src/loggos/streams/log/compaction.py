@@ -3,7 +3,8 @@
 Rules:
 - Only what is safe on all replicas in sync, and decided by its transaction, is looked at. What was aborted goes.
 - Records keep their offsets, and a segment its first and last one: its last batch stays, if need be without records. So does the
-  newest batch of each producer, by which its next one is checked.
+  newest batch of each producer, by which its next one is checked, and the batch at which the leader epoch changes: a replica
+  that copies the log or reads it after a crash learns from that batch where a former leader must truncate.
 - A record without a value deletes its key. It goes itself delete.retention.ms after it was first compacted: who reads from the
   beginning has that long to see it. A tombstone is removed only by a pass that has removed all older records of its key, and only
   while every replica is in the ISR: a replica that missed the tombstone would keep the value, and might lead later.
@@ -142,6 +143,7 @@ class Compaction:
     def __init__(self, files: Files, segments: Segments, writer: Writer, log: PartitionLog, now_ms: int) -> None:
         self._files, self._segments, self._writer, self._log, self._now_ms = files, segments, writer, log, now_ms
         self._ends = {segment: following.base for segment, following in pairwise(log.segments)}
+        self._epoch_starts = {epoch.start for epoch in log.epochs[1:]}
         self._newest: dict[bytes, int] = {}  # key → offset
         self._markers: dict[int, int] = {}  # producer → offset of its last one
         self._unended: dict[int, None] = {}  # producers of whom a batch stays that no marker has followed yet
@@ -240,7 +242,8 @@ class Compaction:
         async with self._files.use(written, create=True) as file:
             for segment in run:
                 async for data, at, batch in self._batches(segment):
-                    piece = await self._kept(data, at, batch, is_last=batch.end >= self._ends[run[-1]])
+                    is_boundary = batch.end >= self._ends[run[-1]] or batch.base in self._epoch_starts
+                    piece = await self._kept(data, at, batch, is_boundary=is_boundary)
                     self._is_changed = self._is_changed or not piece
                     if piece:
                         pieces.append(bytes(piece))  # a view would keep all that was read with it
@@ -252,13 +255,13 @@ class Compaction:
             await file.sync()
         self._files.forget(written)
 
-    async def _kept(self, data: Buffer, at: int, batch: Batch, *, is_last: bool) -> Buffer:
-        """What stays of a batch; nothing, if it goes."""
+    async def _kept(self, data: Buffer, at: int, batch: Batch, *, is_boundary: bool) -> Buffer:
+        """What stays of a batch; nothing, if it goes. `is_boundary`: it ends a segment or starts a leader epoch."""
         is_old = batch.end <= self._old_end
         whole = memoryview(data)[at : at + batch.size]
         if batch.is_control:
             marker = marker_of(data, at)
-            is_needed = is_last or batch.producer in self._unended or self._markers[batch.producer] == batch.base
+            is_needed = is_boundary or batch.producer in self._unended or self._markers[batch.producer] == batch.base
             self._unended.pop(batch.producer, None)
             is_commit = marker is not None and marker.is_commit
             self._has_waiting = self._has_waiting or (is_commit and not is_old)
@@ -271,7 +274,7 @@ class Compaction:
                     kept.append(record)
                     self._has_waiting = self._has_waiting or record.is_deletion
         known = self._log.producers.known.get(batch.producer)
-        if not (kept or is_last or (known is not None and known.kept and known.kept[-1].base == batch.base)):
+        if not (kept or is_boundary or (known is not None and known.kept and known.kept[-1].base == batch.base)):
             return b""
         if batch.is_transactional:
             self._unended[batch.producer] = None

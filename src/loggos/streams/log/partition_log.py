@@ -66,6 +66,7 @@ class PartitionLog:
         self.cut_to: int | None = None  # what the disk has behind this offset is void, and still there
         self.begins_at: int | None = None  # all that the disk has is void, and what comes begins with this offset
         self.compacted: tuple[Compacted, ...] = ()  # the newest last
+        self.sparse_end = 0  # records may be missing here because a replica compacted them in favor of ones before this offset
         self.uncompactable: Name | None = None  # it was tried up to this segment, and a batch could not be looked into
         self.truncations = 0  # lets background work notice that the log was truncated while it waited
         self.is_fully_replicated = True  # is every replica in the ISR?
@@ -130,6 +131,8 @@ class PartitionLog:
         """What the next batch of the log says; it lies there."""
         if not self.epochs or self.epochs[-1].number < batch.epoch:
             self.epochs.append(Epoch(batch.epoch, batch.base))
+        if batch.base > self.end or batch.records <= batch.last_delta:
+            self.sparse_end = max(self.sparse_end, batch.end)
         if batch.producer >= 0:
             self.producers.appended(batch, records, at)
 
@@ -156,6 +159,7 @@ class PartitionLog:
             self.unfiled = sum([len(batch.records) for batch in self.pending()])
             self.epochs = [epoch for epoch in self.epochs if epoch.start < end]
             self.compacted = tuple([each for each in self.compacted if each.end <= end])
+            self.sparse_end = min(self.sparse_end, end)
             self.producers.cut(end)
             self._wake(self)
 
@@ -174,6 +178,7 @@ class PartitionLog:
         """Give up everything: what comes next begins with this offset."""
         self.recent, self.epochs, self.cut_to, self.unfiled, self.compacted = [], [], None, 0, ()
         self.start = self.end = self.flushed = self.handed = self.filed = self.begins_at = start
+        self.sparse_end = 0
         self.truncations += 1
         self.producers.begin()
         self._wake(self)

@@ -33,14 +33,14 @@ def remember(log: PartitionLog) -> Remembered | None:
     written = tuple([(segment.name, segment.written) for segment in log.segments if segment.written is not None])
     spilled = log.producers.aborted_index.spilled
     epochs = tuple(log.epochs)
-    return Remembered(
-        log.start, log.filed, epochs, segments, producers, log.compacted, written, spilled if spilled.size else None
-    )
+    in_file = spilled if spilled.size else None
+    return Remembered(log.start, log.filed, epochs, segments, producers, log.compacted, written, in_file, log.sparse_end)
 
 
 def recall(log: PartitionLog, remembered: Remembered) -> None:
     """All is as it was."""
     log.start, log.end, log.compacted = remembered.start, remembered.until, remembered.compacted
+    log.sparse_end = remembered.sparse_end
     log.epochs = [epoch for epoch in remembered.epochs if epoch.start < log.end]
     log.segments = [Segment.remembered(summary) for summary in remembered.segments]
     written = dict(remembered.written)

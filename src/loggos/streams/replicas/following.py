@@ -172,6 +172,8 @@ class Following(asyncio.BufferedProtocol):
                 _append_across_start(log, records[at : at + batch.size], batch)
             else:
                 log.append(records[at : at + batch.size], batch)
+        if log.sparse_end > follows:  # the leader may have compacted all that is committed
+            log.sparse_end = max(log.sparse_end, safe)
         partition.heard_safe(safe)
         self._due.append(_Due(place, log, log.end, self._count))
         if log.is_in_memory:

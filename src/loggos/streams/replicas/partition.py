@@ -20,7 +20,7 @@ from loggos.base.limits import PARTITION_REVIEW_MS, REPLICA_LAG_CHECKS_MAX, REPL
 from loggos.base.machine import Command, Outcome
 from loggos.base.ports import Clock
 from loggos.streams.errors import Code, Wrong
-from loggos.streams.log.batch import LOG_TIME, Batch, header, stamp
+from loggos.streams.log.batch import LOG_TIME, Batch, batches, header, stamp
 from loggos.streams.log.incoming import incoming, packed
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.producers import Misplaced
@@ -61,6 +61,10 @@ Waiting = deque[tuple[int, int, Told]]  # the end of a batch, its base, and who 
 
 def _told_with_time(told: Told, time_ms: int, appended: Appended) -> None:
     told(appended if appended.error else appended._replace(time_ms=time_ms))
+
+
+def _has_records(found: Found) -> bool:
+    return any(batch.records for chunk in found.chunks for _, batch in batches(chunk))
 
 
 class Home(Protocol):
@@ -186,11 +190,11 @@ class Partition:
 
     def _is_compacted_beyond(self, end: int) -> bool:
         """Return whether records before `end` may have been removed in favor of later ones, which a truncation would discard.
-        Only an unclean election truncates that far. The follower then copies the whole log again."""
-        if end >= self.log.end:
+        Only an unclean election truncates that far. The follower is then outside the ISR, and copies the whole log again."""
+        if end >= self.log.end or self.node in self.row.in_sync:
             return False
         is_compacted = COMPACT in self.log.settings.cleanup_policy
-        return end < self.log.compacted_end or (is_compacted and end < self._safe)
+        return end < max(self.log.compacted_end, self.log.sparse_end) or (is_compacted and end < self._safe)
 
     def heard_safe(self, end: int) -> None:
         """The leader says that all that ends there or before is safe. What is not may be cut, so nothing is deleted for it."""
@@ -380,9 +384,17 @@ class Partition:
         return self.log.producers.stable_end(self.leading.watermark) if self.leading is not None else self.log.start
 
     async def read(self, offset: int, size_max: int, until: int) -> Found:
-        """Whole batches from that offset on, which end at `until` or before."""
-        found = self.log.newest(offset, size_max, until)
-        return await self.log.read(offset, size_max, until) if found is None else found
+        """Whole batches from that offset on, which end at `until` or before.
+
+        Batches that compaction has emptied are skipped while there are others: KafkaJS advances only by the records that it
+        receives, and would repeat such a fetch for ever."""
+        found = self.log.newest(offset, size_max, until) or await self.log.read(offset, size_max, until)
+        while found.chunks and found.end < until and not _has_records(found):
+            following = self.log.newest(found.end, size_max, until) or await self.log.read(found.end, size_max, until)
+            if not following.chunks:
+                break
+            found = following
+        return found
 
     def wait(self, wake: Callable[[], None]) -> None:
         """Call it once, when there may be more to read or nobody leads here any more."""
