@@ -32,6 +32,8 @@ def test_the_next_yearly_peak_is_held(years: int, width_days: float) -> None:
     load = with_yearly_peak(known + 180, width_days)
     made = forecast(series(load[:known], DAY_S), 180 * DAY_S, seed=1, paths=200)
     assert 1 <= made.peak.hold.value / load[known:].max() < 1.6
+    # The margin for record peaks alone would hold this much. Only the year puts the peak on its date.
+    assert abs(made.peak.at_s - made.median.times_s[345 - 240]) <= 7 * DAY_S
 
 
 def test_the_median_follows_the_year() -> None:
