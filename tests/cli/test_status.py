@@ -13,6 +13,7 @@ import pytest
 
 from loggos.base.errors import ConfigError
 from loggos.cli.status import ask_all, exit_code, whole_cell, with_port
+from loggos.cli.tables import show_status
 
 HOST = "127.0.0.1"
 TIMEOUT_S = 30.0
@@ -125,3 +126,11 @@ def test_a_crash_loop_shows_in_the_exit_code(crash_looping: bool, code: int) -> 
     status = {"processes": {"data": {"runs": True, "starts": 4, "why": "killed"}}, "crash_looping": crash_looping}
     with answering(**{"GET ": page(json.dumps(status).encode())}) as console, answering(srvr=SRVR, conf=conf(console)) as port:
         assert exit_code(ask_all(f"{HOST}:{port}", TIMEOUT_S, only=True)) == code
+
+
+def test_a_crash_loop_shows_although_the_console_is_unreachable(capsys: pytest.CaptureFixture[str]) -> None:
+    with answering() as console, answering(srvr=SRVR + b"Data process crash loop: killed\n", conf=conf(console)) as port:
+        answers = ask_all(f"{HOST}:{port}", TIMEOUT_S)
+    assert exit_code(answers) == 1
+    show_status(answers)
+    assert "its data process is in a crash loop: killed" in capsys.readouterr().out

@@ -292,6 +292,7 @@ def test_a_crash_loop_at_the_start_shows_in_up_in_status_and_in_the_probes(tmp_p
             line = process.stderr.readline()
             assert "node 1: its data process is in a crash loop" in line and "blocks" in line
             assert status_code(answers := ask_all(f"{HOST}:{base}", DEADLINE_S)) == 1 and "error" not in answers[0]
+            assert "blocks" in answers[0]["crash_loop"], "srvr reports it, too"
             for page, code in (("/health", 200), ("/health/streams", 503), ("/health/files", 503)):
                 with closing(HTTPConnection(HOST, ports_of(base, 1).console, timeout=DEADLINE_S)) as console:
                     console.request("GET", page)

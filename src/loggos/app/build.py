@@ -56,7 +56,7 @@ class Node:
         self.members = MembersMachine()
         member = self.member
         others = member.client_addresses, member.mesh.has_ended
-        site = Site(config, world, log, member.metrics, room, self.members, *others)
+        site = Site(config, world, log, member.metrics, room, self.members, *others, lambda: self.crash_loop)
         self.coordination = Coordinating(site, parts.machine(), parts.service, parts.door)
         further = [kind(site) for kind in parts.services]
         members = Members(site)
@@ -106,6 +106,11 @@ class Node:
     def is_open(self) -> bool:
         """Does it serve all that its configuration names?"""
         return self.serves and all(service.serves for service in self.services)
+
+    @property
+    def crash_loop(self) -> str:
+        """Why the data process keeps exiting, or "" if it does not."""
+        return "".join([service.crash_loop for service in self.services])
 
     @property
     def refuses_writes(self) -> str:

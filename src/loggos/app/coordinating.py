@@ -68,6 +68,7 @@ class Coordinating(Service):
             facts=facts,
             members=lambda: members_text(site.config, site.client_addresses()),
             refuses_writes=lambda: replica.refuses_writes,
+            crash_loop=site.crash_loop,
         )
         node = site.config.node
         self.service = self._service_type(

@@ -36,7 +36,8 @@ if TYPE_CHECKING:  # most nodes have no data process, and start sooner without w
 @dataclass(frozen=True, slots=True)
 class Site:
     """A node's cell process, as services find it. `members`: who is there. `client_addresses`: where ZooKeeper's clients reach
-    each node, as far as that is known. `has_ended`: whether a node's own process has, as far as this one can tell."""
+    each node, as far as that is known. `has_ended`: whether a node's own process has, as far as this one can tell.
+    `crash_loop`: why the node's data process keeps exiting, or "" if it does not."""
 
     config: NodeConfig
     world: World
@@ -46,6 +47,7 @@ class Site:
     members: MembersMachine
     client_addresses: Callable[[], dict[NodeId, str]]
     has_ended: Callable[[NodeId], bool]
+    crash_loop: Callable[[], str] = str
 
 
 class Service:

@@ -162,7 +162,7 @@ class NodeProcess:
 
     def _report_crash_loop(self, node: Node) -> None:
         """Report each crash loop of the data process once."""
-        why = "".join([service.crash_loop for service in node.services])
+        why = node.crash_loop
         if why and not self._is_crash_looping:
             self.reporter.say({"warning": f"its data process is in a crash loop: {why}"})
         self._is_crash_looping = bool(why)

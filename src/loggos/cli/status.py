@@ -26,6 +26,7 @@ FIELDS = {
     "Mode": "mode",
     "Node count": "znodes",
     "Writes refused": "writes_refused",
+    "Data process crash loop": "crash_loop",
 }
 
 
@@ -75,6 +76,8 @@ def ask(address: str, timeout_s: float) -> dict[str, Any]:
         return {"address": address, "error": "it runs, and has no leader: its log (node.log) says which nodes are missing"}
     if "mode" not in answer:
         return {"address": address, "error": text.strip()[:200] or "an empty answer: the node serves nobody now"}
+    if "crash_loop" in answer:
+        answer["crash_looping"] = True
     status = console_status(address, timeout_s)
     return {"address": address, **answer, **{key: status[key] for key in ("processes", "crash_looping") if status.get(key)}}
 
@@ -86,11 +89,20 @@ def exit_code(answers: list[dict[str, Any]]) -> int:
     return int(any("error" in answer or answer.get("crash_looping") for answer in answers))
 
 
+def configuration(address: str, timeout_s: float) -> dict[str, str]:
+    """Return the node's response to the four-letter word `conf`, or nothing if the node cannot be reached."""
+    try:
+        text = four_letter(*parse_address(address), b"conf", timeout_s)
+    except OSError:
+        return {}
+    return dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
+
+
 def console_status(address: str, timeout_s: float, page: str = "/status") -> dict[str, Any]:
     """What the node's console says of it; nothing of Apache ZooKeeper, or where the console is not to be reached from here."""
-    host, port = parse_address(address)
+    host, _ = parse_address(address)
     try:
-        values = dict(line.split("=", 1) for line in four_letter(host, port, b"conf", timeout_s).splitlines() if "=" in line)
+        values = configuration(address, timeout_s)
         console = http.client.HTTPConnection(host, int(values["consolePort"]), timeout=timeout_s)
         console.request("GET", page)
         told = json.loads(console.getresponse().read(STATUS_BYTES_MAX))

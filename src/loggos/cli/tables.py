@@ -53,6 +53,8 @@ def show_status(answers: Sequence[dict[str, Any]]) -> None:
     for answer in answers:
         if "error" in answer:
             print(f"{answer['address']} does not answer: {answer['error']}")
+        if "crash_loop" in answer and "processes" not in answer:  # the console, which counts the starts, is unreachable
+            print(f"{answer['address']}: its data process is in a crash loop: {answer['crash_loop']}")
         for name, process in answer.get("processes", {}).items():
             if process["why"]:
                 starts = f"{process['starts']} starts"

@@ -76,7 +76,8 @@ class ServiceOptions:
     """`super_digest`: "user:base64(sha1(user:password))" whose holder may do everything. `environment` and `configuration`:
     what envi and conf show, in order. `standalone`: the cell is this node alone. `observer`: it follows, and has no vote.
     `members`: what /zookeeper/config says. `facts`: what mntr says beyond what is known here, by name.
-    `refuses_writes`: why writes that need room are refused now; "" while they are taken."""
+    `refuses_writes`: why writes that need room are refused now; "" while they are taken.
+    `crash_loop`: why the node's data process keeps exiting, or "" if it does not."""
 
     super_digest: bytes | None = None
     words: tuple[str, ...] = FOUR_LETTER_WORDS
@@ -97,6 +98,7 @@ class ServiceOptions:
     members: Callable[[], bytes] = bytes
     facts: Callable[[], Mapping[str, object]] = dict
     refuses_writes: Callable[[], str] = str
+    crash_loop: Callable[[], str] = str
 
     @property
     def timeout_ms_min(self) -> int:

@@ -118,6 +118,8 @@ def _statistics(door: ZooKeeperDoor) -> str:
         lines.append("Proposal sizes last/min/max: -1/-1/-1")
     if service.refusal:
         lines.append(f"Writes refused: {service.refusal}")
+    if crash_loop := service.options.crash_loop():
+        lines.append(f"Data process crash loop: {' '.join(crash_loop.split())}")
     return "".join([line + "\n" for line in lines])
 
 
