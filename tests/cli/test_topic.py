@@ -14,7 +14,10 @@ from typer.testing import CliRunner
 
 from loggos.base.errors import LoggosError
 from loggos.cli.main import app
+from loggos.cli.status import four_letter
+from loggos.node.config import parse_address
 from loggos.testing import Cluster, start_cluster
+from tests.cli.test_status import answering, conf
 from tests.client.providers import free_port
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
@@ -146,6 +149,13 @@ def test_send_uses_the_chosen_partitioner(cluster: Cluster) -> None:
     ends = {one["partition"]: one["end"] for one in told(cluster, "topic", "show", "keyed")["partitions"] if one["end"]}
     murmur2 = pytest.importorskip("kafka.partitioner.default").murmur2
     assert ends == {zlib.crc32(b"foobar") % 7: 1, (murmur2(b"foobar") & 0x7FFF_FFFF) % 7: 2}
+
+
+def test_the_broker_is_found_although_the_console_is_unreachable(cluster: Cluster) -> None:
+    own = four_letter(*parse_address(cluster.hosts), b"conf", 60.0).encode()
+    with answering() as console, answering(conf=own + conf(console)) as port:
+        result = CliRunner().invoke(app, ["topic", "ls", "--json", "--cluster", f"127.0.0.1:{port}"], catch_exceptions=False)
+    assert json.loads(result.output) == told(cluster, "topic", "ls")
 
 
 def test_what_is_not_there_is_said(cluster: Cluster) -> None:

@@ -31,13 +31,16 @@ HERE = "127.0.0.1:2181"
 
 def _servers(cluster: str, servers: str) -> str:
     """As Kafka's clients take them. ConfigError: the cluster has none."""
-    from loggos.cli.status import console_status, with_port
+    from loggos.cli.status import configuration, console_status, with_port
 
     if not servers:
         parts: list[dict[str, Any]] = []
         for address in cluster.split(","):
             parts = parts or console_status(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000).get("parts", [])
         servers = ",".join(part["addresses"]["kafka"] for part in parts if "kafka" in part["addresses"])
+    if not servers:  # the consoles may be unreachable from here; each node also reports its own broker on its client port
+        nodes = [configuration(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000) for address in cluster.split(",")]
+        servers = ",".join(node["kafka"] for node in nodes if "kafka" in node)
     if not servers:
         what = f"no node of Loggos at {cluster} tells of a Kafka"
         raise ConfigError(f"{what}: name one with --cluster, or a broker with --kafka HOST:PORT")
