@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -14,6 +16,7 @@ import pytest
 
 import loggos
 from loggos.app import kafka_admin
+from loggos.app.processes import child_environment
 from loggos.client import NotSent
 from loggos.streams.kafka.caller import Kafka
 from loggos.testing import Cluster, start_cluster
@@ -53,6 +56,26 @@ def test_a_cancelled_read_ends(cluster: Cluster, name: str) -> None:
             assert waiting.cancelled()
 
     asyncio.run(main())
+
+
+ABANDONED_READ = """
+import asyncio, sys
+from loggos.client.streams.topic import AsyncTopic, Brokers
+
+records = AsyncTopic(Brokers(sys.argv[1], str, {}), sys.argv[2], int).read()
+loop = asyncio.new_event_loop()
+loop.run_until_complete(anext(records))
+waiting = asyncio.ensure_future(anext(records), loop=loop)
+loop.run_until_complete(asyncio.sleep(0))
+"""
+
+
+@pytest.mark.slow
+def test_a_program_exits_although_a_task_still_reads(cluster: Cluster, name: str) -> None:
+    with cluster.connect() as connected:
+        connected.topic(name, int).send(0)
+    program = [sys.executable, "-c", ABANDONED_READ, cluster.kafka, name]
+    assert subprocess.run(program, env=child_environment(), timeout=PATIENCE_S, check=False).returncode == 0
 
 
 def test_the_loop_runs_while_the_producers_queue_is_full(cluster: Cluster, name: str) -> None:

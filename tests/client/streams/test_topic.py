@@ -160,3 +160,13 @@ def test_a_short_timeout_misses_no_stored_record(cluster: Cluster, admin: Kafka,
         topic = connected.topic(name, int)
         topic.send_all(range(20), key=str)
         assert sorted(record.value for record in topic.read(group, timeout=0)) == list(range(20))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("group", [None, "paused"])
+def test_a_pause_between_fetches_does_not_end_a_read(cluster: Cluster, name: str, group: str | None) -> None:
+    one_record_per_fetch = {"max.partition.fetch.bytes": 1_000, "queued.min.messages": 1, "fetch.queue.backoff.ms": 100}
+    with cluster.connect(kafka_settings=one_record_per_fetch) as connected:
+        topic = connected.topic(name, bytes)
+        offsets = [topic.send(bytes(2_000)).offset for _ in range(4)]
+        assert [record.offset for record in topic.read(group, timeout=0)] == offsets

@@ -40,6 +40,7 @@ STARTS: Final = {"earliest": OFFSET_BEGINNING, "latest": OFFSET_END}
 WAIT_S: Final = 0.2  # how soon a waiting reader notices that it is closed
 METADATA_S: Final = 30.0  # how long the brokers may take to answer at the start
 JOIN_S: Final = 15.0  # a read does not time out before it has fetched from each of its partitions, or this time has passed
+BACKLOG_S: Final = 15.0  # how long after its time-out a read still waits for records that are known to be stored
 RECORD_CHECK_S: Final = 0.4  # below librdkafka's pause after a failed fetch (0.5 s), so a new topic's first record is checked
 IDLE_CHECK_S: Final = 2.0
 CHECK_TIMEOUT_S: Final = 2.0
@@ -90,17 +91,22 @@ class Reader(Generic[T]):
         self._assigned_at = 0.0
         self._joining_until = 0.0
         self._unfetched: set[int] | None = None  # partitions that have not answered yet; None until they are assigned
+        self._end_offsets: dict[int, int] = {}  # by partition: where the consumer last reached the end
+        self._has_warned = False  # that no broker answers
         self._last: Any = None  # the message that the caller is processing
 
-    def next(self, timeout: float | None) -> Record[T] | None:
-        """Return the next record, or None after `timeout` seconds of silence or once the reader is closed."""
+    def next(self, timeout: float | None, is_last_wait: bool = True) -> Record[T] | None:
+        """Return the next record, or None after `timeout` seconds of silence or once the reader is closed.
+
+        The last wait before a read ends is extended while stored records are still being fetched.
+        """
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         with self._lock:
             try:
                 if self._consumer is None and not self._begin(deadline):
                     return None
                 self._store_last()
-                return self._next(deadline)
+                return self._next(deadline, is_last_wait)
             except KafkaException as error:
                 raise TopicError(f"{self._topic} cannot be read: {error.args[0].str()}") from None
 
@@ -115,11 +121,12 @@ class Reader(Generic[T]):
             self._close_consumer()
             self._lookup.close()
 
-    def _next(self, deadline: float) -> Record[T] | None:
+    def _next(self, deadline: float, is_last_wait: bool) -> Record[T] | None:
+        has_backlog = False
         while not self._closed.is_set():
             left_s = WAIT_S if self._is_joining() else deadline - time.monotonic()
             consumer = self._consumer
-            message = consumer.poll(max(min(WAIT_S, left_s), 0.0))
+            message = consumer.poll(WAIT_S if has_backlog else max(min(WAIT_S, left_s), 0.0))
             is_record = message is not None and self._is_record(message)
             is_over = message is None and left_s <= 0
             self._follow_topic(RECORD_CHECK_S if is_record or is_over else IDLE_CHECK_S)
@@ -128,8 +135,25 @@ class Reader(Generic[T]):
                 self._last = message
                 return record
             if is_over and not self._is_joining():
-                break
+                has_backlog = is_last_wait and self._has_backlog()
+                if not has_backlog:
+                    break
+                if time.monotonic() > deadline + BACKLOG_S:
+                    _logger.warning("a read of %s timed out before its last record: the brokers do not answer", self._topic)
+                    break
         return None
+
+    def _has_backlog(self) -> bool:
+        """Whether the last fetch from some partition reported records that have not arrived yet. This does no I/O.
+
+        Silence does not mean the end: librdkafka pauses fetching for a second whenever its queue is full.
+        """
+        for place in self._consumer.position(self._consumer.assignment()):
+            if place.offset > self._end_offsets.get(place.partition, -1):  # an open transaction ends below the high watermark
+                _, high_watermark = self._consumer.get_watermark_offsets(place, cached=True)
+                if place.offset < high_watermark:
+                    return True
+        return False
 
     def _is_joining(self) -> bool:
         """Whether records may be waiting in a partition from which nothing was fetched yet."""
@@ -148,7 +172,9 @@ class Reader(Generic[T]):
             self._unfetched.discard(message.partition())
         if error is None:
             return True
-        if error.code() == KafkaError._MAX_POLL_EXCEEDED:
+        if error.code() == KafkaError._PARTITION_EOF:
+            self._end_offsets[message.partition()] = message.offset()
+        elif error.code() == KafkaError._MAX_POLL_EXCEEDED:
             fix = "process records faster, or raise the setting max.poll.interval.ms"
             _logger.warning("a reader of %s rejoins group %s, and records may come again: %s", self._topic, self._group, fix)
             self._expect(None)
@@ -191,7 +217,8 @@ class Reader(Generic[T]):
             except NoAnswer as error:
                 if self._group is None and time.monotonic() - began > METADATA_S:
                     raise
-                if not attempt and not self._closed.is_set():
+                if not self._has_warned and not self._closed.is_set():
+                    self._has_warned = True
                     _logger.warning("a reader of %s is waiting for the brokers: %s", self._topic, error)
                 if self._group is not None and time.monotonic() > deadline:
                     return False
@@ -211,6 +238,7 @@ class Reader(Generic[T]):
         needed = {"enable.partition.eof": True}  # shows that the first fetch from an empty partition was answered
         self._consumer = new_client(Consumer, self._lookup.servers, {**own, **self._settings, **needed})
         self._state = state
+        self._end_offsets.clear()
         self._checked_at = time.monotonic()
         if self._group is not None:
             self._consumer.subscribe([self._topic], on_assign=self._assigned)

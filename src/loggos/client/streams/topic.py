@@ -8,6 +8,7 @@ for record in orders.read(group="billing"):        # each one at least once, and
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 import time
 from collections import deque
@@ -19,7 +20,7 @@ from typing import Any, Final, Generic, TypeVar
 from loggos.base.errors import ClientError, LoggosError
 from loggos.base.limits import TOPIC_UNHEARD_MAX
 from loggos.client.streams.delivery import Delivery
-from loggos.client.streams.reader import Reader
+from loggos.client.streams.reader import IDLE_CHECK_S, Reader
 from loggos.client.streams.records import NotSent, Record, Sent, TopicError
 from loggos.client.streams.sender import FLUSH_S, Route, Sender
 from loggos.client.times import patience, takes_seconds
@@ -232,7 +233,7 @@ class Topic(_Named[T]):
     ) -> Generator[Record[T], None, None]:
         """Yield the records, for ever, or until none has come for `timeout` seconds. Members of one `group` share them.
 
-        A `timeout` that is shorter than joining the group and the first fetch is extended to the end of those, to 15 s at most.
+        A `timeout` is extended by up to 15 s while the reader joins its group, or while stored records are still being fetched.
         """
         seconds = patience(timeout)
         reader = self._reader(group, start)
@@ -255,6 +256,18 @@ class Topic(_Named[T]):
             self._check_waiting(began, timeout_s)
             time.sleep(RETRY_S)
         return delivery
+
+
+async def _next_record(reader: Reader[T], thread: ThreadPoolExecutor, timeout_s: float | None) -> Record[T] | None:
+    """Call `reader.next` in bounded waits: the interpreter joins the thread at exit, even if the task was never cancelled."""
+    loop = asyncio.get_running_loop()
+    deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
+    while True:
+        left_s = max(deadline - time.monotonic(), 0.0)
+        is_last_wait = left_s <= IDLE_CHECK_S
+        record = await loop.run_in_executor(thread, reader.next, min(left_s, IDLE_CHECK_S), is_last_wait)
+        if record is not None or is_last_wait:
+            return record
 
 
 class AsyncTopic(_Named[T]):
@@ -301,7 +314,7 @@ class AsyncTopic(_Named[T]):
         loop = asyncio.get_running_loop()
         thread = ThreadPoolExecutor(1, "loggos-topic-reader")  # waiting readers would use up the loop's default executor
         try:
-            while (record := await loop.run_in_executor(thread, reader.next, seconds)) is not None:
+            while (record := await _next_record(reader, thread, seconds)) is not None:
                 yield record
         finally:
             reader.interrupt()
