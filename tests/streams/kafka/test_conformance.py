@@ -228,3 +228,12 @@ def test_no_transactional_batch_overtakes_a_rejected_first_batch(topic: Topic) -
     assert produce(5, count=2) == Code.MESSAGE_TOO_LARGE
     assert produce(7) == Code.NOT_ENOUGH_REPLICAS
     assert [produce(sequence) for sequence in (5, 6, 7)] == [Code.NONE] * 3
+
+
+def test_an_epoch_before_the_log_start_ends_at_the_log_start(topic: Topic) -> None:
+    for _ in range(2):
+        topic.produce(batch())
+    topic.raw.ask("DeleteRecords", 2, {"topics": [{"name": topic.name, "partitions": [{"offset": 1}]}]})
+    partitions = [{"leader_epoch": epoch} for epoch in (0, 1, 2)]
+    (found,) = topic.raw.ask("OffsetForLeaderEpoch", 4, {"topics": [{"topic": topic.name, "partitions": partitions}]}).topics
+    assert [each.end_offset for each in found.partitions] == [1, 2, -1]

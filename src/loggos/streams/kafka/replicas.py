@@ -223,6 +223,8 @@ def epoch_ends(broker: Broker, ask: Ask) -> Answer:
                 assert replica.leading is not None
                 present = Epoch(replica.leading.epoch, replica.leading.epoch_start)
                 epoch, end = epoch_end(replica.log.epochs, present, replica.log.end, one.leader_epoch)
+                if end >= 0:
+                    end = max(end, replica.log.start)  # as in Kafka, no epoch ends among deleted records
                 found.append({"partition": one.partition, "leader_epoch": epoch, "end_offset": end})
             except Wrong as wrong:
                 found.append({"partition": one.partition, "error_code": wrong.code, "leader_epoch": -1, "end_offset": -1})
