@@ -30,8 +30,9 @@ def _is_array(value: object) -> bool:
 
 def _has_labels(value: Any) -> bool:
     """Return whether it is a Series or DataFrame of pandas whose index is data, and not just row numbers."""
-    if not hasattr(value, "reset_index") or not hasattr(index := getattr(value, "index", None), "names"):
+    if not hasattr(value, "reset_index") or not hasattr(getattr(value, "index", None), "names"):
         return False
+    index = value.index
     return any(name is not None for name in index.names) or (len(index) > 0 and index.dtype.kind not in "iu")
 
 
