@@ -33,7 +33,7 @@ from loggos.app.clusters import free_base_port
 
 ROOT = Path(__file__).parents[1]
 SETTLE_S = 3.0  # a cluster registers its data processes and takes a first snapshot after it starts
-KILLS_PER_ROUND = 3
+KILLS_PER_ROUND = 7  # one gap varies by a factor of three, with the time that the kernel and the disk take
 Metrics = dict[str, float]
 
 
