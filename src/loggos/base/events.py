@@ -17,13 +17,13 @@ import msgspec
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """The root of every kind. A kind is named by its class, so that name is for good."""
+    """The base of all events. An event's tag and field names are sent between processes, so they must never change."""
 
 
 Kind = type[Event]
 
 
-class LockBound(Event, frozen=True):
+class LockBound(Event, frozen=True, tag="LockBound"):
     """A lock was bound: what `holder` does from now on may be tied to the node `czxid` at `path`, until that is gone."""
 
     path: bytes
@@ -31,20 +31,20 @@ class LockBound(Event, frozen=True):
     holder: bytes  # for whom, in the words of the service that asked
 
 
-class LockGone(Event, frozen=True):
+class LockGone(Event, frozen=True, tag="LockGone"):
     """A node is gone, and with it the lock that it may have been."""
 
     path: bytes
     czxid: int
 
 
-class SessionEnded(Event, frozen=True):
+class SessionEnded(Event, frozen=True, tag="SessionEnded"):
     """A session was closed or has expired."""
 
     session: int
 
 
-class PartLive(Event, frozen=True):
+class PartLive(Event, frozen=True, tag="PartLive"):
     """A part of a node serves from now on; `epoch`: what it was given when it registered. `directory`: of its data, a number."""
 
     node: int
@@ -53,7 +53,7 @@ class PartLive(Event, frozen=True):
     directory: int
 
 
-class PartDraining(Event, frozen=True):
+class PartDraining(Event, frozen=True, tag="PartDraining"):
     """A part is about to leave: give it nothing more, and take over what it has."""
 
     node: int
@@ -61,7 +61,7 @@ class PartDraining(Event, frozen=True):
     epoch: int
 
 
-class PartFenced(Event, frozen=True):
+class PartFenced(Event, frozen=True, tag="PartFenced"):
     """A part is gone, or counts as gone: whatever it says under this epoch is refused."""
 
     node: int
@@ -72,7 +72,7 @@ class PartFenced(Event, frozen=True):
 def signature(kind: Kind) -> str:
     """Name and fields: equal where two releases mean the same by it."""
     types = get_type_hints(kind)
-    return f"{kind.__name__}({', '.join(f'{name}: {types[name].__name__}' for name in kind.__struct_fields__)})"
+    return f"{kind.__struct_config__.tag}({', '.join(f'{name}: {types[name].__name__}' for name in kind.__struct_fields__)})"
 
 
 def signatures(kinds: Iterable[Kind]) -> tuple[str, ...]:

@@ -18,10 +18,10 @@ class Status(StrEnum):
 
 
 class _Entry(msgspec.Struct, frozen=True, tag=True):
-    """Named by its class, so that name is for good."""
+    """The base of all ledger entries. An entry's tag and field names are stored, so they must never change."""
 
 
-class Claimed(_Entry, frozen=True):
+class Claimed(_Entry, frozen=True, tag="Claimed"):
     """A coordinator begins, or goes on; any other stops when it reads this."""
 
     spec: Spec
@@ -30,7 +30,7 @@ class Claimed(_Entry, frozen=True):
     nonce: str
 
 
-class Planned(_Entry, frozen=True):
+class Planned(_Entry, frozen=True, tag="Planned"):
     """`file`: in the job's folder, with the Plan."""
 
     step: int
@@ -40,27 +40,27 @@ class Planned(_Entry, frozen=True):
     reducers: int
 
 
-class Began(_Entry, frozen=True):
+class Began(_Entry, frozen=True, tag="Began"):
     task: str
     worker: str
 
 
-class Committed(_Entry, frozen=True):
+class Committed(_Entry, frozen=True, tag="Committed"):
     task: str
     done: Done
 
 
-class Failed(_Entry, frozen=True):
+class Failed(_Entry, frozen=True, tag="Failed"):
     failure: Failure
 
 
-class Lost(_Entry, frozen=True):
+class Lost(_Entry, frozen=True, tag="Lost"):
     """These commits do not count: what a map task wrote cannot be read."""
 
     tasks: tuple[str, ...]
 
 
-class Became(_Entry, frozen=True):
+class Became(_Entry, frozen=True, tag="Became"):
     status: Status
     at_ms: int
     why: str = ""

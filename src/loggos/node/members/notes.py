@@ -21,15 +21,15 @@ class _Note(msgspec.Struct, frozen=True, array_like=True, tag=True):
         return self.node, self.kind
 
 
-class Touch(_Note, frozen=True):
+class Touch(_Note, frozen=True, tag="Touch"):
     """A part lives."""
 
 
-class Confirmation(_Note, frozen=True):
+class Confirmation(_Note, frozen=True, tag="Confirmation"):
     """The judge has heard that touch, and will not fence the part before its lease has passed."""
 
 
-class Measured(_Note, frozen=True):
+class Measured(_Note, frozen=True, tag="Measured"):
     """What a part measures, for the console of its own node."""
 
     figures: tuple[Figure, ...]
