@@ -24,10 +24,10 @@ from typing import NamedTuple
 
 from loggos.app.bench import failover
 from loggos.app.bench.coordination import run_load
-from loggos.app.bench.loadgen import Plan
+from loggos.app.bench.loadgen import LoadSpec
 from loggos.app.bench.peers import LoggosCluster
 from loggos.app.bench.report import Report
-from loggos.app.bench.streams.load import Load
+from loggos.app.bench.streams.load import KafkaLoad
 from loggos.app.bench.streams.peers import LoggosBrokers
 from loggos.app.clusters import free_base_port
 
@@ -91,7 +91,7 @@ def znodes(source: Path, directory: Path, seconds: float) -> Metrics:
     try:
         nodes.start()
         nodes.leader()
-        plan = Plan(addresses=nodes.addresses, operation="setData", clients=50, depth=1, warmup_s=2.0, seconds=seconds, root="/b")
+        plan = LoadSpec(addresses=nodes.addresses, operation="setData", clients=50, depth=1, warmup_s=2.0, seconds=seconds, root="/b")
         return {"znode writes/s, 50 clients": run_load(nodes, plan)["ops_per_s"]}
     finally:
         nodes.stop()
@@ -107,27 +107,27 @@ def idle(source: Path, directory: Path, seconds: float) -> Metrics:
 
 def streams(source: Path, directory: Path, seconds: float) -> Metrics:
     with running_brokers(source, directory) as brokers:
-        load = Load(brokers.servers, seconds, brokers.cpu_s)
+        load = KafkaLoad(brokers.servers, seconds, brokers.cpu_s)
         before_s = brokers.cpu_s()
-        load.latencies(1_000)
+        load.measure_latencies(1_000)
         metrics = {"broker CPU at 1,000 single records/s, % of a core": 100 * (brokers.cpu_s() - before_s) / seconds}
         for size in (100, 16_384):
-            topic = load.topic()
+            topic = load.create_topic()
             for verb, work in (("produce", load.produce), ("consume", load.consume)):
                 done = work(topic, size)
                 metrics[f"{verb} {size} B, records/s"] = done.records / done.seconds
-            load.forget(topic)
+            load.delete_topic(topic)
         return metrics
 
 
 def failovers(source: Path, directory: Path, seconds: float) -> Metrics:
     nodes = Nodes(directory / "nodes", revive=True)
     nodes.source = source
-    measured, report = failover.Measured(nodes), Report("failover")
-    failover.measure(measured, failover.Options(rounds=KILLS_PER_ROUND), report)
+    measured, report = failover.FailoverResult(nodes), Report("failover")
+    failover.measure(measured, failover.FailoverOptions(rounds=KILLS_PER_ROUND), report)
     assert not report.problems, report.problems
     with running_brokers(source, directory / "brokers") as brokers:
-        gap_s = Load(brokers.servers, 1.0, brokers.cpu_s).gap(brokers.kill)
+        gap_s = KafkaLoad(brokers.servers, 1.0, brokers.cpu_s).measure_failover_gap(brokers.kill)
     return {
         "gap in znode writes after the leader is killed, ms": statistics.median(measured.gaps_ms),
         "gap in acknowledged records after a broker is killed, ms": 1000 * gap_s,

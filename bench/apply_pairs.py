@@ -1,4 +1,4 @@
-"""What `Registry.apply` costs beside an earlier commit: both apply one recorded log, in turn, in processes of their own.
+"""What `StateMachineRegistry.apply` costs beside an earlier commit: both apply one recorded log, in turn, in processes of their own.
 
     .venv/bin/python bench/apply_pairs.py --against COMMIT [--pairs 20] [--batches 1000]
 
@@ -119,8 +119,8 @@ def apply(path: Path) -> None:
     """Prints the seconds of CPU time that it took, the best of some passes (noise only adds), the last index and the digest."""
     import loggos
     from loggos.base.ids import Slot
-    from loggos.coordination.machine import CoordinationMachine
-    from loggos.node.registry import Registry
+    from loggos.coordination.machine import CoordinationStateMachine
+    from loggos.node.registry import StateMachineRegistry
 
     assert loggos.__file__.startswith(os.environ["PYTHONPATH"]), loggos.__file__
     data, payloads, at = path.read_bytes(), [], 0
@@ -133,10 +133,10 @@ def apply(path: Path) -> None:
     gc.disable()
     took = []
     for _ in range(PASSES):
-        machine = CoordinationMachine()
-        registry = Registry([machine], lambda origin, epoch: origin == ME)
+        machine = CoordinationStateMachine()
+        registry = StateMachineRegistry([machine], lambda origin, epoch: origin == ME)
         service: Any = Service()
-        registry.follow(machine.ID, service)
+        registry.subscribe(machine.ID, service)
         began = time.process_time()
         for slot, payload in enumerate(payloads, 1):
             registry.apply(Slot(slot), payload)

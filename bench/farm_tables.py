@@ -16,16 +16,16 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 
-from loggos.balance.farm.farm import Make, Streams, run
-from loggos.balance.farm.result import Result, Summary, summary
-from loggos.balance.farm.scenario import Scenario, equal_servers, unequal_servers
+from loggos.balance.farm.farm import ChooserFactory, RandomStreams, run
+from loggos.balance.farm.result import FarmResult, LatencySummary, summary
+from loggos.balance.farm.scenario import FarmScenario, equal_servers, unequal_servers
 from loggos.balance.farm.supermarket import supermarket, theory
 from loggos.balance.policies import make
-from loggos.des.arrivals import feed, poisson
+from loggos.des.arrivals import schedule_arrivals, poisson
 from loggos.des.kernel import Kernel
 from loggos.des.laws import exponential
-from loggos.des.station import FifoStation, SharingStation
-from loggos.des.statistics import mean, over_runs
+from loggos.des.station import FifoStation, ProcessorSharingStation
+from loggos.des.statistics import mean, replication_estimate
 
 EXPECTED_A = {"random": "9.84", "p2c": "2.63", "least_request": "1.07"}
 # policy, options, expected mean/p50/p99/p99.9 at load 0.70 and 0.90
@@ -43,20 +43,20 @@ EXPECTED_B: list[tuple[str, dict[str, object], str, str]] = [
 EXPECTED_D = {1: "13.4/7.4", 3: "19.1/12.2", 10: "32.5/25.5", 30: "65.7/55.5"}
 
 
-def streams(seed: object) -> Streams:
+def streams(seed: object) -> RandomStreams:
     return lambda purpose: random.Random(f"{seed} {purpose}")
 
 
-def policy(name: str, **options: object) -> Make:
+def policy(name: str, **options: object) -> ChooserFactory:
     return lambda dice: make(name, dice, **options)
 
 
-def over_seeds(scenario: Scenario, of: Make, seeds: int) -> tuple[Summary, list[Result]]:
+def over_seeds(scenario: FarmScenario, of: ChooserFactory, seeds: int) -> tuple[LatencySummary, list[FarmResult]]:
     results = [run(scenario, of, streams(seed)) for seed in range(1, seeds + 1)]
     return summary(results), results
 
 
-def cells(found: Summary) -> str:
+def cells(found: LatencySummary) -> str:
     return f"{found.mean} | {found.p50} | {found.p99} | {found.p999}"
 
 
@@ -64,7 +64,7 @@ def table_a(seeds: int, requests: int) -> Iterator[str]:
     yield "## A. 100 equal servers, one balancer, load 0.90\n"
     yield "| policy | mean | p50 | p99 | p99.9 | expected mean |"
     yield "|---|---|---|---|---|---|"
-    scenario = Scenario(equal_servers(100), load=0.9, requests=4 * requests, warm_up=requests)
+    scenario = FarmScenario(equal_servers(100), load=0.9, requests=4 * requests, warm_up=requests)
     for name, expected in EXPECTED_A.items():
         found, _ = over_seeds(scenario, policy(name), seeds)
         yield f"| {name} | {cells(found)} | {expected} |"
@@ -79,8 +79,8 @@ def table_b(seeds: int, requests: int) -> Iterator[str]:
             name, options = row[:2]
             told = " ".join(f"{option}={value}" for option, value in options.items())
             servers = unequal_servers(oracle_weights="weighted" in name)
-            yield row_b(f"{name} {told}", Scenario(servers, 10, load), policy(name, **options), seeds, requests, str(row[column]))
-        one = Scenario(unequal_servers(), 1, load)
+            yield row_b(f"{name} {told}", FarmScenario(servers, 10, load), policy(name, **options), seeds, requests, str(row[column]))
+        one = FarmScenario(unequal_servers(), 1, load)
         yield row_b("p2c, exact global counts", one, policy("p2c"), seeds, requests, "")
         yield row_b("least_request, exact global counts", one, policy("least_request"), seeds, requests, "JSQ: " + JSQ[load])
 
@@ -88,8 +88,8 @@ def table_b(seeds: int, requests: int) -> Iterator[str]:
 JSQ = {0.7: "1.29/.82/7.4/13.7", 0.9: "1.83/1.23/9.8/17.3"}
 
 
-def row_b(title: str, scenario: Scenario, of: Make, seeds: int, requests: int, expected: str) -> str:
-    sized = Scenario(scenario.servers, scenario.balancers, scenario.load, requests=requests, warm_up=requests // 10)
+def row_b(title: str, scenario: FarmScenario, of: ChooserFactory, seeds: int, requests: int, expected: str) -> str:
+    sized = FarmScenario(scenario.servers, scenario.balancers, scenario.load, requests=requests, warm_up=requests // 10)
     found, results = over_seeds(sized, of, seeds)
     fast = mean([mean(result.utilisation[:15]) for result in results])
     slow = mean([mean(result.utilisation[15:]) for result in results])
@@ -101,7 +101,7 @@ def table_d(seeds: int, requests: int) -> Iterator[str]:
     yield "| balancers | p2c, local counts | least_request, local counts | prequal | expected p2c/least request |"
     yield "|---|---|---|---|---|"
     for balancers, expected in EXPECTED_D.items():
-        scenario = Scenario(unequal_servers(), balancers, requests=requests, warm_up=requests // 10)
+        scenario = FarmScenario(unequal_servers(), balancers, requests=requests, warm_up=requests // 10)
         found = [over_seeds(scenario, policy(name), seeds)[0].p99 for name in ("p2c", "least_request", "prequal")]
         yield f"| {balancers} | " + " | ".join(str(estimate) for estimate in found) + f" | {expected} |"
 
@@ -113,7 +113,7 @@ def table_supermarket(seeds: int, requests: int) -> Iterator[str]:
     for load in (0.5, 0.7, 0.8, 0.9, 0.95, 0.99):
         for d in (1, 2, 3):
             means = [supermarket_mean(load, d, seed, requests) for seed in range(seeds)]
-            found, expected = over_runs(means), theory(load, d)
+            found, expected = replication_estimate(means), theory(load, d)
             yield f"| {load} | {d} | {found} | {expected:.4f} | {100.0 * (found.value / expected - 1.0):+.2f} % |"
     yield ""
 
@@ -138,8 +138,8 @@ def table_kernel(seeds: int, requests: int) -> Iterator[str]:
     yield "|---|---|---|"
     yield measured_row("bare events that plan the next one", bare_events)
     yield measured_row("M/M/1, first come first served", partial(queue_events, FifoStation))
-    yield measured_row("M/M/1, processor sharing", partial(queue_events, SharingStation))
-    scenario = Scenario(unequal_servers(), 10, requests=requests, warm_up=requests // 10)
+    yield measured_row("M/M/1, processor sharing", partial(queue_events, ProcessorSharingStation))
+    scenario = FarmScenario(unequal_servers(), 10, requests=requests, warm_up=requests // 10)
     for name in ("random", "p2c", "least_request", "prequal"):
         yield measured_row(f"farm B under {name}", partial(farm_events, scenario, name))
 
@@ -163,15 +163,15 @@ def bare_events(count: int = 1_000_000) -> int:
     return kernel.run()
 
 
-def farm_events(scenario: Scenario, name: str) -> int:
+def farm_events(scenario: FarmScenario, name: str) -> int:
     return run(scenario, policy(name), streams(1)).events
 
 
-def queue_events(kind: type[FifoStation] | type[SharingStation], jobs: int = 400_000) -> int:
+def queue_events(kind: type[FifoStation] | type[ProcessorSharingStation], jobs: int = 400_000) -> int:
     kernel = Kernel()
     station = kind(kernel, lambda _: None)
     draw = exponential(1.0).sampler(random.Random("works"))
-    feed(kernel, islice(poisson(0.8, random.Random("arrivals")), jobs), lambda _: station.arrive(draw()))
+    schedule_arrivals(kernel, islice(poisson(0.8, random.Random("arrivals")), jobs), lambda _: station.arrive(draw()))
     return kernel.run()
 
 

@@ -50,7 +50,7 @@ class Steps:
     def __init__(self, stores: Stores, count: int) -> None:
         self.stores, self.node, self.count = stores, stores[1], count
         self.rows: list[tuple[str, ...]] = []
-        eventually("it stores", stores.is_whole)
+        eventually("it stores", stores.is_recovered)
         self.empty = [process.memory_info().rss for process in self.processes()]
 
     def processes(self) -> list[psutil.Process]:
@@ -62,7 +62,7 @@ class Steps:
         ask, node = self.stores.ask, self.node
         is_served = lambda: ask(1, "GET", path_of(self.count - 1), "OPEN") == (200, BODY)
         node.stop()
-        self.step("start without files", node.start, self.stores.is_whole)
+        self.step("start without files", node.start, self.stores.is_recovered)
         self.step("create them", lambda: run(lambda: fill(node.ports.zookeeper + WEBHDFS, self.count)), is_served)
         self.step("served after SIGKILL of the data process", self.processes()[1].kill, is_served)
         self.step("fsck", lambda: None, lambda: json.loads(ask(1, "GET", "/", "FSCK")[1])["Fsck"]["files"] == self.count)

@@ -16,9 +16,9 @@ from collections.abc import Iterator
 
 from loggos.base.ids import NodeId, SessionId, Stamps
 from loggos.coordination.commands import encode_attach, encode_requests
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.zookeeper import codec
-from loggos.host.loop import settle_garbage
+from loggos.host.loop import freeze_gc
 from loggos.node.levels import NEWEST_LEVEL
 
 VALUE = b"v" * 100
@@ -44,7 +44,7 @@ class Bench:
     """A machine with one session, and the numbers its commands need."""
 
     def __init__(self) -> None:
-        self.machine = CoordinationMachine()
+        self.machine = CoordinationStateMachine()
         self.index, self.sequence = 1, 1
         command = encode_attach(SessionId(0), NodeId(1), 1, 10_000, b"p" * 16, "127.0.0.1")
         attached = self.machine.apply(1, Stamps(1, 1, NEWEST_LEVEL), command, True).attached
@@ -107,9 +107,9 @@ def slice_times(chunks: Iterator[bytes]) -> tuple[list[bytes], list[float]]:
         slices.append(chunk)
 
 
-def step_times(machine: CoordinationMachine, slices: list[bytes]) -> list[float]:
+def step_times(machine: CoordinationStateMachine, slices: list[bytes]) -> list[float]:
     """Seconds of each step of a restore, the last one among them that puts the state in its place."""
-    steps = machine.restoring(slices)
+    steps = machine.restore_steps(slices)
     times: list[float] = []
     while True:
         began = time.process_time()
@@ -151,8 +151,8 @@ def measure_snapshot(nodes: int) -> None:
     began = time.process_time()
     digest = bench.machine.digest()
     print(f"digest: {time.process_time() - began:.2f} s")
-    other = CoordinationMachine()
-    settle_garbage()  # as a node does
+    other = CoordinationStateMachine()
+    freeze_gc()  # as a node does
     times = step_times(other, slices)
     print(f"restore: {sum(times):.2f} s in {len(times)} steps; longest step {max(times) * 1e3:.2f} ms")
     assert other.digest() == digest

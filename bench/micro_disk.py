@@ -27,7 +27,7 @@ Figures = tuple[float, float, float]
 
 
 class SeparateCalls(SystemCalls):
-    can_join = False
+    has_write_sync = False
 
 
 WAYS: dict[str, type[SystemCalls]] = {"two calls": SeparateCalls, "one call": SystemCalls}

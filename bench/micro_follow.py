@@ -22,17 +22,17 @@ from typing import Any
 from micro_apply import grow
 
 from loggos.base.ids import NodeId
-from loggos.coordination.binding import Codes
-from loggos.coordination.machine import CoordinationMachine
-from loggos.host.loop import run, settle_garbage
-from loggos.host.world import HostWorld
+from loggos.coordination.binding import ResultCodesCodec
+from loggos.coordination.machine import CoordinationStateMachine
+from loggos.host.loop import run, freeze_gc
+from loggos.host.world import HostEnvironment
 from loggos.node.config import NodeConfig, Ports
-from loggos.node.member import CellMember
+from loggos.node.member import ClusterMember
 from loggos.node.remote.client import RemoteLog
-from loggos.node.remote.mirror import Followed, MachineMirror
+from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from loggos.node.remote.server import LogServer
 
-MACHINE = CoordinationMachine.ID
+MACHINE = CoordinationStateMachine.ID
 
 
 def silent(event: str, **fields: Any) -> None: ...
@@ -41,11 +41,11 @@ def silent(event: str, **fields: Any) -> None: ...
 async def follow(path: str) -> None:
     """Prints the seconds until the state is here and the longest turn of this process."""
     with tempfile.TemporaryDirectory() as directory:
-        machine, turns = CoordinationMachine(), Turns()
-        settle_garbage()  # as a node does
-        followed = {MACHINE: Followed(Codes(), MachineMirror(machine))}
-        world = HostWorld(directory)
-        log = RemoteLog(world, path, followed, cell="bench", node=NodeId(1), name="bench", log=silent, fatal=sys.exit)
+        machine, turns = CoordinationStateMachine(), Turns()
+        freeze_gc()  # as a node does
+        followed = {MACHINE: FollowedMachine(ResultCodesCodec(), StateMachineMirror(machine))}
+        world = HostEnvironment(directory)
+        log = RemoteLog(world, path, followed, cluster="bench", node=NodeId(1), name="bench", log=silent, fatal=sys.exit)
         began, used = time.monotonic(), time.process_time()
         await log.start()
         print(time.monotonic() - began, time.process_time() - used, turns.longest_s, len(machine.tree.nodes), flush=True)
@@ -68,17 +68,17 @@ class Turns:
 async def serve(nodes: int) -> None:
     machine = grow(nodes).machine
     size_bytes = sum(map(len, machine.snapshot()))
-    settle_garbage()
+    freeze_gc()
     with tempfile.TemporaryDirectory() as directory:
-        world, place = HostWorld(Path(directory) / "data"), str(Path(directory) / "log.sock")
+        world, place = HostEnvironment(Path(directory) / "data"), str(Path(directory) / "log.sock")
         with socket.create_server(("127.0.0.1", 0)) as free:
             port: int = free.getsockname()[1]
         voters = {"1": f"127.0.0.1:{port}"}
         config = NodeConfig(id=1, voters=voters, data=directory, cell="bench", ports=Ports(peer=port), insecure=True)
-        member = CellMember(config, world, lambda: [machine], silent, sys.exit)
+        member = ClusterMember(config, world, lambda: [machine], silent, sys.exit)
         servers: list[LogServer] = []
-        codecs = {MACHINE: Codes()}
-        attach = lambda replica: servers.append(LogServer(world, replica, [MACHINE], codecs, cell="bench", log=silent))
+        codecs = {MACHINE: ResultCodesCodec()}
+        attach = lambda replica: servers.append(LogServer(world, replica, [MACHINE], codecs, cluster="bench", log=silent))
         await member.start(attach)
         await servers[0].start(place)
         turns, used = Turns(), time.process_time()

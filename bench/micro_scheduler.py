@@ -17,8 +17,8 @@ import time
 
 from loggos.fleet.scheduler import scores
 from loggos.fleet.scheduler.events import Event, JobSubmitted, NodeJoined, TaskEnded
-from loggos.fleet.scheduler.scheduler import Policy, Scheduler
-from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, Queue, Request, TaskId
+from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
+from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, Queue, ResourceRequest, TaskId
 
 QUEUES = [Queue("a", 4), Queue("b", 2), Queue("c"), Queue("d")]
 ZONES = ("x", "y", "z")
@@ -35,15 +35,15 @@ def nodes(count: int) -> list[Event]:
     return found
 
 
-def shapes(dice: random.Random) -> list[tuple[Request, tuple[Constraint, ...]]]:
+def shapes(dice: random.Random) -> list[tuple[ResourceRequest, tuple[Constraint, ...]]]:
     """40 of them."""
-    found: list[tuple[Request, tuple[Constraint, ...]]] = []
+    found: list[tuple[ResourceRequest, tuple[Constraint, ...]]] = []
     for number in range(40):
         amounts = {"cpu_milli": 500 * dice.randrange(2, 18), "memory_mib": 1_024 * dice.randrange(2, 33)}
         kind = number % 4
         gpus, milli = ((0, 1_000), (1, dice.choice((200, 350, 500, 650))), (1, 1_000), (dice.choice((0, 0, 0, 2)), 1_000))[kind]
         zone = (Constraint("zone", Match.IS, (ZONES[number % 3],)),) if number % 5 == 0 else ()
-        found.append((Request(amounts, gpus, milli), zone))
+        found.append((ResourceRequest(amounts, gpus, milli), zone))
     return found
 
 
@@ -60,13 +60,13 @@ def jobs(tasks: int) -> list[Job]:
 
 def all_at_once(score: str, new: list[Event], wanted: list[Job]) -> tuple[Scheduler, int, float]:
     """The scheduler after one round, the tasks that it placed, and the seconds it took."""
-    scheduler = Scheduler(Policy(score), QUEUES)
+    scheduler = Scheduler(SchedulingPolicy(score), QUEUES)
     scheduler.step(new, 0.0)
     gc.collect()
     began = time.process_time()
     plan = scheduler.step(map(JobSubmitted, wanted), 1.0)
     took = time.process_time() - began
-    for bin_ in scheduler.fleet.present():
+    for bin_ in scheduler.fleet.nodes():
         assert min((*bin_.free.amounts, *bin_.free.devices)) >= 0
     return scheduler, len(plan.placed), took
 

@@ -22,7 +22,7 @@ from loggos.app.build import Node, start_node
 from loggos.base.errors import StorageError
 from loggos.base.ports import Buffer, ProtocolFactory
 from loggos.coordination.zookeeper import codec
-from loggos.host.loop import run, settle_garbage
+from loggos.host.loop import run, freeze_gc
 from loggos.host.world import HostClock, HostEntropy
 from loggos.node.config import NodeConfig, Ports
 
@@ -294,12 +294,12 @@ async def measure(clients: int, rounds: int, writes: int) -> None:
         nodes.append(await start_node(config, worlds[number - 1], lambda *_, **__: None, fatal))
 
     await asyncio.gather(*(begin(number) for number in (1, 2, 3)))
-    await until(lambda: all(node.serves for node in nodes))
+    await until(lambda: all(node.is_serving for node in nodes))
     crowd = Crowd(clients)
     for number in range(clients):
         await network.connect(HOST, 201 + number % 3, lambda number=number: Writer(b"/c%04d" % number, crowd))  # type: ignore[misc]
     await crowd.wait()
-    settle_garbage()
+    freeze_gc()
     await crowd.run(writes)
     best = (1e9, 0.0)
     for _ in range(rounds):

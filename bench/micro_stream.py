@@ -24,18 +24,18 @@ from crc32c import crc32c
 from micro_slot import HOST, MemoryNetwork, MemoryWorld, Pipe
 
 from loggos.app.streaming import Section
-from loggos.base.events import PartLive
+from loggos.base.events import RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.machine import Command, Outcome
-from loggos.host.loop import run, settle_garbage
+from loggos.host.loop import run, freeze_gc
 from loggos.node.config import NodeConfig, Ports
-from loggos.node.members.machine import Address, MembersMachine, Part, State
+from loggos.node.members.machine import Address, MembersStateMachine, Registration, RegistrationState
 from loggos.streams.broker import REPLICAS, Broker
 from loggos.streams.kafka.codec import writer
-from loggos.streams.kafka.door import Door
+from loggos.streams.kafka.door import KafkaServer
 from loggos.streams.log.batch import HEADER
 from loggos.streams.machine import StreamsMachine
-from loggos.streams.topics.planning import Wanted
+from loggos.streams.topics.planning import TopicSpec
 
 STAMPS = Stamps(0, 0, 4)
 BROKERS = (1, 2, 3)
@@ -51,7 +51,7 @@ class BufferedPipe(Pipe):
             return
         written, self._written = self._written, []
         data = memoryview(written[0] if len(written) == 1 else b"".join(written))
-        while data and not self.other._closing:
+        while data and not self.other._markers:
             buffer = protocol.get_buffer(len(data))
             size = min(len(buffer), len(data))
             buffer[:size] = data[:size]
@@ -77,7 +77,7 @@ class Cell:
     """The log, as a machine that all brokers share: a command is applied at once, and told in the next turn."""
 
     def __init__(self) -> None:
-        self.machine, self.members = StreamsMachine(), MembersMachine()
+        self.machine, self.members = StreamsMachine(), MembersStateMachine()
         self.brokers: list[Broker] = []
         self.index = 0
 
@@ -90,7 +90,7 @@ class Cell:
         keys = list(self.machine.topics.partitions.keys())  # a watch is for one follower, and here are three
         answer(outcome)
         for broker in self.brokers:
-            broker._look_at(keys)
+            broker._reconcile(keys)
 
     def read_barrier(self, done: Callable[[Index], None]) -> None:
         asyncio.get_running_loop().call_soon(done, Index(self.index))
@@ -115,14 +115,14 @@ class Cell:
 async def start(cell: Cell, network: MemoryNetwork) -> None:
     for node in BROKERS:
         addresses = (Address("kafka", f"{HOST}:{100 + node}"), Address(REPLICAS, f"{HOST}:{200 + node}"))
-        cell.members.parts.put(Part(node, "data", node, node, 1, State.LIVE, addresses=addresses))
-        cell.machine.topics.hear(PartLive(node, "data", node, node))
+        cell.members.registrations.put(Registration(node, "data", node, node, 1, RegistrationState.LIVE, addresses=addresses))
+        cell.machine.topics.hear(RegistrationLive(node, "data", node, node))
     for node in BROKERS:
         broker = Broker(cell.site(node, network))
         cell.brokers.append(broker)
         await broker.open()
-        await network.listen(HOST, 100 + node, Door(broker).connection)
-        await network.listen(HOST, 200 + node, broker.following)
+        await network.listen(HOST, 100 + node, KafkaServer(broker).connection)
+        await network.listen(HOST, 200 + node, broker.accept_leader)
 
 
 def batch(records: int, size: int) -> bytes:
@@ -182,7 +182,7 @@ def produce_frame(partition: int, records: bytes) -> bytes:
 async def measure(options: argparse.Namespace) -> None:
     cell, network, crowd = Cell(), BufferedNetwork(), Crowd()
     await start(cell, network)
-    await cell.brokers[0].create_topic(Wanted("t", options.partitions, 3))
+    await cell.brokers[0].create_topic(TopicSpec("t", options.partitions, 3))
     rows = {row.number: row.leader for row in cell.machine.topics.partitions}
     records = batch(options.records, options.size)
     for number in range(options.connections):
@@ -192,7 +192,7 @@ async def measure(options: argparse.Namespace) -> None:
         crowd.producers.append(producer)
     await asyncio.sleep(0.2)
     await crowd.run(options.batches)
-    settle_garbage()
+    freeze_gc()
     best = 1e9
     profile = cProfile.Profile()
     for _ in range(options.rounds):

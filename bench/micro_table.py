@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, TableMachine
+from loggos.base.machine import Command, TableStateMachine
 from loggos.base.table import Record, Table
-from loggos.host.loop import settle_garbage
+from loggos.host.loop import freeze_gc
 
 SAMPLE = 200_000
 
@@ -35,7 +35,7 @@ class Lead(Command, tag=1):
     leader: int
 
 
-class Partitions(TableMachine):
+class Partitions(TableStateMachine):
     ID = 99
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ def stepped(name: str, count: int, steps: Iterator[Any]) -> list[Any]:
 
 
 def measure(rows: int) -> None:
-    settle_garbage()
+    freeze_gc()
     before_mb, machine = resident_mb(), Partitions()
     table, some = machine.partitions, [random.randrange(rows) for _ in range(SAMPLE)]
     commands = [Lead(number, 5).encoded() for number in some]
@@ -98,8 +98,8 @@ def measure(rows: int) -> None:
     next(walk)
     timed("changed beside a snapshot", SAMPLE, apply_all)
     other = Partitions()
-    stepped("restore", rows, other.restoring(chunks))[-1]()
-    stepped("digest", rows, machine.digesting())
+    stepped("restore", rows, other.restore_steps(chunks))[-1]()
+    stepped("digest", rows, machine.digest_steps())
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from tests.chaos.streams.brokers import Brokers
 from tests.interop.cluster import eventually
 
 from loggos.app.bench import probe, report
-from loggos.app.processes import forget_peak, peak_bytes
+from loggos.app.processes import reset_peak, peak_bytes
 
 TOPIC, RECORD_BYTES, KEYS, SEGMENT_BYTES, DEADLINE_S = "much", 16_384, 4, 2 << 20, 900
 COLUMNS = ("step", "seconds", "peak MB of the data process", "open files", "segments", "GB on disk")
@@ -56,7 +56,7 @@ class Steps:
         took_s, process, sizes = time.monotonic() - began, self.brokers.data_process(1), self.sizes()
         held = f"{peak_bytes(process) / 1e6:.0f}", str(process.num_fds()), str(len(sizes)), f"{sum(sizes) / 1e9:.1f}"
         self.rows.append((name, f"{took_s:.1f}", *held))
-        forget_peak(process)
+        reset_peak(process)
 
     def fill(self, size: int) -> None:
         failed, value = list[object](), os.urandom(RECORD_BYTES)

@@ -13,16 +13,16 @@ from typing import Any
 from kazoo.client import ENVI_VERSION
 
 import loggos
-from loggos.app.build import Node, Parts
+from loggos.app.build import Node, Components
 from loggos.app.coordinating import service_options
 from loggos.app.facts import members_text
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
 from loggos.base.ids import NodeId
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.node.config import NodeConfig
 from loggos.node.levels import NO_LEVEL
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import until
 
 PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
@@ -83,8 +83,8 @@ def test_the_version_is_the_package_s() -> None:
 
 
 def test_a_node_makes_a_digest_of_its_whole_state_when_asked_and_tells_it() -> None:
-    with SimWorld(3) as world:
-        cluster = SimCluster(world, 3, Parts(), LogRecorder(world.loop.time))
+    with SimEnvironment(3) as world:
+        cluster = SimCluster(world, 3, Components(), LogRecorder(world.loop.time))
 
         async def play() -> None:
             for host in cluster.hosts:
@@ -110,16 +110,16 @@ def test_a_node_makes_a_digest_of_its_whole_state_when_asked_and_tells_it() -> N
         world.run(play(), limit_s=60)
 
 
-def _asked(node: Node, answer: list[dict[str, Any]]) -> Callable[[World], Coroutine[Any, Any, None]]:
-    async def main(ports: World) -> None:
+def _asked(node: Node, answer: list[dict[str, Any]]) -> Callable[[Environment], Coroutine[Any, Any, None]]:
+    async def main(ports: Environment) -> None:
         answer.append(node.scrub())
 
     return main
 
 
 def test_a_node_that_starts_has_no_digest_to_tell() -> None:
-    with SimWorld(3) as world:
-        cluster = SimCluster(world, 3, Parts(), LogRecorder(world.loop.time))
+    with SimEnvironment(3) as world:
+        cluster = SimCluster(world, 3, Components(), LogRecorder(world.loop.time))
 
         async def play() -> None:
             cluster.start(cluster.hosts[0])  # it waits for the other founding voters

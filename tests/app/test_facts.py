@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from loggos.app.facts import monitored
+from loggos.app.facts import extra_monitor_values
 from loggos.base.limits import WINDOW_SLOTS
 from loggos.node.config import NodeConfig
 
@@ -29,7 +29,7 @@ def replica(leader: int, chosen: dict[int, int], up: tuple[int, ...]) -> Any:
 
 def said(replica: Any, descriptors: tuple[int, int] | None = None) -> dict[str, object]:
     world: Any = SimpleNamespace(descriptors=lambda: descriptors)
-    return monitored(CONFIG, world, replica)
+    return extra_monitor_values(CONFIG, world, replica)
 
 
 def test_a_leader_says_who_follows_it_and_who_is_as_far_as_it_is() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from loggos.app import kafka_admin
 from loggos.streams.errors import Code
-from loggos.streams.kafka.caller import Caller, Kafka, KafkaFailure
+from loggos.streams.kafka.caller import BrokerConnection, Kafka, KafkaFailure
 from loggos.streams.kafka.schema import messages
 
 END = 5
@@ -68,7 +68,7 @@ def test_a_reset_changes_nothing_while_a_partition_has_no_leader() -> None:
     assert kafka.committed == {}
 
 
-class CallerOfKafka44(Caller):
+class CallerOfKafka44(BrokerConnection):
     """A connection to a broker that offers version 10 of every request. A request returns the version that was chosen."""
 
     def __init__(self) -> None:
@@ -90,11 +90,11 @@ class KafkaWithHungBroker(Kafka):
         super().__init__("hung:1,healthy:1")
         self.timeouts = 0
 
-    def _at(self, address: tuple[str, int]) -> Any:
+    def _connect(self, address: tuple[str, int]) -> Any:
         if address[0] == "hung":
             self.timeouts += 1
             raise KafkaFailure("timed out")
-        return self._callers.setdefault(address, Fields())
+        return self._connections.setdefault(address, Fields())
 
 
 def test_a_hung_bootstrap_server_is_awaited_only_once() -> None:

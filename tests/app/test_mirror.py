@@ -16,7 +16,7 @@ from uuid import uuid4
 import pytest
 
 from loggos.app.processes import child_environment
-from loggos.base.limits import MIRROR_RECORDS_TOGETHER
+from loggos.base.limits import MIRROR_TRANSACTION_RECORDS
 from loggos.testing import start_cluster
 from tests.chaos.releases import released
 from tests.skip_ledger import has_released_commit
@@ -27,7 +27,7 @@ from confluent_kafka.admin import AdminClient  # noqa: E402
 
 from loggos.app import kafka_admin  # noqa: E402
 from loggos.app.mirror import PAIRS, Done, Mirror, Pair, counterpart, settings  # noqa: E402
-from loggos.app.mirror.cluster import Cluster, Topic  # noqa: E402
+from loggos.app.mirror.cluster import MirrorCluster, TopicSnapshot  # noqa: E402
 from loggos.streams.kafka.caller import Kafka, KafkaFailure  # noqa: E402
 from loggos.streams.topics.settings import KNOWN  # noqa: E402
 
@@ -39,8 +39,8 @@ def test_a_group_resumes_at_the_same_record_or_before_it() -> None:
     assert [counterpart(restarted, "t", 0, offset) for offset in (0, 100, 104)] == [7, 7, 11]
 
 
-def described(values: dict[str, str]) -> Topic:
-    return Topic("t", "", [0], [0], {**{name: known.default for name, known in KNOWN.items()}, **values}, {})
+def described(values: dict[str, str]) -> TopicSnapshot:
+    return TopicSnapshot("t", "", [0], [0], {**{name: known.default for name, known in KNOWN.items()}, **values}, {})
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def described(values: dict[str, str]) -> Topic:
     ],
 )
 def test_the_target_keeps_what_the_source_keeps(source: dict[str, str], target: dict[str, str], needed: dict[str, str]) -> None:
-    assert settings.needed(described(source), described(target)) == needed
+    assert settings.required_changes(described(source), described(target)) == needed
 
 
 @dataclass
@@ -70,12 +70,12 @@ class Side:
     name: str
 
     def create(self, partitions: int = 1, overrides: dict[str, str] | None = None) -> None:
-        with Cluster(self.servers, "test") as cluster:
+        with MirrorCluster(self.servers, "test") as cluster:
             kafka_admin.create(cluster.admin, self.name, partitions, 1, overrides or {})
             cluster.await_topic(self.name)
 
     def alter(self, partitions: int = 0, overrides: dict[str, str] | None = None) -> None:
-        with Cluster(self.servers, "test") as cluster:
+        with MirrorCluster(self.servers, "test") as cluster:
             kafka_admin.alter(cluster.admin, self.name, partitions, overrides or {}, ())
             wanted = (overrides or {}).items()
             cluster.await_topic(self.name, lambda topic: len(topic.ends) >= partitions and wanted <= topic.overrides.items())
@@ -84,8 +84,8 @@ class Side:
         with Kafka(self.servers) as kafka:
             kafka_admin.drop(kafka, self.name)
 
-    def describe(self) -> Topic:
-        with Cluster(self.servers, "test") as cluster:
+    def describe(self) -> TopicSnapshot:
+        with MirrorCluster(self.servers, "test") as cluster:
             return cluster.topic(self.name)
 
     def producer(self, more: dict[str, Any] | None = None) -> Any:
@@ -212,7 +212,7 @@ def test_progress_outlives_the_offsets_of_the_mirrors_group(copied: Link) -> Non
 def test_connections_that_idled_during_a_long_copy_are_renewed(link: Link) -> None:
     link.source.create()
     now_s = [0.0]
-    with Cluster(link.source.servers, "test", lambda: now_s[0]) as cluster:
+    with MirrorCluster(link.source.servers, "test", lambda: now_s[0]) as cluster:
         cluster.admin.any().close()
         now_s[0] = 600.0
         assert kafka_admin.topic(cluster.admin, link.source.name)["partitions"][0]["end"] == 0
@@ -222,7 +222,7 @@ def test_connections_that_idled_during_a_long_copy_are_renewed(link: Link) -> No
 @pytest.mark.process
 def test_a_request_is_repeated_after_its_connection_broke(link: Link) -> None:
     link.source.create()
-    with Cluster(link.source.servers, "test") as cluster:
+    with MirrorCluster(link.source.servers, "test") as cluster:
         cluster.admin.any().close()
         topic = cluster.topic(link.source.name)
         cluster.admin.any().close()
@@ -233,7 +233,7 @@ def test_a_request_is_repeated_after_its_connection_broke(link: Link) -> None:
 @pytest.mark.process
 def test_a_copy_survives_a_restart_of_the_target(link: Link) -> None:
     link.source.create()
-    values = [b"%d" % number for number in range(MIRROR_RECORDS_TOGETHER + 1)]
+    values = [b"%d" % number for number in range(MIRROR_TRANSACTION_RECORDS + 1)]
     link.source.put(*values)
     with start_cluster(1, kafka=True) as target:
 

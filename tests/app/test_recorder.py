@@ -6,14 +6,14 @@ from loggos.app.simulation.recorder import LogRecorder, recording_registry
 from loggos.base.ids import Index, NodeId, Slot
 from loggos.check.history import Request
 from loggos.coordination.commands import ReapItem, encode_reap
-from loggos.node.registry import Registry
+from loggos.node.registry import StateMachineRegistry
 from tests.coordination.kit import Driver, create, create_container, delete
 from tests.node.test_plain_way import ME, OTHER, GeneralRegistry, Told, registry_with, sets
 
 WITNESS = 3
 
 
-def recorded(kind: type[Registry], origins: tuple[NodeId, ...]) -> tuple[LogRecorder, list[int], Registry]:
+def recorded(kind: type[StateMachineRegistry], origins: tuple[NodeId, ...]) -> tuple[LogRecorder, list[int], StateMachineRegistry]:
     recorder = LogRecorder(lambda: 1.0)
     owing: list[int] = []
     recorder.on_answer = owing.append
@@ -25,7 +25,7 @@ def recorded(kind: type[Registry], origins: tuple[NodeId, ...]) -> tuple[LogReco
 
 def test_the_log_and_who_owes_an_answer_are_those_of_the_general_way() -> None:
     origins = (OTHER, ME, OTHER, ME, ME)
-    plain, owes, registry = recorded(Registry, origins)
+    plain, owes, registry = recorded(StateMachineRegistry, origins)
     general, expected, twin = recorded(GeneralRegistry, origins)
     assert plain.log == general.log and plain.last == general.last == registry.index == twin.index == 7
     assert plain.recent == general.recent and not plain.differences
@@ -36,7 +36,7 @@ def test_only_the_node_that_applies_first_owes_an_answer() -> None:
     recorder = LogRecorder(lambda: 1.0)
     owing: list[int] = []
     recorder.on_answer = owing.append
-    (first, session), (second, _) = [registry_with(Told(), recording_registry(Registry, node, recorder)) for node in (1, 2)]
+    (first, session), (second, _) = [registry_with(Told(), recording_registry(StateMachineRegistry, node, recorder)) for node in (1, 2)]
     owing.clear()
     for registry in (first, second):
         registry.apply(Slot(3), sets(session, ME))
@@ -45,7 +45,7 @@ def test_only_the_node_that_applies_first_owes_an_answer() -> None:
 
 def test_a_node_that_applied_something_else_is_noticed() -> None:
     recorder = LogRecorder(lambda: 1.0)
-    (first, session), (second, _) = [registry_with(Told(), recording_registry(Registry, node, recorder)) for node in (1, 2)]
+    (first, session), (second, _) = [registry_with(Told(), recording_registry(StateMachineRegistry, node, recorder)) for node in (1, 2)]
     first.apply(Slot(3), sets(session, ME))
     batch = sets(session, ME)
     second.apply(Slot(3), batch[:-5] + b"9" + batch[-4:])  # another value

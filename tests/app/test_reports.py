@@ -31,7 +31,7 @@ def test_a_pipe_is_a_place_for_a_report() -> None:
     reads, writes = os.pipe()
     try:
         report = Path(f"/dev/fd/{writes}")
-        check_report_path(report, may=lambda path, mode: path == str(report))
+        check_report_path(report, can_access=lambda path, mode: path == str(report))
         write_report(report, "text")
         assert os.read(reads, 10) == b"text"
     finally:
@@ -55,11 +55,11 @@ def test_names_that_the_file_system_does_not_take(tmp_path: Path) -> None:
 def test_without_permission_the_file_or_else_its_directory_is_named(tmp_path: Path) -> None:
     report = tmp_path / "report.html"
     with pytest.raises(ConfigError, match=f"you may not write to {tmp_path}: change its permissions"):
-        check_report_path(report, may=lambda path, mode: False)
+        check_report_path(report, can_access=lambda path, mode: False)
     report.touch()
     with pytest.raises(ConfigError, match=f"you may not write to {report}: change its permissions"):
-        check_report_path(report, may=lambda path, mode: False)
-    check_report_path(report, may=lambda path, mode: path == str(report))  # the file is enough
+        check_report_path(report, can_access=lambda path, mode: False)
+    check_report_path(report, can_access=lambda path, mode: path == str(report))  # the file is enough
 
 
 def test_what_fails_only_when_written_is_one_line_too(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.balance.balancer import Balancer, Refusal
+from loggos.balance.balancer import Balancer, SendRejection
 from loggos.balance.filters.breakers import Breakers
 from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.filters.slow_start import SlowStart
@@ -66,7 +66,7 @@ def send(balancer: Balancer, now_s: float, ok: bool | None = True, latency_s: fl
 
 
 def names(balancer: Balancer, now_s: float) -> list[str]:
-    return [endpoint.name for part in balancer.parts(now_s) for endpoint in part.endpoints]
+    return [endpoint.name for part in balancer.splits(now_s) for endpoint in part.endpoints]
 
 
 def test_the_view_is_the_same_object_until_something_changes() -> None:
@@ -76,11 +76,11 @@ def test_the_view_is_the_same_object_until_something_changes() -> None:
     for second in range(5):  # the outlier filter is asked each second, and says the same
         send(balancer, float(second))
     assert all(view is policy.views[0] for view in policy.views)
-    balancer.mark("s0", False)
+    balancer.set_health("s0", False)
     send(balancer, 5.0)
     assert policy.views[-1] is not policy.views[0]
     assert names(balancer, 5.0) == ["s1", "s2", "s3"]
-    balancer.mark("s0", False)  # no news
+    balancer.set_health("s0", False)  # no news
     send(balancer, 5.0)
     assert policy.views[-1] is policy.views[-2]
 
@@ -90,7 +90,7 @@ def test_health_is_ignored_in_panic_but_an_open_breaker_is_not() -> None:
     balancer = Balancer(Recording(), Random(1), panic_below=0.5, breakers=breakers)
     balancer.update(servers(4), 0.0)
     for name in ("s0", "s1", "s2"):
-        balancer.mark(name, False)
+        balancer.set_health(name, False)
     assert names(balancer, 0.0) == ["s0", "s1", "s2", "s3"]
     assert balancer.panicking
     assert send(balancer, 0.0, ok=False) == "s0"
@@ -143,7 +143,7 @@ def test_requests_stay_in_their_zone_and_spill_by_share() -> None:
     balancer.update(everyone, 0.0)
     assert {everyone[int(send(balancer, 0.0)[1:])].zone for _ in range(50)} == {"a"}
     for endpoint in [one for one in everyone if one.zone == "a"][:2]:
-        balancer.mark(endpoint.name, False)
+        balancer.set_health(endpoint.name, False)
     counts = Counter(send(balancer, 1.0) for _ in range(6_000))
     by_zone = Counter({zone: sum(counts[one.name] for one in everyone if one.zone == zone) for zone in "abc"})
     assert by_zone["a"] == pytest.approx(3_600, abs=150)  # 2 of 10 servers for a third of the clients
@@ -180,19 +180,19 @@ def test_requests_over_the_limit_or_too_late_are_refused() -> None:
     for _ in range(2):
         balancer.started("s0", 0.0)
     assert balancer.in_flight == 2
-    assert balancer.may_send(0.0) is Refusal.OVER_LIMIT
+    assert balancer.may_send(0.0) is SendRejection.OVER_LIMIT
     for latency_s in (0.5, 0.9):
         balancer.finished("s0", 0.5, latency_s, True)
     assert balancer.may_send(0.5, Deadline.after(0.5, 0.5)) is None
-    assert balancer.may_send(0.5, Deadline.after(0.5, 0.4)) is Refusal.TOO_LATE  # half of the answers take 0.5
-    assert balancer.may_send(2.0, Deadline.after(0.5, 1.0)) is Refusal.TOO_LATE
+    assert balancer.may_send(0.5, Deadline.after(0.5, 0.4)) is SendRejection.TOO_LATE  # half of the answers take 0.5
+    assert balancer.may_send(2.0, Deadline.after(0.5, 1.0)) is SendRejection.TOO_LATE
 
 
 def test_retries_come_out_of_the_budget_of_first_requests() -> None:
     balancer = Balancer(Recording(), Random(1), retries=RetryBudget(share=0.5, per_s_min=0.0))
     balancer.update(servers(2), 0.0)
     for again in (False, False, False, False, True, True):
-        balancer.started("s0", 0.0, again=again)
+        balancer.started("s0", 0.0, is_repeat=again)
     assert [balancer.may_retry(0.0) for _ in range(3)] == [True, True, False]
     assert not Balancer(Recording(), Random(1)).may_retry(0.0)
 
@@ -298,7 +298,7 @@ def test_with_everything_on_it_chooses_only_from_its_parts(name: str, events: li
         if what == "members":
             balancer.update(servers(number % 10, "abc"), now_s)
         elif what == "mark":
-            balancer.mark(f"s{number % 9}", number % 2 == 0)
+            balancer.set_health(f"s{number % 9}", number % 2 == 0)
         elif what == "send":
             endpoint = balancer.choose(now_s, b"%d" % number if number % 2 else None)
             assert (endpoint is None) == (not names(balancer, now_s))

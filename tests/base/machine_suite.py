@@ -18,21 +18,21 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InternalError
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Outcome, Outcomes, TableMachine
-from loggos.base.steps import all_steps
+from loggos.base.machine import Outcome, TableOutcomeCodec, TableStateMachine
+from loggos.base.steps import run_steps
 from loggos.node.levels import NEWEST_LEVEL
 
 Commands = st.SearchStrategy[bytes]
-Check = Callable[[type[TableMachine], Commands], None]
+Check = Callable[[type[TableStateMachine], Commands], None]
 
 
 class Driver:
     """Applies commands one after another, as a log would."""
 
-    def __init__(self, kind: type[TableMachine]) -> None:
+    def __init__(self, kind: type[TableStateMachine]) -> None:
         self.kind = kind
         small: Any = type(kind.__name__, (kind,), {"slice_items": 2})
-        self.machine: TableMachine = small()
+        self.machine: TableStateMachine = small()
         self.index = 0
 
     def run(self, command: bytes) -> Outcome:
@@ -45,16 +45,16 @@ class Driver:
     def copy(self, chunks: list[bytes] | None = None) -> Driver:
         """Another one whose machine was restored from a snapshot of this one's."""
         other = Driver(self.kind)
-        all_steps(other.machine.restoring(list(self.machine.snapshot()) if chunks is None else chunks))()
+        run_steps(other.machine.restore_steps(list(self.machine.snapshot()) if chunks is None else chunks))()
         other.index = self.index
         return other
 
 
-def rows_of(machine: TableMachine) -> list[list[Any]]:
+def rows_of(machine: TableStateMachine) -> list[list[Any]]:
     return [list(table) for table in machine.tables]
 
 
-def restored_machines_go_on_alike(kind: type[TableMachine], commands: Commands) -> None:
+def restored_machines_go_on_alike(kind: type[TableStateMachine], commands: Commands) -> None:
     @given(st.lists(commands, max_size=60), st.lists(commands, max_size=20))
     def check(before: list[bytes], after: list[bytes]) -> None:
         driver = Driver(kind)
@@ -68,13 +68,13 @@ def restored_machines_go_on_alike(kind: type[TableMachine], commands: Commands) 
     check()
 
 
-def walks_show_the_state_of_their_start(kind: type[TableMachine], commands: Commands) -> None:
+def walks_show_the_state_of_their_start(kind: type[TableStateMachine], commands: Commands) -> None:
     @given(st.lists(commands, max_size=40), st.lists(commands, max_size=40))
     def check(before: list[bytes], during: list[bytes]) -> None:
         driver = Driver(kind)
         driver.run_all(before)
         digest, rows = driver.machine.digest(), rows_of(driver.machine)
-        snapshot, digesting = driver.machine.snapshot(), driver.machine.digesting()
+        snapshot, digesting = driver.machine.snapshot(), driver.machine.digest_steps()
         chunks = [chunk for chunk in [next(snapshot, None)] if chunk is not None]
         next(digesting)
         found = None
@@ -85,14 +85,14 @@ def walks_show_the_state_of_their_start(kind: type[TableMachine], commands: Comm
                 next(digesting)
             except StopIteration as stop:
                 found = found or stop.value
-        assert (found or all_steps(digesting)) == digest
+        assert (found or run_steps(digesting)) == digest
         other = driver.copy([*chunks, *snapshot])
         assert rows_of(other.machine) == rows and other.machine.digest() == digest
 
     check()
 
 
-def what_is_refused_changes_nothing(kind: type[TableMachine], commands: Commands) -> None:
+def what_is_refused_changes_nothing(kind: type[TableStateMachine], commands: Commands) -> None:
     @given(st.lists(commands | st.binary(max_size=30), max_size=40))
     def check(given_commands: list[bytes]) -> None:
         driver = Driver(kind)
@@ -100,22 +100,22 @@ def what_is_refused_changes_nothing(kind: type[TableMachine], commands: Commands
             before = rows_of(driver.machine)
             outcome = driver.run(command)
             assert len(outcome.codes) == len(outcome.marks) == 1
-            assert outcome.is_done or (outcome.why and rows_of(driver.machine) == before), outcome
+            assert outcome.is_done or (outcome.reason and rows_of(driver.machine) == before), outcome
 
     check()
 
 
-def outcomes_cross_whole(kind: type[TableMachine], commands: Commands) -> None:
+def outcomes_cross_whole(kind: type[TableStateMachine], commands: Commands) -> None:
     @given(st.lists(commands, max_size=20))
     def check(given_commands: list[bytes]) -> None:
-        driver, codec = Driver(kind), Outcomes()
+        driver, codec = Driver(kind), TableOutcomeCodec()
         for outcome in driver.run_all(given_commands):
             assert codec.decode(codec.encode(outcome, True)) == outcome
 
     check()
 
 
-def a_torn_snapshot_changes_nothing(kind: type[TableMachine], commands: Commands) -> None:
+def a_torn_snapshot_changes_nothing(kind: type[TableStateMachine], commands: Commands) -> None:
     @given(st.lists(commands, min_size=5, max_size=40), st.data())
     def check(before: list[bytes], data: st.DataObject) -> None:
         driver, other = Driver(kind), Driver(kind)
@@ -126,16 +126,16 @@ def a_torn_snapshot_changes_nothing(kind: type[TableMachine], commands: Commands
             del chunks[data.draw(st.integers(0, len(chunks) - 1))]
         if chunks:
             with pytest.raises(InternalError, match="snapshot"):
-                all_steps(other.machine.restoring(chunks))
+                run_steps(other.machine.restore_steps(chunks))
         assert other.machine.digest() == digest
 
     check()
 
 
-def it_holds_nothing_at_first(kind: type[TableMachine], commands: Commands) -> None:
+def it_holds_nothing_at_first(kind: type[TableStateMachine], commands: Commands) -> None:
     machine = kind()
     assert machine.ID > 0 and machine.item_count() == 0 and list(machine.snapshot()) == []
-    all_steps(machine.restoring([]))()
+    run_steps(machine.restore_steps([]))()
     assert machine.digest() == kind().digest()
 
 

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from loggos.base.errors import InternalError
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import SNAPSHOT_SLICE_BYTES
-from loggos.base.machine import MALFORMED, REFUSED, Command, Refused, TableMachine
-from loggos.base.steps import all_steps
+from loggos.base.machine import MALFORMED, REJECTED, Command, CommandRejectedError, TableStateMachine
+from loggos.base.steps import run_steps
 from loggos.base.table import Record, Table
 from tests.base.machine_suite import CHECKS, Check, Driver
 
@@ -38,7 +38,7 @@ class Close(Command, tag=3):
     name: str
 
 
-class Bank(TableMachine):
+class Bank(TableStateMachine):
     ID = 77
 
     def __init__(self) -> None:
@@ -48,14 +48,14 @@ class Bank(TableMachine):
 
     def _open(self, command: Open, index: Index, stamps: Stamps) -> int:
         if command.name in self.accounts:
-            raise Refused(f"there is an account {command.name} already")
+            raise CommandRejectedError(f"there is an account {command.name} already")
         self.accounts.put(Account(command.name, 10))
         return index
 
     def _move(self, command: Move, index: Index, stamps: Stamps) -> int:
         source, target = self.accounts.get(command.source), self.accounts.get(command.target)
         if source is None or target is None or source is target or source.balance < command.amount:
-            raise Refused("not two accounts, or too little on the first")
+            raise CommandRejectedError("not two accounts, or too little on the first")
         self.accounts.put(Account(source.name, source.balance - command.amount))
         self.accounts.put(Account(target.name, target.balance + command.amount))
         self.transfers.put(Transfer(index, command.amount))
@@ -64,7 +64,7 @@ class Bank(TableMachine):
     def _close(self, command: Close, index: Index, stamps: Stamps) -> int:
         account = self.accounts.get(command.name)
         if account is None or account.balance:
-            raise Refused(f"account {command.name} is not there, or not empty")
+            raise CommandRejectedError(f"account {command.name} is not there, or not empty")
         self.accounts.drop(command.name)
         return 0
 
@@ -84,7 +84,7 @@ def test_outcomes_say_what_was_done_and_why_not() -> None:
     driver = Driver(Bank)
     assert driver.run(Open("a").encoded()).marks == [1]
     refused = driver.run(Open("a").encoded())
-    assert (refused.codes, refused.why, refused.is_done) == ([REFUSED], "there is an account a already", False)
+    assert (refused.codes, refused.reason, refused.is_done) == ([REJECTED], "there is an account a already", False)
     assert driver.run(b"\x93\x09\x01\x02").codes == [MALFORMED]
 
 
@@ -105,7 +105,7 @@ class NewAccount(Record):
     owner: str = ""
 
 
-class NewBank(TableMachine):
+class NewBank(TableStateMachine):
     """A later release: an account has an owner, and there is one more table."""
 
     ID = 77
@@ -127,9 +127,9 @@ def test_two_releases_agree_until_the_newer_one_uses_what_the_older_does_not_kno
         driver.run(Open("a").encoded())
     assert old.machine.digest() == new.machine.digest()
     for one, other in ((old, new), (new, old)):
-        all_steps(other.machine.restoring(list(one.machine.snapshot())))()
+        run_steps(other.machine.restore_steps(list(one.machine.snapshot())))()
         assert one.machine.digest() == other.machine.digest()
     new.machine.tables[0].put(NewAccount("b", 0, "me"))
     assert old.machine.digest() != new.machine.digest()
     with pytest.raises(InternalError, match="run the release that made it"):
-        all_steps(old.machine.restoring(list(new.machine.snapshot())))
+        run_steps(old.machine.restore_steps(list(new.machine.snapshot())))

@@ -80,9 +80,9 @@ def test_another_table_takes_its_place_with_its_groups() -> None:
     table = table_of()
     groups, changed = table.group(lambda thing: thing.colour), table.watch()
     table.put(Thing(1, 1))
-    other = table.another()
+    other = table.empty_copy()
     other.put(Thing(2, 2))
-    table.become(other)
+    table.replace_contents(other)
     assert [*table] == [Thing(2, 2)] and groups.of(1) == [] and groups.of(2) == [2] and not changed
     table.put(Thing(3, 2))
     assert groups.of(2) == [2, 3] and list(changed) == [3]

@@ -27,12 +27,12 @@ def test_percentile_is_within_a_64th_of_the_exact_one(values: list[int], quantil
 @given(st.integers(0, 2**50))
 def test_a_value_lies_in_its_bucket_and_above_the_one_before(value: int) -> None:
     bucket = histogram.bucket_of(value)
-    assert value <= histogram.highest_of(bucket)
-    assert bucket == 0 or histogram.highest_of(bucket - 1) < value
+    assert value <= histogram.bucket_upper_bound(bucket)
+    assert bucket == 0 or histogram.bucket_upper_bound(bucket - 1) < value
 
 
 def test_small_values_are_exact() -> None:
-    assert [histogram.highest_of(histogram.bucket_of(value)) for value in range(128)] == list(range(128))
+    assert [histogram.bucket_upper_bound(histogram.bucket_of(value)) for value in range(128)] == list(range(128))
 
 
 def test_summary_is_in_milliseconds() -> None:

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from loggos.app.bench import loadgen, wire
-from loggos.app.bench.loadgen import LoadError, Plan, drive
+from loggos.app.bench.loadgen import LoadError, LoadSpec, run_load
 from tests.bench.fake_server import FakeServer
 
 
 def run(server: FakeServer, operation: str, *, clients: int = 3, depth: int = 1) -> list[dict[str, Any]]:
     events: list[dict[str, Any]] = []
-    plan = Plan(addresses=(server.address,), operation=operation, clients=clients, depth=depth, warmup_s=0.02, seconds=0.2)
-    asyncio.run(drive(plan, events.append))
+    plan = LoadSpec(addresses=(server.address,), operation=operation, clients=clients, depth=depth, warmup_s=0.02, seconds=0.2)
+    asyncio.run(run_load(plan, events.append))
     return events
 
 
@@ -34,7 +34,7 @@ def test_every_operation_runs_and_is_counted(operation: str, depth: int) -> None
 def test_writes_reach_the_server_with_the_value_of_the_plan() -> None:
     with FakeServer() as server:
         result = run(server, "setData", clients=2, depth=8)[-1]
-    assert server.values[b"/bench/c0000"] == server.values[b"/bench/c0001"] == loadgen.value_of(100)
+    assert server.values[b"/bench/c0000"] == server.values[b"/bench/c0001"] == loadgen.make_value(100)
     assert sum(server.versions.values()) > result["operations"]  # warm-up, preparation and the tail are done, and not counted
 
 
@@ -141,9 +141,9 @@ def test_a_refused_session_fails_the_run() -> None:
 
 
 def test_the_ring_goes_round_at_any_position() -> None:
-    plan = Plan(addresses=(), operation="setData")
+    plan = LoadSpec(addresses=(), operation="setData")
     client = loadgen.SetDataClient.__new__(loadgen.SetDataClient)
-    client.path, client.value, client.position = b"/x", loadgen.value_of(plan.value_bytes), loadgen.RING - 2
+    client.path, client.value, client.position = b"/x", loadgen.make_value(plan.value_bytes), loadgen.RING - 2
     body = client.body()
     client.frame_bytes = wire.REQUEST_HEAD.size + len(body)
     client.ring = b"".join(wire.request(xid, wire.OP_SET_DATA, body) for xid in range(1, loadgen.RING + 1))

@@ -13,7 +13,7 @@ from loggos.app.bench import relay, wire
 DELAY_S = 0.03
 
 
-class PlainLink(relay.Link):
+class PlainLink(relay.RelayedConnection):
     """A link without the kernel's redirect: it always leads to `target_address`, and needs no privilege."""
 
     target_address: wire.Address = ("127.0.0.1", 0)
@@ -70,7 +70,7 @@ def test_a_cut_process_hears_nothing_until_it_is_healed_and_then_everything() ->
         switch.set([os.getpid()], [])
         writer.write(b"during")
         await asyncio.sleep(0.05)
-        assert switch.links[0].forth.queued_bytes == 6
+        assert switch.links[0].forward.queued_bytes == 6
         switch.set([], [])
         assert await reader.readexactly(6) == b"during"
 
@@ -83,9 +83,9 @@ def test_a_cut_port_holds_the_links_that_lead_to_it_and_no_others() -> None:
         await reader.readexactly(1)
         link = switch.links[0]
         switch.set([], [link.target[1] + 1])
-        assert not link.forth.held
+        assert not link.forward.held
         switch.set([], [link.target[1]])
-        assert link.forth.held and link.back.held
+        assert link.forward.held and link.backward.held
 
     through_relay(test)
 

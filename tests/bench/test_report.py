@@ -42,10 +42,10 @@ def test_json_holds_everything() -> None:
 
 def test_a_new_record_opens_with_the_method(tmp_path: Path) -> None:
     path = tmp_path / "RESULTS.md"
-    words = report.command_words(["coordination", "--record", "x.md", "--seconds", "5", "--data=/somewhere"])
+    words = report.replay_command(["coordination", "--record", "x.md", "--seconds", "5", "--data=/somewhere"])
     report.record(SAMPLE, path, words, date(2026, 1, 2))
     text = path.read_text()
-    assert text.startswith(report.OPENING + "\n## sample\n\n`loggos bench coordination --seconds 5`\n\n- measured: 2026-01-02\n")
+    assert text.startswith(report.HEADER + "\n## sample\n\n`loggos bench coordination --seconds 5`\n\n- measured: 2026-01-02\n")
     assert "| a\\|b | 7 |" in text
 
 
@@ -55,9 +55,9 @@ def test_a_record_holds_the_newest_figures_of_a_command_once(tmp_path: Path) -> 
     old = "## {}: speed\n\n`loggos bench coordination --seconds 4`\n\n- 1\n"
     path.write_text(f"# Results\n\nHow.\n\n{old.format('first')}\n{others}\n{old.format('second')}")
     for rounds in ("20", "8"):
-        report.record(SAMPLE, path, report.command_words(["failover", "--pause", "--rounds", rounds]), date(2026, 1, 2))
-    report.record(SAMPLE, path, report.command_words(["failover"]), date(2026, 1, 2))
-    report.record(SAMPLE, path, report.command_words(["coordination", "--seconds=5"]), date(2026, 1, 2))
+        report.record(SAMPLE, path, report.replay_command(["failover", "--pause", "--rounds", rounds]), date(2026, 1, 2))
+    report.record(SAMPLE, path, report.replay_command(["failover"]), date(2026, 1, 2))
+    report.record(SAMPLE, path, report.replay_command(["coordination", "--seconds=5"]), date(2026, 1, 2))
     text = path.read_text()
     assert [line for line in text.splitlines() if line.startswith("`")] == [
         "`loggos bench coordination --seconds=5`",
@@ -95,7 +95,7 @@ def test_ratios_are_judged_against_their_goal(values: list[float | None], goal: 
 
 
 def test_the_table_has_medians_and_the_worst_maximum(tmp_path: Path) -> None:
-    item = coordination.Measured(LoggosCluster(tmp_path))
+    item = coordination.CoordinationResult(LoggosCluster(tmp_path))
     run = {"p50_ms": 1.0, "p99_ms": 2.0, "p999_ms": 3.0, "cpu_us_per_op": 10.0}
     item.runs["set50"] = [{**run, "ops_per_s": rate, "max_ms": worst} for rate, worst in ((10.0, 5.0), (30.0, 50.0), (20.0, 6.0))]
     rows = coordination.scenario_rows(coordination.SCENARIOS[0], [item])
@@ -106,18 +106,18 @@ def test_the_table_has_medians_and_the_worst_maximum(tmp_path: Path) -> None:
 
 
 def test_fail_over_is_judged_by_median_and_worst(tmp_path: Path) -> None:
-    options = failover.Options()
-    item = failover.Measured(LoggosCluster(tmp_path), gaps_ms=[100.0, 150.0, 499.0])
-    assert failover.row(item, options)[1:5] == ("3", "150", "499", "100")
-    assert failover.row(item, options)[-1] == "≤ 200 / 500 ms: met"
+    options = failover.FailoverOptions()
+    item = failover.FailoverResult(LoggosCluster(tmp_path), gaps_ms=[100.0, 150.0, 499.0])
+    assert failover.result_row(item, options)[1:5] == ("3", "150", "499", "100")
+    assert failover.result_row(item, options)[-1] == "≤ 200 / 500 ms: met"
     item.gaps_ms.append(501.0)
-    assert failover.row(item, options)[-1] == "≤ 200 / 500 ms: MISSED"
+    assert failover.result_row(item, options)[-1] == "≤ 200 / 500 ms: MISSED"
 
 
 def test_mntr_gives_the_syncs() -> None:
     text = "zk_version\t3.8.0\nzk_avg_fsynctime\t0.25\nzk_max_fsynctime\t52\nzk_cnt_fsynctime\t10\n"
-    assert metrics.fsync_of_mntr(text) == {"mean_ms": 0.25, "max_ms": 52.0, "count": 10.0}
-    assert metrics.fsync_of_mntr("zk_version\t3.8.0\n") is None
+    assert metrics.parse_mntr(text) == {"mean_ms": 0.25, "max_ms": 52.0, "count": 10.0}
+    assert metrics.parse_mntr("zk_version\t3.8.0\n") is None
 
 
 def test_openmetrics_gives_percentiles_of_the_fdatasync_histogram() -> None:
@@ -131,19 +131,19 @@ def test_openmetrics_gives_percentiles_of_the_fdatasync_histogram() -> None:
             'loggos_turn_seconds_bucket{le="+Inf"} 7',
         ]
     )
-    assert metrics.fsync_of_openmetrics(text) == {"p50_ms": 1.0, "p99_ms": 100.0, "count": 100.0}
-    assert metrics.fsync_of_openmetrics("") is None
+    assert metrics.parse_openmetrics(text) == {"p50_ms": 1.0, "p99_ms": 100.0, "count": 100.0}
+    assert metrics.parse_openmetrics("") is None
 
 
 def test_impossible_orders_are_refused_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     assert main.main(["coordination", "--peer", "none", "--skip-loggos"]) == 2
     assert capsys.readouterr().err == "loggos bench: nothing to measure: Loggos is left out and there is no peer\n"
     with pytest.raises(ConfigError, match="choose among set50"):
-        coordination.run(coordination.Options(only=("nothing",)))
+        coordination.run(coordination.CoordinationOptions(only=("nothing",)))
     with pytest.raises(ConfigError, match="choose among kill"):
-        failover.run(failover.Options(fault="drown"))
+        failover.run(failover.FailoverOptions(fault="drown"))
     with pytest.raises(ConfigError, match="unknown peer"):
-        workspace.make(workspace.Systems(peer="etcd"), Path())
+        workspace.make_clusters(workspace.Systems(peer="etcd"), Path())
 
 
 def test_a_zookeeper_that_was_unpacked_takes_the_place_of_debians(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ def test_the_report_says_how_the_znodes_were_made(tmp_path: Path) -> None:
     made = {"znodes": 2_000, "znodes_s": 0.5, "leader_changes": 1, "sessions": 20, "sessions_s": 0.1}
     told = report.Report("x")
     for _ in range(2):
-        population.present(told, [(LoggosCluster(tmp_path), made)])
+        population.fill_report(told, [(LoggosCluster(tmp_path), made)])
     (table,) = told.tables
     assert table.rows == [("Loggos", "2,000", "4,000", "1", "20", "200", "0")] * 2
     assert len(table.columns) == len(table.rows[0])

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from loggos.app.bench import coordination, failover, neighbour, population, wire, writers
-from loggos.app.bench.loadgen import LoadError, Plan
+from loggos.app.bench.loadgen import LoadError, LoadSpec
 from loggos.app.bench.population import ZNODES_PER_WAITER
 from loggos.app.bench.report import Report
 from loggos.app.clusters import Cluster
@@ -74,13 +74,13 @@ class BreakingOnce(FakeServer):
         return super().answer(xid, operation, body)
 
 
-def options() -> coordination.Options:
-    return coordination.Options(seconds=0.1, warmup_s=0.05, repeats=1)
+def options() -> coordination.CoordinationOptions:
+    return coordination.CoordinationOptions(seconds=0.1, warmup_s=0.05, repeats=1)
 
 
 def test_a_load_in_its_own_process_gives_figures(tmp_path: Path) -> None:
     with FakeServer() as server:
-        plan = Plan(addresses=(server.address,), operation="setData", clients=2, warmup_s=0.05, seconds=0.1)
+        plan = LoadSpec(addresses=(server.address,), operation="setData", clients=2, warmup_s=0.05, seconds=0.1)
         figures = coordination.run_load(ServerAsCluster(server, tmp_path), plan)
     assert figures["operations"] > 0
     assert set(figures) >= {"ops_per_s", "p50_ms", "p99_ms", "p999_ms", "max_ms", "cpu_us_per_op", "generator_cpu_us_per_op"}
@@ -89,7 +89,7 @@ def test_a_load_in_its_own_process_gives_figures(tmp_path: Path) -> None:
 def test_a_failed_load_is_a_problem_and_no_figure(tmp_path: Path) -> None:
     report = Report("x")
     with FailingLater() as server:
-        item = coordination.Measured(ServerAsCluster(server, tmp_path))
+        item = coordination.CoordinationResult(ServerAsCluster(server, tmp_path))
         coordination.measure_once(item, coordination.SCENARIOS[0], 0, options(), report)
     assert item.runs == {}
     assert len(report.problems) == 1
@@ -99,7 +99,7 @@ def test_a_failed_load_is_a_problem_and_no_figure(tmp_path: Path) -> None:
 
 def test_the_writers_process_tells_its_gaps() -> None:
     with FakeServer() as server:
-        load = failover.Load(writers.Plan(addresses=(server.address,), silence_s=0.2, gap_ms=100.0))
+        load = failover.WritersProcess(writers.WritersSpec(addresses=(server.address,), silence_s=0.2, gap_ms=100.0))
         load.wait_acknowledged(time.monotonic())
         hit = time.monotonic()
         server.mute = True
@@ -117,7 +117,7 @@ def test_writers_that_find_no_server_say_so() -> None:
     with FakeServer() as server:
         gone = server.address
     with pytest.raises(LoadError, match="did not start"):
-        failover.Load(writers.Plan(addresses=(gone,)))
+        failover.WritersProcess(writers.WritersSpec(addresses=(gone,)))
 
 
 def test_a_cluster_is_made_as_large_as_asked_though_connections_break(tmp_path: Path) -> None:
@@ -148,7 +148,7 @@ def test_changes_of_the_leader_are_counted_while_znodes_are_made() -> None:
         return leader
 
     with open(reading, "rb", buffering=0) as pipe:
-        assert population.leader_changes(leading, pipe, look_s=0.0) == 2
+        assert population.count_leader_changes(leading, pipe, interval_s=0.0) == 2
     os.close(writing)
 
 

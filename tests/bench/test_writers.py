@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from loggos.app.bench import writers
-from loggos.app.bench.writers import Plan, write_until_closed
+from loggos.app.bench.writers import WritersSpec, write_until_closed
 from tests.bench.fake_server import FakeServer
 
 PATIENT_S = 30.0  # no test machine is this slow
@@ -20,7 +20,7 @@ def run(server: FakeServer, during: Callable[[], object], *, seconds: float = 0.
     events: list[dict[str, Any]] = []
 
     limits = {"gap_ms": PATIENT_S * 1000, "silence_s": PATIENT_S, **plan}
-    settings = Plan(addresses=(server.address,), writers=2, gap_ms=limits["gap_ms"], silence_s=limits["silence_s"])
+    settings = WritersSpec(addresses=(server.address,), writers=2, gap_ms=limits["gap_ms"], silence_s=limits["silence_s"])
 
     async def main() -> None:
         closed = asyncio.Event()

@@ -17,7 +17,7 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from loggos.base.limits import (
     CLIENTS_HELD_BYTES_MAX,
-    CLIENTS_HELD_LOOK_MS,
+    CLIENTS_HELD_CHECK_MS,
     CLIENTS_HELD_PAUSE_BYTES,
     JUTE_FRAME_BYTES_MAX,
     LOG_EVENTS_BURST,
@@ -144,7 +144,7 @@ def test_half_a_frame_of_many_clients_harms_nobody(node: Node) -> None:
         def has_read_all_it_will() -> bool:
             seen.append(resident(node))
             looks.append(received_bytes(node))
-            time.sleep(CLIENTS_HELD_LOOK_MS / 1000)
+            time.sleep(CLIENTS_HELD_CHECK_MS / 1000)
             return looks[-1] > CLIENTS_HELD_PAUSE_BYTES and looks[-1] - looks[-2] < 10_000
 
         eventually("it has read all that it will", has_read_all_it_will)

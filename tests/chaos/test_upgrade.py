@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loggos.node.levels import KNOWN_LEVELS, NEWEST_LEVEL, OLDEST_LEVEL, shown
+from loggos.node.levels import KNOWN_LEVELS, NEWEST_LEVEL, OLDEST_LEVEL, format_levels
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import check, writers
 from tests.chaos.releases import NEXT, following, levels, run
@@ -23,7 +23,7 @@ def ends_too_old(node: Node) -> None:
     node.start()
     assert node.wait_end() == 2
     said = [line for line in node.output.read_text().splitlines() if line.startswith("loggos: ")]
-    why = f"is of feature level {NEXT}, this release knows {shown(KNOWN_LEVELS)}: run the newer release that made it"
+    why = f"is of feature level {NEXT}, this release knows {format_levels(KNOWN_LEVELS)}: run the newer release that made it"
     assert len(said) == 1 and why in said[0], node.tail()
 
 

@@ -13,9 +13,9 @@ import pytest
 from loggos.app.processes import child_environment
 from loggos.base.errors import ClientError
 from loggos.cli.fs.main import main
-from loggos.cli.fs.shell import VERBS, Shell
-from loggos.cli.fs.transfers import copying
-from loggos.client.files.draft import draft_beside
+from loggos.cli.fs.shell import VERBS, FsShell
+from loggos.cli.fs.transfers import open_transfers
+from loggos.client.files.draft import temporary_path
 from loggos.client.files.filesystem import LoggosFileSystem
 from tests.client.files.servers import cell, top, with_trash
 from tests.jobs.kit import tree
@@ -106,7 +106,7 @@ def test_a_broken_link_stops_no_other_file_of_a_mirror(tmp_path, capsys):
 
 def test_the_draft_of_a_killed_writer_does_not_stop_a_mirror_from_deleting(fs, cell, top, tmp_path):
     files = LoggosFileSystem(cell.hosts)
-    files.pipe({f"{top}/a/f": b"", draft_beside(f"{top}/b/f"): b""})
+    files.pipe({f"{top}/a/f": b"", temporary_path(f"{top}/b/f"): b""})
     fs(f"mirror --delete {tmp_path} loggos://{top}")
     assert files.ls(top) == [f"{top}/b"]
 
@@ -145,7 +145,7 @@ def test_who_runs_the_node_is_its_superuser_whatever_his_environment_says():
 
 def test_another_writers_draft_is_not_copied(fs, top, tmp_path):
     (tmp_path / "a").write_text("a")
-    for name in (f"{top}/a", draft_beside(f"{top}/b")):
+    for name in (f"{top}/a", temporary_path(f"{top}/b")):
         fs(f"put {tmp_path}/a {name}")
     fs(f"getmerge {top} {tmp_path}/merged")
     fs(f"get {top} {tmp_path}/got")
@@ -181,8 +181,8 @@ def test_many_files_are_copied_and_each_that_fails_is_named(fs, top, tmp_path):
 
 
 def test_small_files_go_together_but_not_those_with_one_target():
-    shell, both, order = Shell("put", "127.0.0.1:1", as_json=False), threading.Barrier(2, timeout=60), []
-    with copying(shell, "2") as copies:
+    shell, both, order = FsShell("put", "127.0.0.1:1", as_json=False), threading.Barrier(2, timeout=60), []
+    with open_transfers(shell, "2") as copies:
         for name in "ab":
             copies.add(name, name, 1, lambda callback: both.wait())
         copies.add("slow", "c", 1, lambda callback: (time.sleep(0.1), order.append("slow")))

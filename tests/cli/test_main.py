@@ -13,8 +13,8 @@ import pytest
 from loggos.app.bench.main import parser
 from loggos.app.processes import child_environment
 from loggos.base.errors import ConfigError
-from loggos.cli.flags import changes_of
-from loggos.node.config import Coordination, NodeConfig, Ports, load
+from loggos.cli.flags import config_overrides
+from loggos.node.config import CoordinationConfig, NodeConfig, Ports, load
 from loggos.planner.advise.sample import SAMPLE_INTENT
 
 pytestmark = pytest.mark.process
@@ -100,7 +100,7 @@ def test_a_node_without_a_configuration_is_told_what_is_missing() -> None:
 
 
 def test_flags_can_stand_for_the_whole_file() -> None:
-    changes = changes_of(
+    changes = config_overrides(
         id=2,
         data="d",
         cell="orders",
@@ -119,7 +119,7 @@ def test_flags_can_stand_for_the_whole_file() -> None:
         cell="orders",
         host="127.0.0.1",
         ports=Ports(zookeeper=2191, console=2194),
-        coordination=Coordination(tick_ms=500, connections_per_address_max=60),
+        coordination=CoordinationConfig(tick_ms=500, connections_per_address_max=60),
     )
 
 
@@ -130,26 +130,26 @@ def test_a_flag_overrides_its_key_and_nothing_else(tmp_path: Path) -> None:
         '[voters]\n1 = "127.0.0.1:5"\n2 = "127.0.0.1:6"\n'
     )
     written = load(path)
-    assert load(path, changes_of()) == written
-    changed = load(path, changes_of(data="here", console_port=3, voters=["1=127.0.0.1:7"]))
+    assert load(path, config_overrides()) == written
+    changed = load(path, config_overrides(data="here", console_port=3, voters=["1=127.0.0.1:7"]))
     assert changed == NodeConfig(
         id=1,
         voters={"1": "127.0.0.1:7"},
         data="here",
         cell="c",
         ports=Ports(zookeeper=1, console=3),
-        coordination=Coordination(tick_ms=100),
+        coordination=CoordinationConfig(tick_ms=100),
     )
-    assert load(path, changes_of(base_port=30, zookeeper_port=9)).ports == Ports(zookeeper=9, console=33)
+    assert load(path, config_overrides(base_port=30, zookeeper_port=9)).ports == Ports(zookeeper=9, console=33)
     with pytest.raises(ConfigError, match=r"node.toml and the command line: coordination.tick_ms is 1"):
-        load(path, changes_of(tick_ms=1))
+        load(path, config_overrides(tick_ms=1))
 
 
 def test_flags_that_make_no_configuration_are_refused() -> None:
     with pytest.raises(ConfigError, match="--voter names node 1 twice"):
-        changes_of(voters=["1=127.0.0.1:1", "1=127.0.0.1:2"])
+        config_overrides(voters=["1=127.0.0.1:1", "1=127.0.0.1:2"])
     with pytest.raises(ConfigError, match=r"^command line: id 4 is not among the voters"):
-        load(None, changes_of(id=4, data="d", voters=["1=127.0.0.1:1"]))
+        load(None, config_overrides(id=4, data="d", voters=["1=127.0.0.1:1"]))
 
 
 def test_a_node_runs_by_flags_alone(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from kazoo.client import KazooClient
 from loggos.app.processes import child_environment
 from loggos.cli.main import app
 from loggos.cli.ports import ports_of
-from loggos.cli.status import ask_all
+from loggos.cli.status import cluster_status
 from loggos.testing import start_cluster
 from loggos.testing.keeper import reserve_ports
 from tests.interop.cluster import eventually
@@ -153,7 +153,7 @@ def test_three_machines_become_a_cell(command: Command, tmp_path: Path) -> None:
         client.close()
 
         def modes() -> list[str]:
-            return sorted(answer.get("mode", "") for answer in ask_all(hosts[0], 5.0))  # of one address the whole cell
+            return sorted(answer.get("mode", "") for answer in cluster_status(hosts[0], 5.0))  # of one address the whole cell
 
         eventually("one leads and two follow", lambda: modes() == ["follower", "follower", "leader"])
 

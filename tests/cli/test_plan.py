@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from loggos.base.errors import ConfigError, InputError
-from loggos.cli.plan import asked, need_extra, plan_app
+from loggos.cli.plan import prompt_for_needs, require_plan_extra, plan_app
 from loggos.planner.advise.sample import SAMPLE_INTENT, SAMPLE_NEEDS
 from tests.planner.observe.test_prometheus import prometheus, server
 from tests.planner.plan.samples import SMALL
@@ -170,11 +170,11 @@ def test_questions_are_asked_again_until_they_make_sense(capsys: pytest.CaptureF
                 return answers.pop(0)
         return default
 
-    needs = asked(prompt)
+    needs = prompt_for_needs(prompt)
     assert (needs.uses, needs.regions, needs.home, needs.survive) == (["locks", "events"], ["a", "b", "c"], "b", "region")
     assert "'sheep' is none of" in capsys.readouterr().err
     assert sum(text.startswith("What does it share") for text in texts) == 2
-    asked(lambda text, default: default)
+    prompt_for_needs(lambda text, default: default)
 
 
 def test_observe_and_forecast(tmp_path: Path) -> None:
@@ -257,5 +257,5 @@ def test_without_numpy_one_line_says_what_to_install() -> None:
         raise ImportError(name)
 
     with pytest.raises(ConfigError, match=r"pip install 'loggos\[plan\]'") as caught:
-        need_extra(missing)
+        require_plan_extra(missing)
     assert "\n" not in str(caught.value)

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from loggos.app.ports import is_free
 from loggos.app.served import sections, service_ports
 from loggos.base.errors import ConfigError
-from loggos.cli.ports import STANDARD, around_the_taken, assign, free_base, ports_of, refuse_taken, with_free_service_ports
+from loggos.cli.ports import STANDARD, avoid_ports_in_use, assign_ports, free_base, ports_of, check_ports_free, with_free_service_ports
 from loggos.cli.process import EXIT_USAGE, run_node
-from loggos.cli.up import UpOptions, configs_of
+from loggos.cli.up import UpOptions, node_configs
 from loggos.node.config import NodeConfig, Ports, from_dict
 
 HOST = "127.0.0.1"
@@ -59,7 +59,7 @@ def test_a_port_in_use_is_one_line_and_nothing_else(tmp_path: Path, capfd: pytes
 def test_free_ports_are_not_refused_and_not_kept(tmp_path: Path) -> None:
     wanted = config(tmp_path, zookeeper=0)
     for _ in range(2):
-        refuse_taken(wanted)
+        check_ports_free(wanted)
     with socket.create_server((HOST, wanted.ports.console)):
         assert not is_free(HOST, wanted.ports.console)
     assert is_free(HOST, wanted.ports.console)
@@ -73,19 +73,19 @@ def test_a_port_whose_connections_still_linger_is_free(tmp_path: Path) -> None:
         accepted, _ = server.accept()
         accepted.close()  # first: this end lingers in TIME_WAIT
         client.close()
-    refuse_taken(config(tmp_path, zookeeper=port))
+    check_ports_free(config(tmp_path, zookeeper=port))
 
 
 def test_one_port_for_two_things_is_refused(tmp_path: Path) -> None:
     port = free_base(HOST, 1)
     with pytest.raises(ConfigError, match=f"zookeeper port and the console port are both {port}"):
-        refuse_taken(config(tmp_path, zookeeper=port, console=port))
-    refuse_taken(config(tmp_path, zookeeper=0, console=0))
+        check_ports_free(config(tmp_path, zookeeper=port, console=port))
+    check_ports_free(config(tmp_path, zookeeper=0, console=0))
 
 
 def test_an_address_that_is_not_of_this_machine_is_said_to_be_so(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"192\.0\.2\.1 for the zookeeper port.*name an address of this machine"):
-        refuse_taken(config(tmp_path, host="192.0.2.1"))
+        check_ports_free(config(tmp_path, host="192.0.2.1"))
 
 
 def test_the_name_that_peers_know_the_node_by_need_not_be_an_address_of_this_machine(tmp_path: Path) -> None:
@@ -93,8 +93,8 @@ def test_the_name_that_peers_know_the_node_by_need_not_be_an_address_of_this_mac
         behind = config(tmp_path, peer=port)
         known = NodeConfig(id=1, voters={"1": f"192.0.2.1:{port}"}, data=behind.data, host=HOST, ports=behind.ports)
         with pytest.raises(ConfigError, match=f"peer port {port} is in use"):
-            refuse_taken(known)
-    refuse_taken(known)
+            check_ports_free(known)
+    check_ports_free(known)
 
 
 def test_names_and_both_families_are_looked_at(tmp_path: Path) -> None:
@@ -108,9 +108,9 @@ def test_names_and_both_families_are_looked_at(tmp_path: Path) -> None:
 
 def test_a_named_base_with_a_port_in_use_is_refused() -> None:
     base = free_base(HOST, 3)
-    assert assign(HOST, 3, base) == [ports_of(base, number) for number in (1, 2, 3)]
+    assert assign_ports(HOST, 3, base) == [ports_of(base, number) for number in (1, 2, 3)]
     with socket.create_server((HOST, base + 13)), pytest.raises(ConfigError, match=f"port {base + 13} is in use"):
-        assign(HOST, 3, base)
+        assign_ports(HOST, 3, base)
 
 
 @contextmanager
@@ -130,9 +130,9 @@ def wanted() -> list[Ports]:
 def test_a_console_or_peer_port_in_use_moves_that_port_alone() -> None:
     said: list[str] = []
     usual = wanted()
-    assert around_the_taken(HOST, usual, said.append) == usual and not said
+    assert avoid_ports_in_use(HOST, usual, said.append) == usual and not said
     with taken(usual[0].console, usual[2].peer):
-        found = around_the_taken(HOST, usual, said.append)
+        found = avoid_ports_in_use(HOST, usual, said.append)
     assert [ports.zookeeper for ports in found] == [ports.zookeeper for ports in usual], "clients look for these"
     assert found[1] == usual[1] and found[0].peer == usual[0].peer and found[2].console == usual[2].console
     assert said == [f"port {usual[0].console} is in use on {HOST}: the console of node 1 is at port {found[0].console}"]
@@ -144,7 +144,7 @@ def test_who_has_another_nodes_client_port_is_told_where_the_cluster_is() -> Non
     """The standard ports may be in use on this machine anyway: the cluster is elsewhere then, too, and says so."""
     said: list[str] = []
     with taken(*([STANDARD.zookeeper] if is_free(HOST, STANDARD.zookeeper) else [])):
-        found = assign(HOST, 2, None, said.append)
+        found = assign_ports(HOST, 2, None, said.append)
     assert found == [ports_of(found[0].zookeeper, number) for number in (1, 2)]
     assert said == [f"port 2181 is in use on {HOST}: clients find this cluster at {HOST}:{found[0].zookeeper}"]
 
@@ -155,7 +155,7 @@ def test_who_has_another_nodes_client_port_is_told_where_the_cluster_is() -> Non
 )
 def test_a_node_names_the_port_of_a_data_service_that_is_in_use(tmp_path: Path, section: str, key: str, name: str) -> None:
     with listening() as port, pytest.raises(ConfigError, match=f"the {name} port {port} is in use"):
-        refuse_taken(replace(config(tmp_path), services={section: {"port": 0, key: port}}))
+        check_ports_free(replace(config(tmp_path), services={section: {"port": 0, key: port}}))
 
 
 def test_a_former_data_process_that_hangs_does_not_keep_its_node_from_starting(tmp_path: Path) -> None:
@@ -165,7 +165,7 @@ def test_a_former_data_process_that_hangs_does_not_keep_its_node_from_starting(t
         os.makedirs(f"{node.data}/data")
         stack.callback(os.close, directory := os.open(f"{node.data}/data", os.O_RDONLY))
         fcntl.flock(directory, fcntl.LOCK_EX)
-        refuse_taken(node)
+        check_ports_free(node)
 
 
 @pytest.mark.parametrize("key", ["port", "replica_port"])
@@ -177,7 +177,7 @@ def test_a_kafka_port_out_of_range_is_refused(key: str) -> None:
 
 def test_up_moves_the_port_of_a_data_service_and_announces_it(tmp_path: Path) -> None:
     said: list[str] = []
-    usual = with_free_service_ports(configs_of(UpOptions(), tmp_path, wanted()), lambda line: None)
+    usual = with_free_service_ports(node_configs(UpOptions(), tmp_path, wanted()), lambda line: None)
     kafka = usual[1].services["streams"]["port"]
     with taken(kafka):
         found = with_free_service_ports(usual, said.append)

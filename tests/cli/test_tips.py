@@ -8,7 +8,7 @@ from pathlib import Path
 import typer.main
 
 from loggos.cli.plan import plan_app
-from loggos.planner.observe.files import said_format
+from loggos.planner.observe.files import parse_csv_options
 
 SOURCE = Path(__file__).parents[2] / "src" / "loggos"
 FILES = [*SOURCE.glob("planner/[!a]*/*.py"), *SOURCE.glob("tables/*.py"), SOURCE / "cli/measured.py", SOURCE / "cli/plan.py"]
@@ -28,4 +28,4 @@ def test_every_option_that_a_message_names_is_there() -> None:
     for path, option, word in tips:
         assert f"--{option}" in options | {"--help"}, f"{path} names --{option}, which no command has"
         if option == "csv" and word is not None and "{" not in word:
-            assert said_format([word]) is not None, f"{path}: --csv {word}"
+            assert parse_csv_options([word]) is not None, f"{path}: --csv {word}"

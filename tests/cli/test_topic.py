@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 
 from loggos.base.errors import LoggosError
 from loggos.cli.main import app
-from loggos.cli.status import four_letter
+from loggos.cli.status import send_four_letter_word
 from loggos.node.config import parse_address
 from loggos.testing import Cluster, start_cluster
 from tests.cli.test_status import answering, conf
@@ -152,7 +152,7 @@ def test_send_uses_the_chosen_partitioner(cluster: Cluster) -> None:
 
 
 def test_the_broker_is_found_although_the_console_is_unreachable(cluster: Cluster) -> None:
-    own = four_letter(*parse_address(cluster.hosts), b"conf", 60.0).encode()
+    own = send_four_letter_word(*parse_address(cluster.hosts), b"conf", 60.0).encode()
     with answering() as console, answering(conf=own + conf(console)) as port:
         result = CliRunner().invoke(app, ["topic", "ls", "--json", "--cluster", f"127.0.0.1:{port}"], catch_exceptions=False)
     assert json.loads(result.output) == told(cluster, "topic", "ls")

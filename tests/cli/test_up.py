@@ -25,8 +25,8 @@ from loggos.app.ports import is_free
 from loggos.app.processes import child_environment
 from loggos.base.errors import ConfigError
 from loggos.cli.ports import STANDARD, free_base, ports_of
-from loggos.cli.process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, Reporter
-from loggos.cli.status import ask_all, console_status
+from loggos.cli.process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, StartupReporter
+from loggos.cli.status import cluster_status, console_status
 from loggos.cli.status import exit_code as status_code
 from loggos.cli.tables import show_nodes
 from loggos.cli.up import RunNode, UpOptions, up
@@ -62,7 +62,7 @@ class Heard:
 
 
 def serve(report_to: int, lifeline: int) -> int:
-    Reporter(report_to).say({"ready": True})
+    StartupReporter(report_to).send({"ready": True})
     select.select([lifeline], [], [])
     return EXIT_OK
 
@@ -79,7 +79,7 @@ def pretend(**wrong: Callable[[int], int]) -> RunNode:
 
 def refuse(why: str, exit_code: int) -> Callable[[int], int]:
     def node(report_to: int) -> int:
-        Reporter(report_to).refuse(why, exit_code)
+        StartupReporter(report_to).report_failure(why, exit_code)
         return exit_code
 
     return node
@@ -174,7 +174,7 @@ def test_a_node_that_dies_is_started_again_until_it_cannot_be(tmp_path: Path) ->
         with lives.open("a") as file:
             file.write("x")
         if lives.stat().st_size == 1:
-            Reporter(report_to).say({"ready": True})
+            StartupReporter(report_to).send({"ready": True})
             signal.raise_signal(signal.SIGKILL)
         return refuse("its disk is gone", EXIT_FAILED)(report_to)
 
@@ -291,7 +291,7 @@ def test_a_crash_loop_at_the_start_shows_in_up_in_status_and_in_the_probes(tmp_p
             assert process.stderr is not None
             line = process.stderr.readline()
             assert "node 1: its data process is in a crash loop" in line and "blocks" in line
-            assert status_code(answers := ask_all(f"{HOST}:{base}", DEADLINE_S)) == 1 and "error" not in answers[0]
+            assert status_code(answers := cluster_status(f"{HOST}:{base}", DEADLINE_S)) == 1 and "error" not in answers[0]
             assert "blocks" in answers[0]["crash_loop"], "srvr reports it, too"
             for page, code in (("/health", 200), ("/health/streams", 503), ("/health/files", 503)):
                 with closing(HTTPConnection(HOST, ports_of(base, 1).console, timeout=DEADLINE_S)) as console:
@@ -338,14 +338,14 @@ def test_status_of_any_node_is_that_of_the_cell(tmp_path: Path) -> None:
     with running(tmp_path, "--ephemeral", "--base-port", str(base_port())) as (_, description):
         addresses = [node["zookeeper"] for node in description["nodes"]]
         for address in addresses:
-            answers = eventually("all are heard of", lambda at=address: len(found := ask_all(at, DEADLINE_S)) == 3 and found)
+            answers = eventually("all are heard of", lambda at=address: len(found := cluster_status(at, DEADLINE_S)) == 3 and found)
             assert [answer["address"] for answer in answers] == addresses
         followers = [place for place in range(3) if answers[place]["mode"] == "follower"]
         assert len(followers) == 2 and [answer["mode"] for answer in answers].count("leader") == 1
         dead = followers[0]
         os.kill(description["nodes"][dead]["pid"], signal.SIGKILL)
         wait_gone([psutil.Process(description["nodes"][dead]["pid"])])
-        told = ask_all(addresses[followers[1]], DEADLINE_S)
+        told = cluster_status(addresses[followers[1]], DEADLINE_S)
         assert ["error" in answer for answer in told] == [place == dead for place in range(3)]
         told_by = addresses[followers[1]]
         eventually("the console tells of it", lambda: console_status(told_by, DEADLINE_S).get("away") == [dead + 1])

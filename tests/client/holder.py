@@ -22,7 +22,7 @@ class Careless:
     def check(self) -> None:
         return
 
-    def _refused(self) -> LockLost:
+    def _on_guard_failed(self) -> LockLost:
         return LockLost(f"the server refused the holder of token {self._held.token}")
 
 
@@ -32,7 +32,7 @@ def obey(held: Held, cluster: loggos.Cluster, order: list[str]) -> str:
     elif order[0] == "write":
         held.set(order[1], order[2].encode())
     elif order[0] == "careless":
-        careless = GuardedTransaction(cluster._ground.steps, Careless(held))
+        careless = GuardedTransaction(cluster._context.driver, Careless(held))
         careless.set(order[1], order[2].encode())
         careless.commit()
     elif order[0] == "release":

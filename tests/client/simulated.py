@@ -23,15 +23,15 @@ from kazoo.protocol.connection import CLOSE_RESPONSE, PING_XID, WATCH_XID, Conne
 from kazoo.protocol.serialization import Connect, Ping, ReplyHeader
 from kazoo.protocol.states import KeeperState
 
-from loggos.base.ports import World
-from loggos.client.connection.background import Background
-from loggos.client.connection.in_loop import InLoop
+from loggos.base.ports import Environment
+from loggos.client.connection.background import BackgroundTasks
+from loggos.client.connection.in_loop import AsyncDriver
 from loggos.client.connection.outages import SessionLogger
-from loggos.client.connection.session import Session
+from loggos.client.connection.session import ClientSession
 from loggos.client.errors import OutcomeUnknown
-from loggos.client.holding.ground import Ground
-from loggos.client.holding.keeper import Keeper
-from loggos.client.holding.place import remove
+from loggos.client.holding.ground import RecipeContext
+from loggos.client.holding.keeper import LockWatchdog
+from loggos.client.holding.place import remove_nodes
 from loggos.client.times import now_s
 
 
@@ -58,7 +58,7 @@ class LoopHandler:
 class LoopConnection(ConnectionHandler):  # type: ignore[misc]  # kazoo has no types
     """One connection after the other, until the client is stopped."""
 
-    def __init__(self, client: KazooClient, ports: World) -> None:
+    def __init__(self, client: KazooClient, ports: Environment) -> None:
         super().__init__(client, None, client.logger)
         self._ports = ports
         self._writer: asyncio.StreamWriter | None = None
@@ -162,28 +162,28 @@ class _Frames:
         return frame
 
 
-class LoopKeeper(Keeper):
+class LoopKeeper(LockWatchdog):
     """The keeper as a task."""
 
-    def __init__(self, steps: InLoop, ports: World) -> None:
+    def __init__(self, steps: AsyncDriver, ports: Environment) -> None:
         super().__init__(steps.session)
-        self._loop_steps, self._bell = steps, steps.bell()
+        self._loop_steps, self._bell = steps, steps.new_wakeup()
         ports.spawner.spawn(self._keep(), "keeper")
 
     def _wake(self) -> None:
-        self._bell.ring()
+        self._bell.notify()
 
     async def _keep(self) -> None:
         while not self.session.closed:
             self._bell.clear()
-            next_s = self._look_after_due()
+            next_s = self._check_due()
             self._run_callbacks()
-            while self._abandoned and self.session.connected:
+            while self._pending_removals and self.session.connected:
                 try:
-                    await remove(self._loop_steps, *self._abandoned[0])
+                    await remove_nodes(self._loop_steps, *self._pending_removals[0])
                 except OutcomeUnknown:
                     continue
-                self._abandoned.popleft()
+                self._pending_removals.popleft()
             try:
                 await self._bell.wait(None if next_s is None else max(next_s, now_s() + 0.001))  # virtual time moves only so
             except Exception:
@@ -191,15 +191,15 @@ class LoopKeeper(Keeper):
                     raise
 
 
-def make_ground(servers: str, timeout_s: float, ports: World) -> Ground:
+def make_ground(servers: str, timeout_s: float, ports: Environment) -> RecipeContext:
     """What the recipes stand on, in the simulated host whose task calls."""
     loop = asyncio.get_running_loop()
     logger = SessionLogger("simulated")
     client = KazooClient(servers, timeout_s, handler=LoopHandler(loop), logger=logger)
     client._connection = LoopConnection(client, ports)
-    session = Session(client, timeout_s, timeout_s, logger)
+    session = ClientSession(client, timeout_s, timeout_s, logger)
     session.has_containers = True
     client.start_async()
-    steps = InLoop(session, loop)
+    steps = AsyncDriver(session, loop)
     call_soon: Callable[[Callable[[], None]], None] = steps.call_soon
-    return Ground(session, LoopKeeper(steps, ports), steps, Background(session, steps), call_soon)
+    return RecipeContext(session, LoopKeeper(steps, ports), steps, BackgroundTasks(session, steps), call_soon)

@@ -22,9 +22,9 @@ from loggos.client import (
     WriteRefused,
     connect_async,
 )
-from loggos.client.connection.in_loop import InLoop
-from loggos.client.connection.opening import Opening
-from loggos.client.errors import refused
+from loggos.client.connection.in_loop import AsyncDriver
+from loggos.client.connection.opening import AwaitableContext
+from loggos.client.errors import combined_error
 from tests.client.in_loop import in_loop, until
 from tests.client.providers import Servers
 from tests.client.proxy import CREATE2, MULTI, SET, Proxy
@@ -82,20 +82,20 @@ async def test_cancelled_waiters_and_holders_leave_nothing(hosts: str, path: str
             assert await queue_length(one, path) == 1
 
 
-class Cancelling(InLoop):
+class Cancelling(AsyncDriver):
     """Cancels whoever asks the server for the nth time: with the question on its way, or with the answer in hand."""
 
     def __init__(self, cluster: AsyncCluster, number: int, with_answer: bool) -> None:
         super().__init__(cluster._session, asyncio.get_running_loop())
         self.left, self.with_answer = number, with_answer
 
-    async def answer(self, pending: Any) -> Any:
+    async def wait_for_reply(self, pending: Any) -> Any:
         self.left -= 1
         task = asyncio.current_task()
         assert task is not None
         if self.left == 0 and not self.with_answer:
             task.cancel()
-        answer = await super().answer(pending)
+        answer = await super().wait_for_reply(pending)
         if self.left == 0:
             task.cancel()
         return answer
@@ -109,7 +109,7 @@ async def test_cancelled_at_any_moment_leaves_nothing(hosts: str, path: str, wit
         while left <= 0:
             number += 1
             steps = Cancelling(one, number, with_answer)
-            lock = AsyncLock(replace(one._ground, steps=steps), f"{path}/{number}", b"")
+            lock = AsyncLock(replace(one._context, driver=steps), f"{path}/{number}", b"")
             taking = asyncio.ensure_future(_take_and_release(lock))
             await asyncio.wait([taking])
             left = steps.left
@@ -146,7 +146,7 @@ async def test_block_is_cancelled_when_the_lock_is_lost(hosts: str, path: str) -
         reached = []
         with pytest.raises(LockLost, match="another may hold it"):
             async with one.lock(path) as held:
-                await two._ground.steps.call(two.kazoo.delete_async, held.path)
+                await two._context.driver.call(two.kazoo.delete_async, held.path)
                 await asyncio.Event().wait()
                 reached.append("after the loss")
         assert reached == []
@@ -174,7 +174,7 @@ async def test_cancellation_from_outside_stays_one(hosts: str, path: str) -> Non
         holder = asyncio.ensure_future(hold(entered))
         held = await entered
         holder.cancel()
-        held._lose("for the test")
+        held._mark_lost("for the test")
         await asyncio.wait([holder])
         assert holder.cancelled()
 
@@ -226,7 +226,7 @@ async def test_run_forever_outlives_a_fail_over_that_interrupts_the_task(
     hosts: str, proxy: Proxy, path: str, through: str
 ) -> None:
     async with connect_async(proxy.hosts, timeout_s=20) as cluster:
-        steps, data = cluster._ground.steps, f"{path}-data"
+        steps, data = cluster._context.driver, f"{path}-data"
         await steps.call(cluster.kazoo.create_async, data, b"", makepath=True)
         terms: list[int] = []
 
@@ -250,11 +250,11 @@ class RoomLater(AsyncLock):
 
     pauses = 0
 
-    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Opening[AsyncHeld]:
-        return super().acquire(blocking, timeout) if self.pauses else Opening(self._refuse())
+    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
+        return super().acquire(blocking, timeout) if self.pauses else AwaitableContext(self._refuse())
 
     async def _refuse(self) -> AsyncHeld:
-        raise refused(LockRefused, NotReadOnlyCallError, "no room")
+        raise combined_error(LockRefused, NotReadOnlyCallError, "no room")
 
     async def pause(self, deadline_s: float) -> None:
         self.pauses += 1
@@ -263,7 +263,7 @@ class RoomLater(AsyncLock):
 @in_loop
 async def test_candidate_outlives_full_disks(hosts: str, path: str) -> None:
     async with connect_async(hosts) as cluster:
-        lock, terms = RoomLater(cluster._ground, path, b"candidate"), list[int]()
+        lock, terms = RoomLater(cluster._context, path, b"candidate"), list[int]()
 
         async def lead(leadership: AsyncHeld) -> None:
             terms.append(leadership.token)

@@ -11,14 +11,14 @@ import pytest
 import loggos
 from loggos.base.errors import ClientError
 from loggos.client import Cluster, ConnectError, LockRefused, LockTimeout
-from loggos.client.cluster import addresses
+from loggos.client.cluster import normalize_hosts
 
 
 @pytest.mark.parametrize(
     "given", ["a:1,b:2/c", " a:1, b:2/c\n", ["a:1", "b:2/c"], ("a:1", "b:2/c")], ids=["plain", "from a file", "list", "tuple"]
 )
 def test_addresses_as_people_write_them(given: Any) -> None:
-    assert addresses(given) == "a:1,b:2/c"
+    assert normalize_hosts(given) == "a:1,b:2/c"
 
 
 @pytest.mark.parametrize("given", [None, "", " ", 2181, "http://127.0.0.1:2181", "zk://a:1", "a:1;b:2", "a:b", "::1"])

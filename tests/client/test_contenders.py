@@ -9,7 +9,7 @@ import pytest
 from kazoo.exceptions import LockTimeout as KazooLockTimeout
 
 from loggos.client import Cluster, Held, LockLost, LockTimeout, QueueMixed
-from loggos.client.holding.contenders import OURS, in_order, predecessor, recognise
+from loggos.client.holding.contenders import EXCLUSIVE_NAMINGS, in_order, predecessor, parse_node_name
 from tests.client.test_lock import wait_until
 
 Connect = Callable[..., Cluster]
@@ -38,9 +38,9 @@ def test_every_make_is_recognised() -> None:
         f"read-{guid}-0000000007": "reader lock of aiozk",
     }
     for name, make in makes.items():
-        found = recognise(name)
-        assert found is not None and make in found[0].make and found[1] == 7
-    assert recognise("report") is None and recognise(guid) is None and recognise("task-0000000007") is None
+        found = parse_node_name(name)
+        assert found is not None and make in found[0].description and found[1] == 7
+    assert parse_node_name("report") is None and parse_node_name(guid) is None and parse_node_name("task-0000000007") is None
 
 
 def test_order_across_makes_and_across_the_wrap() -> None:
@@ -147,7 +147,7 @@ def test_counter_on_the_same_path_is_no_contender(connect: Connect, path: str) -
 
 def test_all_our_namings_exclude_their_own_kind(connect: Connect, path: str) -> None:
     cluster = connect()
-    for names in OURS:
+    for names in EXCLUSIVE_NAMINGS:
         held: Held = cluster.lock(path, names=names).acquire(timeout=60)
         with pytest.raises(LockTimeout):
             cluster.lock(path, names=names).acquire(timeout=0)

@@ -16,7 +16,7 @@ import pytest
 import loggos
 from loggos.base.errors import ClientError
 from loggos.client import Cluster, ConnectError, DistributedLock, LockError, LockLost, NotHeld
-from loggos.client.times import acquiring
+from loggos.client.times import parse_acquire_timeout
 from tests.client.providers import free_port
 from tests.client.proxy import Proxy
 from tests.client.test_lock import wait_until
@@ -127,13 +127,13 @@ def test_loss_is_not_silent(new_lock: Callable[[], DistributedLock], connect: Ca
 def test_words_mean_what_they_mean_for_threading_lock(
     blocking: bool | float | None, timeout: float | None, seconds: float | None
 ) -> None:
-    assert acquiring(blocking, timeout) == seconds
+    assert parse_acquire_timeout(blocking, timeout) == seconds
 
 
 @pytest.mark.parametrize(("blocking", "timeout"), [(False, 3), (2, 3), (True, "3"), ("3", None), (True, float("nan"))])
 def test_what_says_nothing_is_refused(blocking: Any, timeout: Any) -> None:
     with pytest.raises(ClientError):
-        acquiring(blocking, timeout)
+        parse_acquire_timeout(blocking, timeout)
 
 
 def test_not_blocking_and_locked(new_lock: Callable[[], DistributedLock]) -> None:

@@ -14,7 +14,7 @@ from kazoo.exceptions import ConnectionLoss, NotReadOnlyCallError
 import loggos
 from loggos.base.errors import ClientError
 from loggos.client import Cluster, ConnectError, Election, Held, Lock, LockLost, LockRefused, OutcomeUnknown
-from loggos.client.errors import refused
+from loggos.client.errors import combined_error
 from tests.client.providers import Servers
 from tests.client.proxy import CREATE2, DELETE, EXISTS, GET_CHILDREN, MULTI, SET, SYNC, Proxy
 from tests.client.test_lock import end_session, wait_until
@@ -74,7 +74,7 @@ class RoomLater(Lock):
 
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held:
         if not self.pauses:
-            raise refused(LockRefused, NotReadOnlyCallError, "no room")
+            raise combined_error(LockRefused, NotReadOnlyCallError, "no room")
         return super().acquire(blocking, timeout)
 
     async def pause(self, deadline_s: float) -> None:
@@ -82,7 +82,7 @@ class RoomLater(Lock):
 
 
 def test_candidate_outlives_full_disks(connect: Connect, path: str) -> None:
-    lock, terms = RoomLater(connect()._ground, path, b"candidate"), list[int]()
+    lock, terms = RoomLater(connect()._context, path, b"candidate"), list[int]()
     Election(lock).run_forever(lambda leadership: terms.append(leadership.token))
     assert (len(terms), lock.pauses) == (1, 1)
 

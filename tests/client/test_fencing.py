@@ -123,7 +123,7 @@ def test_server_refuses_a_stale_holder_that_believes_in_itself(connect: Connect,
     one.kazoo.create(f"{path}-data", b"0", makepath=True)
     held = one.lock(path).acquire()
     two.kazoo.delete(held.path)
-    careless = GuardedTransaction(one._ground.steps, Careless(held))
+    careless = GuardedTransaction(one._context.driver, Careless(held))
     careless.set(f"{path}-data", b"stale")
     with pytest.raises(LockLost, match="refused"):
         careless.commit()

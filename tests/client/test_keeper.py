@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from loggos.client.holding.keeper import Keeper
+from loggos.client.holding.keeper import LockWatchdog
 from loggos.client.times import now_s
 
 DEADLINE_S = 60
@@ -35,7 +35,7 @@ class Held:
 def keeper():
     state = {"epoch": 0, "breaks": 0, "connected": True, "closed": False}
     session = SimpleNamespace(changed=threading.Condition(), operation_timeout_s=DEADLINE_S, **state)
-    keeper = Keeper(session)
+    keeper = LockWatchdog(session)
     yield keeper
     with session.changed:
         session.closed = True
@@ -48,17 +48,17 @@ def test_a_connection_that_breaks_during_a_callback_is_noticed(keeper):
 
     def disconnect():
         with session.changed:
-            session.breaks += 1
+            session.disconnects += 1
             session.connected = False
             session.changed.notify_all()
 
     with session.changed:  # both are there before the thread's first round
-        keeper.keep(held, now_s())
+        keeper.monitor(held, now_s())
         keeper.call_soon(disconnect)
     assert held.done.wait(DEADLINE_S)
 
 
 def test_a_lock_that_is_taken_during_a_callback_is_looked_after(keeper):
     held = Held(looks=1)
-    keeper.call_soon(lambda: keeper.keep(held, now_s()))
+    keeper.call_soon(lambda: keeper.monitor(held, now_s()))
     assert held.done.wait(DEADLINE_S)

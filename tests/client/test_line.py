@@ -11,10 +11,10 @@ from kazoo.client import KazooClient
 from kazoo.handlers.threading import SequentialThreadingHandler
 
 from loggos.base.limits import CONNECT_TRIES_SHORT
-from loggos.client.connection.in_loop import InLoop
-from loggos.client.connection.line import Line
+from loggos.client.connection.in_loop import AsyncDriver
+from loggos.client.connection.line import FailoverHandler
 from loggos.client.connection.outages import SessionLogger
-from loggos.client.connection.session import Session
+from loggos.client.connection.session import ClientSession
 from loggos.client.holding.held import SAFE_SHARE
 from tests.client.in_loop import in_loop
 
@@ -23,10 +23,10 @@ TIMEOUT_S = 12.0  # of the session
 
 def test_who_did_not_answer_is_tried_last() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
-        address, line = server.getsockname(), Line(TIMEOUT_S)
+        address, line = server.getsockname(), FailoverHandler(TIMEOUT_S)
         with line.create_connection(address=address, timeout=TIMEOUT_S) as connection:
             line.select([connection], [], [], 0)
-            line.leave()
+            line.disconnect()
             assert connection.recv(1) == b"", "whoever waits for it hears that it is over"
         with pytest.raises(ConnectionRefusedError, match="the others come first"):
             line.create_connection(address=address, timeout=TIMEOUT_S)
@@ -49,7 +49,7 @@ class Noting(SequentialThreadingHandler):  # type: ignore[misc]  # kazoo has no 
         return [], [], []
 
 
-class NotingLine(Line, Noting):
+class NotingLine(FailoverHandler, Noting):
     """A Line over it."""
 
 
@@ -68,53 +68,53 @@ def test_first_tries_leave_time_for_another_server_later_ones_are_patient() -> N
 
 def test_who_closes_waits_no_longer_than_it_says() -> None:
     line = NotingLine(TIMEOUT_S)
-    line.end_within(1.0)
+    line.set_close_deadline(1.0)
     line.create_connection(address=("10.0.0.1", 1), timeout=TIMEOUT_S)
     line.select([object()], [], [], None)
     assert max(line.waits) <= 1.0
-    line.end_within(0.0)
+    line.set_close_deadline(0.0)
     with pytest.raises(ConnectionAbortedError, match="being closed"):
         line.select([object()], [], [], None)
 
 
-class Silent(Line):
+class Silent(FailoverHandler):
     """Connected to a server that answers everybody else."""
 
     silent_s = end_s = 0.0
     left = 0
 
-    def end_within(self, seconds: float) -> None:
+    def set_close_deadline(self, seconds: float) -> None:
         self.end_s = seconds
 
-    def silence_s(self, asked_s: float) -> float:
+    def silence_s(self, sent_s: float) -> float:
         return self.silent_s
 
-    def leave(self) -> None:
+    def disconnect(self) -> None:
         self.left += 1
 
 
 def test_a_connection_on_which_nothing_comes_is_left_whatever_its_server_says_elsewhere() -> None:
     line, logger = Silent(TIMEOUT_S), SessionLogger("test")
-    session = Session(KazooClient("127.0.0.1:1", handler=line, logger=logger), TIMEOUT_S, TIMEOUT_S, logger)
+    session = ClientSession(KazooClient("127.0.0.1:1", handler=line, logger=logger), TIMEOUT_S, TIMEOUT_S, logger)
     session.connected = True
-    session.doubt(0.0)
+    session.check_for_hang(0.0)
     assert line.left == 0
     line.silent_s = session.timeout_s * SAFE_SHARE / 2
-    session.doubt(0.0)
+    session.check_for_hang(0.0)
     assert line.left == 1
     session.close(3.0)
     assert line.end_s == 3.0
 
 
-class Doubting(Session):
+class Doubting(ClientSession):
     """Its server never answers; whoever doubts that it will gets the answer of another."""
 
     def __init__(self) -> None:
         logger = SessionLogger("test")
-        super().__init__(KazooClient("127.0.0.1:1", handler=Line(1.2), logger=logger), 1.2, 60.0, logger)
+        super().__init__(KazooClient("127.0.0.1:1", handler=FailoverHandler(1.2), logger=logger), 1.2, 60.0, logger)
         self.pending = self.client.handler.async_result()
 
-    def doubt(self, asked_s: float) -> None:
+    def check_for_hang(self, sent_s: float) -> None:
         self.pending.set("of another server")
 
 
@@ -126,4 +126,4 @@ def test_a_call_that_gets_no_answer_has_its_server_examined() -> None:
 @in_loop
 async def test_so_does_one_in_a_loop() -> None:
     session = Doubting()
-    assert await InLoop(session, asyncio.get_running_loop()).answer(session.pending) == "of another server"
+    assert await AsyncDriver(session, asyncio.get_running_loop()).wait_for_reply(session.pending) == "of another server"

@@ -18,11 +18,11 @@ import pytest
 import loggos
 from loggos import client
 from loggos.base.errors import ClientError
-from loggos.base.limits import OUTAGE_TOLD_FACTOR, OUTAGE_TOLD_S
+from loggos.base.limits import OUTAGE_LOG_FACTOR, OUTAGE_LOG_S
 from loggos.client import Cluster, LockLost, LockTimeout
 from loggos.client.connection.outages import SessionLogger
-from loggos.client.connection.steps import run
-from loggos.client.holding.place import Entry, Turn
+from loggos.client.connection.steps import run_sync
+from loggos.client.holding.place import NodeCreator, QueueWaiter
 from loggos.client.times import now_s
 from tests.client.proxy import Proxy
 from tests.client.test_lock import wait_until
@@ -141,14 +141,14 @@ def test_attempts_that_time_out_keep_no_memory(connect: Connect, path: str) -> N
             gc.collect()
             return len(gc.get_objects()) + sum(len(watchers) for watchers in waiter.kazoo._data_watchers.values())
 
-        steps = waiter._ground.steps
-        place = run(Entry(steps, path, b"").attempt())
+        steps = waiter._context.driver
+        place = run_sync(NodeCreator(steps, path, b"").attempt())
         assert place is not None
-        turn = Turn(steps, place)
-        assert run(turn.is_first()) is False
+        turn = QueueWaiter(steps, place)
+        assert run_sync(turn.is_first()) is False
 
         def wait() -> None:
-            run(turn.wait(now_s()))  # the time is over as soon as it has begun to watch
+            run_sync(turn.wait(now_s()))  # the time is over as soon as it has begun to watch
 
         for step in (attempt, wait):
             for _ in range(10):
@@ -170,7 +170,7 @@ def test_outage_is_told_once_then_rarely_and_its_end(caplog: pytest.LogCaptureFi
         logger.lost()
         logger.log(logging.WARNING, "Connection dropped: %s", "refused")
         assert not caplog.records  # a fail-over is no outage
-        while time_s[0] < OUTAGE_TOLD_S * OUTAGE_TOLD_FACTOR**2:
+        while time_s[0] < OUTAGE_LOG_S * OUTAGE_LOG_FACTOR**2:
             time_s[0] += 0.5
             logger.log(logging.WARNING, "Connection dropped: %s", "refused")
             logger.log(logging.WARNING, "Transition to CONNECTING")

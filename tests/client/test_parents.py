@@ -13,12 +13,12 @@ from kazoo.security import make_acl
 import loggos
 from loggos.base.errors import ClientError
 from loggos.client import Cluster, LockError, LockRefused, Refused
-from loggos.client.connection.refusals import no_place
-from loggos.client.connection.steps import run
-from loggos.client.errors import refused
+from loggos.client.connection.refusals import explain_lock_error
+from loggos.client.connection.steps import run_sync
+from loggos.client.errors import combined_error
 from loggos.client.holding.contenders import KAZOO
-from loggos.client.holding.parents import make_folder
-from loggos.client.holding.place import Entry
+from loggos.client.holding.parents import ensure_container
+from loggos.client.holding.place import NodeCreator
 from tests.client.providers import ApacheZooKeeper
 from tests.client.proxy import CREATE_CONTAINER, Proxy
 from tests.client.test_lock import wait_until
@@ -56,7 +56,7 @@ def test_folder_that_went_is_made_again(connect: Connect, path: str) -> None:
     cluster.kazoo.delete(path, recursive=True)
     lock.acquire().release()
 
-    class Unlucky(Entry):
+    class Unlucky(NodeCreator):
         gone = 0
 
         async def _create(self) -> tuple[str, object]:
@@ -65,8 +65,8 @@ def test_folder_that_went_is_made_again(connect: Connect, path: str) -> None:
                 cluster.kazoo.delete(path, recursive=True)
             return await super()._create()
 
-    entry = Unlucky(cluster._ground.steps, f"{path}/orders/17", b"", KAZOO)
-    place = run(entry.attempt())
+    entry = Unlucky(cluster._context.driver, f"{path}/orders/17", b"", KAZOO)
+    place = run_sync(entry.attempt())
     assert place is not None and cluster.kazoo.exists(place.path) and entry.gone == 3
 
 
@@ -152,17 +152,17 @@ def test_lock_below_an_ephemeral_node_is_refused_in_words(connect: Connect, path
 
 def test_limits_are_named(connect: Connect, path: str) -> None:
     cluster = connect()
-    run(make_folder(cluster._ground.steps, f"{path}/orders"))
-    full = run(no_place(cluster._ground.steps, f"{path}/orders/17", QuotaExceededError()))
+    run_sync(ensure_container(cluster._context.driver, f"{path}/orders"))
+    full = run_sync(explain_lock_error(cluster._context.driver, f"{path}/orders/17", QuotaExceededError()))
     assert f"{path}/orders has 0 children, and may have no more" in str(full)
     assert isinstance(full, QuotaExceededError)
-    session = run(no_place(cluster._ground.steps, f"{path}/orders", QuotaExceededError()))
+    session = run_sync(explain_lock_error(cluster._context.driver, f"{path}/orders", QuotaExceededError()))
     assert "or this session has all the ephemeral nodes" in str(session)
-    assert "takes no such path (5001 bytes" in str(run(no_place(cluster._ground.steps, "/" + "a" * 5000, BadArgumentsError())))
+    assert "takes no such path (5001 bytes" in str(run_sync(explain_lock_error(cluster._context.driver, "/" + "a" * 5000, BadArgumentsError())))
     with pytest.raises(ClientError, match="identifier of 600,000 bytes"):
         cluster.lock(path, identifier="x" * 600_000)
 
 
 def test_refusal_can_be_sent_to_another_process() -> None:
-    again = pickle.loads(pickle.dumps(refused(LockRefused, NoAuthError, "why")))
+    again = pickle.loads(pickle.dumps(combined_error(LockRefused, NoAuthError, "why")))
     assert isinstance(again, LockRefused) and isinstance(again, NoAuthError) and str(again) == "why"

@@ -7,11 +7,11 @@ from __future__ import annotations
 from collections import Counter
 
 from loggos.base.ids import Incarnation, NodeId
-from loggos.consensus.core import Bounds
+from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
 from tests.consensus.harness import BrokenRule, Node, World
 
-SMALL = Bounds(in_flight_slots=4, window_slots=8, entries_bytes=64, read_rounds=3, read_waiting=16)
+SMALL = EngineLimits(in_flight_slots=4, window_slots=8, entries_bytes=64, read_rounds=3, read_waiting=16)
 
 
 class Chaos:
@@ -24,7 +24,7 @@ class Chaos:
         voters: int = 3,
         learners: int = 0,
         engine: type[Paxos] = Paxos,
-        bounds: Bounds = SMALL,
+        bounds: EngineLimits = SMALL,
         loss: float = 0.05,
         wipes: bool = True,
     ) -> None:

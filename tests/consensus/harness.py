@@ -15,12 +15,12 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from loggos.app.simulation.counting import VoterLife, counting
+from loggos.app.simulation.counting import VoterIncarnation, vote_reporting_engine
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.codec import decode_message, encode_message
-from loggos.consensus.core import Bounds
+from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
-from loggos.consensus.types import Entry, HardState, Kind, Membership, Message, Outgoing, Ready, Restored, Role, Status, Voter
+from loggos.consensus.types import Entry, HardState, EntryKind, Membership, Message, Outgoing, Ready, RestoredState, Role, Status, Voter
 
 FIRST_LIFE = Incarnation(1)
 
@@ -65,10 +65,10 @@ class Disk:
         entry = self.entries.get(slot)
         return entry is not None and entry.ballot >= ballot
 
-    def restored(self) -> Restored:
+    def restored(self) -> RestoredState:
         snapshot = self.snapshot
         entries = tuple(entry for slot, entry in sorted(self.entries.items()) if slot > snapshot.slot)
-        return Restored(self.hard_state, snapshot.slot, snapshot.membership, entries, self.incarnation, snapshot.origin_applied)
+        return RestoredState(self.hard_state, snapshot.slot, snapshot.membership, entries, self.incarnation, snapshot.origin_applied)
 
 
 @dataclass
@@ -123,7 +123,7 @@ class Node:
         self.committed.append(entry)
         self.world.note(f"{self.node} applies {show_entry(entry)}")
         self.world.check_delivery(self.node, entry)
-        if entry.kind is Kind.DATA:
+        if entry.kind is EntryKind.DATA:
             self.state.append(entry.payload)
 
     def persist(self, count: int = 1 << 30) -> None:
@@ -169,21 +169,21 @@ class World:
         *,
         engine: type[Paxos] = Paxos,
         engines: dict[int, type[Paxos]] | None = None,
-        bounds: Bounds = Bounds(),
+        bounds: EngineLimits = EngineLimits(),
         eager_disk: bool = True,
         bounds_random: bool = True,
     ) -> None:
         self.random = random.Random(seed)
         self.bounds, self.bounds_random, self.eager_disk = bounds, bounds_random, eager_disk
-        self._engine = counting(engine, self.check_counted)
-        self._engines = {node: counting(other, self.check_counted) for node, other in (engines or {}).items()}
+        self._engine = vote_reporting_engine(engine, self.check_counted)
+        self._engines = {node: vote_reporting_engine(other, self.check_counted) for node, other in (engines or {}).items()}
         self.now = 1_000
         self.note: Callable[[str], None] = lambda line: None
         self.held: dict[NodeId, bool] = {}  # nodes whose disk does not answer
         self.network: list[Packet] = []
         self.snapshots: list[tuple[NodeId, NodeId, Snapshot]] = []
         self.cut: dict[tuple[int, int], bool] = {}  # one-way links that lose everything
-        self.values: dict[Slot, tuple[Kind, Ballot, bytes]] = {}
+        self.values: dict[Slot, tuple[EntryKind, Ballot, bytes]] = {}
         self.proposed: dict[Ballot, list[bytes]] = {}
         self.applied_of: dict[Ballot, int] = {}
         self.checked = 0
@@ -194,7 +194,7 @@ class World:
         )
         empty = Snapshot(Slot(0), self.membership, Ballot(0), [])
         self.disks = {node: Disk(FIRST_LIFE, empty) for node in [*self.membership.voters, *self.membership.learners]}
-        self.lives: dict[VoterLife, Disk] = {}  # of the dead, too: what a voter's former life told stays told
+        self.lives: dict[VoterIncarnation, Disk] = {}  # of the dead, too: what a voter's former life told stays told
         self.nodes: dict[NodeId, Node] = {}
         for node in self.disks:
             self.start(node)
@@ -322,7 +322,7 @@ class World:
         if entry.slot != len(self.values) + 1:
             raise BrokenRule(f"prefix: slot {entry.slot} is delivered before those below it")
         self.values[entry.slot] = value
-        if entry.kind is Kind.DATA:
+        if entry.kind is EntryKind.DATA:
             sequence = self.proposed.get(entry.origin, [])
             position = self.applied_of.get(entry.origin, 0)
             if entry.payload not in sequence:
@@ -331,7 +331,7 @@ class World:
                 raise BrokenRule(f"primary order: slot {entry.slot}: {entry.payload!r} of ballot {entry.origin} after {position}")
             self.applied_of[entry.origin] = position + 1
 
-    def check_counted(self, engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterLife]) -> None:
+    def check_counted(self, engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterIncarnation]) -> None:
         if slot in self.values:  # chosen it is, and agreement is checked; who knows that may vote without storing anything
             return
         holders = [voter for voter in voters if voter in self.lives and self.lives[voter].holds(slot, ballot)]
@@ -388,5 +388,5 @@ def show_write(ready: Ready) -> str:
 
 def show_status(status: Status) -> str:
     settled = " settled" if status.settled else ""
-    unheard = "" if status.heard else " unheard"
+    unheard = "" if status.is_reachable else " unheard"
     return f"{status.role.name.lower()}{settled}{unheard}, leader {status.leader}, promised {show_ballot(status.ballot)}"

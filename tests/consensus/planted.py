@@ -26,7 +26,7 @@ class AcceptedBeforeDisk(Paxos):
 class SelfVoteBeforeDisk(Paxos):
     """The leader counts itself before its own disk has the entry."""
 
-    def note_own_vote(self, slot: Slot) -> None:
+    def record_own_vote(self, slot: Slot) -> None:
         assert self.lead is not None
         self.lead.votes[slot] |= self.voter_bit[self.node]
 
@@ -96,7 +96,7 @@ class FillsOverAccepted(Paxos):
 
 
 class LowestBallotWins(Paxos):
-    def collect(self, campaign: Campaign, entries: tuple[Entry, ...]) -> None:
+    def collect_accepted(self, campaign: Campaign, entries: tuple[Entry, ...]) -> None:
         for entry in entries:
             campaign.best.setdefault(entry.slot, entry)
 
@@ -111,29 +111,29 @@ class LearnsAnyBallot(Paxos):
 class AnyLifeVotes(Paxos):
     """A wiped voter votes as if nothing had happened."""
 
-    def counts(self, sender: NodeId, incarnation: Incarnation) -> bool:
+    def is_current_voter(self, sender: NodeId, incarnation: Incarnation) -> bool:
         return sender in self.membership.voters
 
 
 class ReadsOwnPrefix(Paxos):
     """A barrier covers what the leader knows as chosen, not what a follower may know before it."""
 
-    def may_be_acknowledged(self, lead: Leadership) -> Slot:
+    def last_acknowledgeable_slot(self, lead: Leadership) -> Slot:
         return self.log.chosen
 
 
 class ReadsUnsettled(Paxos):
     """A new leader answers barriers before its first own entry is chosen."""
 
-    def reads_are_open(self, lead: Leadership) -> bool:
+    def may_serve_reads(self, lead: Leadership) -> bool:
         return True
 
 
 class LearnsBeforeOwnDisk(Paxos):
     """A follower takes the leader's vote and its own for a quorum before its own disk has the entry."""
 
-    def note_persist(self, has_entries: bool) -> None:
-        super().note_persist(has_entries)
+    def record_pending_write(self, has_entries: bool) -> None:
+        super().record_pending_write(has_entries)
         if self.persists:
             self.own_held_durable(self.persists[-1].ballot, self.persists[-1].held)
 
@@ -141,18 +141,18 @@ class LearnsBeforeOwnDisk(Paxos):
 class KeepsVotesOfAnotherLeader(Paxos):
     """What an earlier leader's disk had passes for what the new one's has."""
 
-    def new_leader_heard(self) -> None:
+    def reset_for_new_leader(self) -> None:
         held = self.held_by_leader
-        super().new_leader_heard()
+        super().reset_for_new_leader()
         self.held_by_leader = held
 
 
 class KeepsOwnVotesForAnotherLeader(Paxos):
     """What this disk held at an earlier ballot passes for what it holds at the new leader's."""
 
-    def new_leader_heard(self) -> None:
+    def reset_for_new_leader(self) -> None:
         held = self.held_here
-        super().new_leader_heard()
+        super().reset_for_new_leader()
         self.held_here = held
 
 
@@ -186,7 +186,7 @@ class AloneWithOwnPromise(Paxos):
     def has_promise_quorum(self, campaign: Campaign) -> bool:
         return self.node in campaign.promises
 
-    def testimony_count(self, campaign: Campaign, slot: int) -> int:
+    def promise_count(self, campaign: Campaign, slot: int) -> int:
         return self.quorum
 
 
@@ -198,7 +198,7 @@ class IgnoresCompaction(Paxos):
 
 
 class NoCheckQuorum(Paxos):
-    def quorum_is_heard(self, lead: Leadership) -> bool:
+    def has_active_quorum(self, lead: Leadership) -> bool:
         return True
 
 

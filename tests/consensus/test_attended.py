@@ -17,7 +17,7 @@ def with_an_idle_follower(seed: int = 1) -> tuple[World, Node, Node, Node]:
     world = World(seed=seed)
     leader = world.elect()
     idle, busy = [node for node in world.nodes.values() if node is not leader]
-    idle.engine.attend(False)
+    idle.engine.set_has_waiters(False)
     world.run(2 * HEARTBEAT_MS)
     assert leader.slot == idle.slot == busy.slot
     leader.sent.clear()
@@ -66,7 +66,7 @@ def test_its_votes_count_as_any_others() -> None:
 
 def test_when_what_it_asks_for_comes_it_hears_at_once() -> None:
     world, leader, idle, _ = with_an_idle_follower()
-    leader.engine.peer_attended(idle.node)
+    leader.engine.peer_has_waiters(idle.node)
     before = world.now
     assert world.propose(leader, b"x")
     world.flush()
@@ -75,12 +75,12 @@ def test_when_what_it_asks_for_comes_it_hears_at_once() -> None:
 
 def test_its_own_word_holds_from_the_next_heartbeat_on_either_way() -> None:
     world, leader, idle, _ = with_an_idle_follower()
-    leader.engine.peer_attended(idle.node)
+    leader.engine.peer_has_waiters(idle.node)
     world.run(2 * HEARTBEAT_MS)  # it said again that nobody waits
     assert world.propose(leader, b"x")
     world.flush()
     assert idle.state == []
-    idle.engine.attend(True)
+    idle.engine.set_has_waiters(True)
     world.run(2 * HEARTBEAT_MS)
     assert world.propose(leader, b"y")
     world.flush()
@@ -100,32 +100,32 @@ def test_a_barrier_of_an_unattended_follower_does_not_wait_for_a_heartbeat() -> 
 def test_a_fresh_leader_treats_all_as_attended() -> None:
     world = World(seed=1, learners=[4])
     old, idle = world.elect(), world.nodes[NodeId(4)]
-    idle.engine.attend(False)
+    idle.engine.set_has_waiters(False)
     world.run(2 * HEARTBEAT_MS)
     world.crash(old.node)
     leader = world.elect()
     assert leader is not old and leader.engine.lead is not None
-    assert all(peer.attended for peer in leader.engine.lead.peers.values()), "until they say otherwise"
+    assert all(peer.has_waiters for peer in leader.engine.lead.peers.values()), "until they say otherwise"
     assert empty_accepts(leader, idle) == 1 and idle.slot == leader.slot
     world.run(2 * HEARTBEAT_MS)
-    assert [node for node, peer in leader.engine.lead.peers.items() if not peer.attended] == [idle.node]
+    assert [node for node, peer in leader.engine.lead.peers.items() if not peer.has_waiters] == [idle.node]
 
 
 def test_a_follower_in_a_new_life_is_attended_until_it_says_otherwise() -> None:
     world, leader, idle, _ = with_an_idle_follower()
     world.crash(idle.node)
-    assert leader.engine.lead is not None and not leader.engine.lead.peers[idle.node].attended
+    assert leader.engine.lead is not None and not leader.engine.lead.peers[idle.node].has_waiters
     world.start(idle.node)
     world.run(3 * HEARTBEAT_MS)
-    assert leader.engine.lead.peers[idle.node].attended, "its engine begins so"
+    assert leader.engine.lead.peers[idle.node].has_waiters, "its engine begins so"
 
 
 def test_who_does_not_lead_takes_no_note() -> None:
     _, leader, idle, busy = with_an_idle_follower()
     for node in (idle, busy):
-        node.engine.peer_attended(leader.node)
+        node.engine.peer_has_waiters(leader.node)
         assert node.engine.ready() is None
-    leader.engine.peer_attended(NodeId(9))
+    leader.engine.peer_has_waiters(NodeId(9))
     assert leader.engine.ready() is None
 
 

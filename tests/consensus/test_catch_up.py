@@ -9,7 +9,7 @@ import pytest
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot, make_ballot
 from loggos.base.limits import ELECTION_TIMEOUT_MS, LEARN_BYTES_MAX
 from loggos.consensus.engine import Paxos
-from loggos.consensus.types import Entry, Fetch, HardState, Heartbeat, Kind, Learn, Membership, Message, Restored, Voter
+from loggos.consensus.types import Entry, Fetch, HardState, Heartbeat, EntryKind, Learn, Membership, Message, RestoredState, Voter
 
 LIFE = Incarnation(1)
 MEMBERS = Membership({NodeId(node): Voter(LIFE, Slot(0)) for node in (1, 2, 3)}, {})
@@ -20,9 +20,9 @@ AHEAD, BEHIND = NodeId(2), NodeId(1)
 
 def engine(node: NodeId, slots: int) -> Paxos:
     """One that knows the first `slots` slots as chosen."""
-    entries = tuple(Entry(Slot(slot), BALLOT, BALLOT, Kind.NOOP, b"x" * ENTRY_BYTES) for slot in range(1, slots + 1))
+    entries = tuple(Entry(Slot(slot), BALLOT, BALLOT, EntryKind.NOOP, b"x" * ENTRY_BYTES) for slot in range(1, slots + 1))
     hard_state = HardState(Ballot(BALLOT if slots else 0), Slot(slots))
-    return Paxos(node, Restored(hard_state, Slot(0), MEMBERS, entries), now_ms=0, random=lambda bound: bound - 1)
+    return Paxos(node, RestoredState(hard_state, Slot(0), MEMBERS, entries), now_ms=0, random=lambda bound: bound - 1)
 
 
 class Way:
@@ -134,12 +134,12 @@ def test_patience_grows_with_what_answers_take_and_fades() -> None:
     behind = lagging()
     behind.tick(400)
     settle(behind)
-    behind.step(AHEAD, LIFE, Learn((Entry(Slot(1), BALLOT, BALLOT, Kind.NOOP, b""),), Slot(9)))
+    behind.step(AHEAD, LIFE, Learn((Entry(Slot(1), BALLOT, BALLOT, EntryKind.NOOP, b""),), Slot(9)))
     assert [message for message in settle(behind) if isinstance(message, Fetch)] == [Fetch(Slot(2))]
-    assert behind.fetch_patience_ms() == 1_200
+    assert behind.fetch_timeout_ms() == 1_200
     for slot in range(2, 9):
-        behind.step(AHEAD, LIFE, Learn((Entry(Slot(slot), BALLOT, BALLOT, Kind.NOOP, b""),), Slot(9)))
-    assert behind.fetch_patience_ms() < 200
+        behind.step(AHEAD, LIFE, Learn((Entry(Slot(slot), BALLOT, BALLOT, EntryKind.NOOP, b""),), Slot(9)))
+    assert behind.fetch_timeout_ms() < 200
 
 
 def test_a_repeat_is_not_answered_at_once_but_is_answered() -> None:
@@ -188,7 +188,7 @@ def test_who_sent_the_snapshot_is_asked_for_what_follows_while_it_has_more() -> 
     assert not fetches_until(behind, 1_990), "a snapshot arrives"
     behind.snapshot_installed(Slot(40), MEMBERS, BALLOT, other)
     assert fetches(behind) == [(3, 41)]
-    behind.step(other, LIFE, Learn((Entry(Slot(41), BALLOT, BALLOT, Kind.NOOP, b""),), Slot(41)))
+    behind.step(other, LIFE, Learn((Entry(Slot(41), BALLOT, BALLOT, EntryKind.NOOP, b""),), Slot(41)))
     behind.step(AHEAD, LIFE, Heartbeat(BALLOT, Slot(61), 0))
     assert fetches(behind) == [(3, 42)]
     behind.step(other, LIFE, Learn((), Slot(41)))  # no more

@@ -16,7 +16,7 @@ from loggos.consensus.types import (
     Fetch,
     Heartbeat,
     HeartbeatReply,
-    Kind,
+    EntryKind,
     Learn,
     Membership,
     Message,
@@ -25,8 +25,8 @@ from loggos.consensus.types import (
     PreVote,
     PreVoteReply,
     Promise,
-    ReadAsk,
-    ReadGrant,
+    ReadIndex,
+    ReadIndexReply,
     Rejoin,
     Resign,
     SnapshotOffer,
@@ -44,8 +44,8 @@ def runs(draw: st.DrawFn, *, consecutive: bool, ballot: int | None = None) -> tu
     entries = []
     for _ in range(draw(st.integers(0, 5))):
         origin = draw(st.integers(1, 1 << 40)) if ballot is None else draw(st.integers(1, ballot))
-        kind = draw(st.sampled_from(list(Kind)))
-        payload = b"" if kind is Kind.NOOP else draw(st.binary(max_size=40))
+        kind = draw(st.sampled_from(list(EntryKind)))
+        payload = b"" if kind is EntryKind.NOOP else draw(st.binary(max_size=40))
         at = origin + draw(st.integers(0, 1000)) if ballot is None else ballot
         entries.append(Entry(Slot(slot), Ballot(at), Ballot(origin), kind, payload))
         slot += 1 if consecutive else draw(st.integers(1, 5))
@@ -85,8 +85,8 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(Heartbeat, big, big, big, st.booleans()),
     st.builds(HeartbeatReply, big, big, big, big, st.booleans()),
     st.builds(Fetch, positive),
-    st.builds(ReadAsk, big),
-    st.builds(ReadGrant, big, st.integers(-1, 1 << 62)),
+    st.builds(ReadIndex, big),
+    st.builds(ReadIndexReply, big, st.integers(-1, 1 << 62)),
     st.builds(SnapshotOffer, big, big),
     st.builds(Resign, big),
 )
@@ -140,16 +140,16 @@ def test_a_count_is_not_believed_before_the_bytes_are_there() -> None:
 @pytest.mark.parametrize(
     "message",
     [
-        Accept(Ballot(513), (Entry(Slot(1), Ballot(257), Ballot(257), Kind.NOOP, b""),), Slot(0)),
-        Accept(Ballot(257), tuple(Entry(Slot(s), Ballot(257), Ballot(257), Kind.NOOP, b"") for s in (1, 3)), Slot(0)),
-        Learn((Entry(Slot(5), Ballot(257), Ballot(257), Kind.NOOP, b""),), Slot(4)),
-        Promise(Ballot(257), Slot(5), (Entry(Slot(4), Ballot(257), Ballot(257), Kind.NOOP, b""),), Slot(0), Slot(0), Slot(0)),
+        Accept(Ballot(513), (Entry(Slot(1), Ballot(257), Ballot(257), EntryKind.NOOP, b""),), Slot(0)),
+        Accept(Ballot(257), tuple(Entry(Slot(s), Ballot(257), Ballot(257), EntryKind.NOOP, b"") for s in (1, 3)), Slot(0)),
+        Learn((Entry(Slot(5), Ballot(257), Ballot(257), EntryKind.NOOP, b""),), Slot(4)),
+        Promise(Ballot(257), Slot(5), (Entry(Slot(4), Ballot(257), Ballot(257), EntryKind.NOOP, b""),), Slot(0), Slot(0), Slot(0)),
         Accepted(Ballot(257), Slot(5), Slot(4), Slot(0)),
         Fetch(Slot(0)),
-        ReadGrant(1, -2),
+        ReadIndexReply(1, -2),
         Heartbeat(Ballot(257), Slot(-1), 0),
-        Accept(Ballot(257), (Entry(Slot(1), Ballot(257), Ballot(258), Kind.NOOP, b""),), Slot(0)),
-        Accept(Ballot(257), (Entry(Slot(1), Ballot(257), Ballot(257), Kind.NOOP, b"x"),), Slot(0)),
+        Accept(Ballot(257), (Entry(Slot(1), Ballot(257), Ballot(258), EntryKind.NOOP, b""),), Slot(0)),
+        Accept(Ballot(257), (Entry(Slot(1), Ballot(257), Ballot(257), EntryKind.NOOP, b"x"),), Slot(0)),
     ],
 )
 def test_contradictions_are_refused(message: Message) -> None:
@@ -203,7 +203,7 @@ def test_rejoins_survive(node: NodeId, life: Incarnation) -> None:
 
 
 def test_entries_survive() -> None:
-    entry = Entry(Slot(3), Ballot(514), Ballot(257), Kind.DATA, b"payload")
+    entry = Entry(Slot(3), Ballot(514), Ballot(257), EntryKind.DATA, b"payload")
     encoded = b"zz" + codec.encode_entry_header(entry) + entry.payload + b"rest"
     assert codec.decode_entry(memoryview(encoded), 2) == (entry, len(encoded) - 4)
     with pytest.raises(PeerError):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from loggos.consensus.types import Kind, Role
+from loggos.consensus.types import EntryKind, Role
 from tests.consensus.harness import World, roles
 
 
@@ -62,4 +62,4 @@ def test_followers_hear_at_once_what_is_chosen() -> None:
     world.flush()
     assert world.now == before
     assert all(node.state[-1:] == [b"x"] for node in world.nodes.values())
-    assert all(entry.kind is not Kind.NOOP or not entry.payload for node in world.nodes.values() for entry in node.committed)
+    assert all(entry.kind is not EntryKind.NOOP or not entry.payload for node in world.nodes.values() for entry in node.committed)

@@ -22,13 +22,13 @@ from pathlib import Path
 import pytest
 
 from loggos.base.ids import NodeId
-from loggos.consensus.core import Bounds
+from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
 from tests.consensus import planted
 from tests.consensus.harness import World
 
 FOLDER = Path(__file__).parents[1] / "golden" / "consensus"
-BOUNDS = Bounds(  # what the transcripts were written with: tuning base/limits.py must not change them
+BOUNDS = EngineLimits(  # what the transcripts were written with: tuning base/limits.py must not change them
     heartbeat_ms=50, election_timeout_ms=500, election_jitter_ms=250, election_stagger_ms=20, candidate_grace_ms=100,
     pre_vote_retry_ms=50, retransmit_ms=100, in_flight_slots=8, window_slots=64,
 )  # fmt: skip

@@ -11,29 +11,29 @@ def test_it_accepts_and_learns_but_delivers_nothing_until_it_is_let_go() -> None
     leader = world.elect()
     held = next(node for node in world.nodes.values() if node is not leader)
     world.run(200)
-    held.engine.hold(True)
+    held.engine.pause_apply(True)
     assert world.propose(leader, b"meanwhile")
     world.run(200)
     assert held.state == [] and held.engine.status().chosen == leader.engine.status().chosen
-    assert not held.engine.status().heard, "its services have no leader"
-    held.engine.hold(False)
+    assert not held.engine.status().is_reachable, "its services have no leader"
+    held.engine.pause_apply(False)
     world.run(200)
-    assert held.state == [b"meanwhile"] and held.engine.status().heard
+    assert held.state == [b"meanwhile"] and held.engine.status().is_reachable
 
 
 def test_it_does_not_lead() -> None:
     world = World(seed=4)
     first = world.elect()
     world.run(200)
-    first.engine.hold(True)
+    first.engine.pause_apply(True)
     world.run(3 * ELECTION_TIMEOUT_MS)
     second = world.leader()
     assert second is not None and second is not first
     for node in world.nodes.values():
         if node is not first:
-            node.engine.hold(True)
+            node.engine.pause_apply(True)
     world.run(3 * ELECTION_TIMEOUT_MS)
     assert world.leader() is None
-    first.engine.hold(False)
+    first.engine.pause_apply(False)
     world.run(3 * ELECTION_TIMEOUT_MS)
     assert world.leader() is first

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
-from loggos.consensus.core import Bounds
+from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import Membership, Voter
 from tests.consensus.harness import World
@@ -12,7 +12,7 @@ VOTERS = {NodeId(node): Voter(Incarnation(1), Slot(1)) for node in (1, 2, 3)}
 
 
 def test_a_node_keeps_its_learners_over_a_snapshot_that_does_not_know_them() -> None:
-    world = World(seed=2, learners=[4], engine=Paxos, bounds=Bounds())
+    world = World(seed=2, learners=[4], engine=Paxos, bounds=EngineLimits())
     engine = world.nodes[NodeId(1)].engine
     engine.snapshot_installed(Slot(9), Membership(VOTERS, {NodeId(5): Incarnation(0)}), Ballot(0))
     assert dict(engine.membership.voters) == VOTERS

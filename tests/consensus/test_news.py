@@ -15,7 +15,7 @@ import pytest
 from loggos.base.ids import Incarnation, NodeId, Slot
 from loggos.consensus.codec import encode_rejoin
 from loggos.consensus.engine import Paxos
-from loggos.consensus.types import Accept, Entry, HardState, Kind, Ready, Rejoin, Restored
+from loggos.consensus.types import Accept, Entry, HardState, EntryKind, Ready, Rejoin, RestoredState
 from tests.consensus.chaos import Chaos
 from tests.consensus.harness import World
 from tests.consensus.test_scenarios import B2, LIFE, MEMBERS, data, drain, lone, noop
@@ -30,11 +30,11 @@ class Checked(Paxos):
     # "full"; "empty": asked in vain although there was said to be news; "silent": there was said to be nothing, and was nothing
     tally: ClassVar[Counter[str]] = Counter()
 
-    def has_news(self) -> bool:
-        return self.asks_anyway or super().has_news()
+    def has_ready(self) -> bool:
+        return self.asks_anyway or super().has_ready()
 
     def ready(self) -> Ready | None:
-        told = super().has_news()
+        told = super().has_ready()
         expected = told and not self.may_be_in_vain()
         self.asks_anyway = True
         found = super().ready()
@@ -56,8 +56,8 @@ class Attending(Chaos):
     def happen(self) -> None:
         node = self.node()
         if node is not None:
-            node.engine.attend(self.random.random() < 0.5)
-            node.engine.peer_attended(self.random.choice(list(self.world.disks)))
+            node.engine.set_has_waiters(self.random.random() < 0.5)
+            node.engine.peer_has_waiters(self.random.choice(list(self.world.disks)))
             node.pump()
 
     def tick(self) -> bool:
@@ -87,16 +87,16 @@ def test_on_a_quiet_network_there_is_no_news_between_events() -> None:
     leader = world.elect()
     world.run(200)
     for node in world.nodes.values():
-        assert not node.engine.has_news() and node.engine.ready() is None
-    assert leader.engine.propose(b"x") and leader.engine.has_news()
+        assert not node.engine.has_ready() and node.engine.ready() is None
+    assert leader.engine.propose(b"x") and leader.engine.has_ready()
     leader.pump()
-    assert not leader.engine.has_news()
+    assert not leader.engine.has_ready()
 
 
 def test_a_driver_is_told_when_a_chosen_rejoin_can_be_saved() -> None:
     """Rule 6: that it is chosen is on the disk once its entries are, though nothing else is to be said then."""
     engine = lone(1, engine=Checked)
-    rejoin = Entry(Slot(2), B2, B2, Kind.CONFIG, encode_rejoin(Rejoin(NodeId(3), Incarnation(7))))
+    rejoin = Entry(Slot(2), B2, B2, EntryKind.CONFIG, encode_rejoin(Rejoin(NodeId(3), Incarnation(7))))
     engine.step(NodeId(2), LIFE, Accept(B2, (noop(1, B2), rejoin), Slot(0)))
     first = drain(engine, persist=False)
     engine.step(NodeId(2), LIFE, Accept(B2, (), Slot(2)))  # chosen while the disk works
@@ -104,18 +104,18 @@ def test_a_driver_is_told_when_a_chosen_rejoin_can_be_saved() -> None:
     assert [entry.slot for ready in second for entry in ready.committed] == [1, 2]
     assert all(ready.hard_state is None or ready.hard_state.chosen < 2 for ready in [*first, *second])
     engine.persisted(second[-1].number)
-    assert engine.has_news()
+    assert engine.has_ready()
     assert [ready.hard_state for ready in drain(engine)] == [HardState(B2, Slot(2))]
 
 
 def test_a_node_that_begins_has_its_standing_to_tell() -> None:
     engine = Checked(
         NodeId(1),
-        Restored(HardState(B2, Slot(1)), Slot(0), MEMBERS, (noop(1, B2), data(2, B2))),
+        RestoredState(HardState(B2, Slot(1)), Slot(0), MEMBERS, (noop(1, B2), data(2, B2))),
         now_ms=0,
         random=lambda bound: bound - 1,
     )
-    assert engine.has_news()
+    assert engine.has_ready()
     (ready,) = drain(engine)
     assert [entry.slot for entry in ready.committed] == [1] and ready.status is not None
-    assert not engine.has_news()
+    assert not engine.has_ready()

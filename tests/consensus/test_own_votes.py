@@ -6,8 +6,8 @@ from __future__ import annotations
 import pytest
 
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot, ballot_round, make_ballot
-from loggos.consensus.core import Bounds
-from loggos.consensus.types import Accept, Accepted, Entry, Kind
+from loggos.consensus.core import EngineLimits
+from loggos.consensus.types import Accept, Accepted, Entry, EntryKind
 from tests.consensus import planted
 from tests.consensus.harness import BrokenRule, Node, World
 
@@ -101,7 +101,7 @@ class Terms:
         self.third = make_ballot(ballot_round(self.second) + 1, self.old.node)
 
     def accept(self, leader: Node, ballot: Ballot) -> None:
-        self.step(leader, Accept(ballot, (Entry(self.slot, ballot, ballot, Kind.NOOP, b""),), self.before))
+        self.step(leader, Accept(ballot, (Entry(self.slot, ballot, ballot, EntryKind.NOOP, b""),), self.before))
 
     def vote(self, leader: Node, ballot: Ballot) -> None:
         self.step(leader, Accepted(ballot, self.slot, self.slot, self.before))
@@ -175,12 +175,12 @@ def test_the_next_vote_makes_up_for_a_lost_one() -> None:
 
 def test_a_follower_attended_while_slots_are_in_flight_learns_of_those_before_too() -> None:
     world, leader, (one, other) = settled()
-    one.engine.attend(False)
+    one.engine.set_has_waiters(False)
     world.run(200)
     leader.sent.clear()
     assert world.propose(leader, b"x") and told_votes(leader, one) == []
-    leader.engine.peer_attended(one.node)
-    one.engine.attend(True)
+    leader.engine.peer_has_waiters(one.node)
+    one.engine.set_has_waiters(True)
     assert world.propose(leader, b"y")
     deliver(world, leader, one)
     assert one.state == [b"x", b"y"] and other.state == []
@@ -233,7 +233,7 @@ def test_learners_and_unattended_followers_are_told_of_choices_only() -> None:
     world, leader, nodes = settled(learners=[4])
     learner = world.nodes[NodeId(4)]
     [idle, busy] = [node for node in nodes if node is not learner]
-    idle.engine.attend(False)
+    idle.engine.set_has_waiters(False)
     world.run(200)
     leader.sent.clear()
     assert world.propose(leader, b"x")
@@ -264,13 +264,13 @@ def test_a_barrier_covers_what_a_follower_acknowledged_first(engine: type | None
 
 
 def test_a_change_of_the_membership_is_learned_so_as_well() -> None:
-    world, leader, (lost, other) = settled(bounds=Bounds())
+    world, leader, (lost, other) = settled(bounds=EngineLimits())
     world.crash(lost.node)
     world.wipe(lost.node, 77)
     world.run(1_000)
     for node in world.nodes.values():
         assert node.engine.membership.voters[lost.node].incarnation == 77
-        assert any(entry.kind is Kind.CONFIG for entry in node.committed) or node.node == lost.node
+        assert any(entry.kind is EntryKind.CONFIG for entry in node.committed) or node.node == lost.node
     assert world.propose(leader, b"x")
     fresh = world.nodes[lost.node]
     deliver(world, leader, fresh)

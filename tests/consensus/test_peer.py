@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from loggos.base.ids import Slot
-from loggos.consensus.peer import Peer
+from loggos.consensus.peer import PeerProgress
 
 
 def test_the_pace_of_a_disk_is_that_of_its_votes() -> None:
-    peer = Peer(0)
-    peer.note_sent(Slot(1), 0)
+    peer = PeerProgress(0)
+    peer.record_sent(Slot(1), 0)
     peer.held = Slot(1)  # it came, and lies in memory
-    peer.note_answer(20)
+    peer.record_reply(20)
     assert (peer.took_ms, peer.vote_took_ms) == (20, 0)
-    peer.note_vote(Slot(1), 1_300)
+    peer.record_vote(Slot(1), 1_300)
     assert (peer.took_ms, peer.vote_took_ms) == (20, 1_300)
-    peer.start_pacing()
+    peer.reset_timing()
     assert (peer.took_ms, peer.vote_took_ms) == (0, 1_300), "another connection, and the same disk"

@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections import deque
 
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
-from loggos.consensus.core import Bounds
+from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
-from loggos.consensus.leader import Peer
-from loggos.consensus.types import Accept, Accepted, HardState, HeartbeatReply, Promise, Restored
+from loggos.consensus.leader import PeerProgress
+from loggos.consensus.types import Accept, Accepted, HardState, HeartbeatReply, Promise, RestoredState
 from tests.consensus.test_scenarios import B1, LIFE, MEMBERS, data, drain, lead_by_hand, lone
 
 STEP_MS = 10
@@ -41,7 +41,7 @@ def repeats(engine: Paxos, ballot: Ballot, for_ms: int, held: int = 0) -> list[i
     return found
 
 
-def leader_of_open_slots(count: int, bounds: Bounds = Bounds(), size_bytes: int = 1) -> tuple[Paxos, Ballot]:
+def leader_of_open_slots(count: int, bounds: EngineLimits = EngineLimits(), size_bytes: int = 1) -> tuple[Paxos, Ballot]:
     """A new leader that has sent all of `count` adopted slots and its opening no-op at once."""
     engine = lone(bounds=bounds)
     engine.tick(10_000)
@@ -95,7 +95,7 @@ def test_an_answer_that_brings_nothing_new_is_no_effect() -> None:
 
 
 def test_a_piece_sent_again_is_small_but_never_empty() -> None:
-    bounds = Bounds(retransmit_bytes=100)
+    bounds = EngineLimits(retransmit_bytes=100)
     for size_bytes, expected in ((40, [1, 2]), (101, [1])):
         engine, ballot = leader_of_open_slots(4, bounds, size_bytes)
         engine.tick(engine.now + bounds.retransmit_ms)
@@ -107,17 +107,17 @@ def test_a_piece_sent_again_is_small_but_never_empty() -> None:
 
 def test_only_open_slots_are_sent_again_and_only_those_that_this_leader_has_sent() -> None:
     held = tuple(data(slot, B1) for slot in range(1, 6))
-    restored = Restored(HardState(B1, Slot(0)), Slot(0), MEMBERS, held)
-    engine = lone(restored=restored, bounds=Bounds(window_slots=2))
+    restored = RestoredState(HardState(B1, Slot(0)), Slot(0), MEMBERS, held)
+    engine = lone(restored=restored, bounds=EngineLimits(window_slots=2))
     ballot = lead_by_hand(engine, [2])
     assert slots(accepts(engine)) == [[1, 2]]
-    engine.tick(engine.now + Bounds().retransmit_ms)
+    engine.tick(engine.now + EngineLimits().retransmit_ms)
     (again,) = accepts(engine)
     assert slots([again]) == [[1, 2]] and {entry.ballot for entry in again.entries} == {ballot}, "the window ends there"
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(1), Slot(1), Slot(0)))
     assert slots(accepts(engine)) == [[3]], "the window has moved on, and nothing was ever heard of the follower"
     say(engine, ballot, held=0)
-    engine.tick(engine.now + 2 * Bounds().retransmit_ms)
+    engine.tick(engine.now + 2 * EngineLimits().retransmit_ms)
     assert slots(accepts(engine)) == [[2, 3]], "1 is chosen: that it fetches"
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(2), Slot(2), Slot(1)))
     assert slots(accepts(engine)) == [] and engine.log.chosen == 2
@@ -127,10 +127,10 @@ def test_only_open_slots_are_sent_again_and_only_those_that_this_leader_has_sent
 def test_a_hole_in_what_it_holds_is_filled() -> None:
     engine, ballot = leader_of_open_slots(3)
     engine.step(QUIET, LIFE, Accepted(ballot, Slot(3), Slot(4), Slot(0)))
-    engine.tick(engine.now + Bounds().retransmit_ms)
+    engine.tick(engine.now + EngineLimits().retransmit_ms)
     assert slots(accepts(engine)) == [[1, 2, 3, 4]]
     engine.step(QUIET, LIFE, Accepted(ballot, Slot(1), Slot(2), Slot(0)))
-    engine.tick(engine.now + Bounds().retransmit_backoff_ms)
+    engine.tick(engine.now + EngineLimits().retransmit_backoff_ms)
     assert engine.log.chosen == 4, "its votes and this node's own"
 
 
@@ -139,7 +139,7 @@ def test_a_new_life_of_a_follower_is_paced_anew() -> None:
     assert repeats(engine, ballot, 1_000) == [100, 300, 700]
     for node, life in ((QUIET, Incarnation(7)), (NodeId(2), LIFE)):
         engine.step(node, life, HeartbeatReply(ballot, Slot(0), Slot(0), 0))
-    engine.tick(engine.now + Bounds().retransmit_ms)
+    engine.tick(engine.now + EngineLimits().retransmit_ms)
     assert slots(accepts(engine)) == [[1, 2]]
 
 
@@ -165,7 +165,7 @@ def test_a_quicker_answer_shortens_the_wait_little_by_little() -> None:
         say(engine, ballot, held=slot)
     assert engine.lead is not None
     engine.lead.peers[QUIET].took_ms = 10_000
-    assert engine.retransmit_wait_ms(engine.lead.peers[QUIET]) == Bounds().retransmit_backoff_ms, "but not for ever"
+    assert engine.retransmit_wait_ms(engine.lead.peers[QUIET]) == EngineLimits().retransmit_backoff_ms, "but not for ever"
 
 
 def test_what_was_measured_is_void_after_a_lost_connection_and_after_silence() -> None:
@@ -173,7 +173,7 @@ def test_what_was_measured_is_void_after_a_lost_connection_and_after_silence() -
         engine.peer_lost(QUIET)
 
     def fall_silent(engine: Paxos, ballot: Ballot) -> None:
-        for _ in range(Bounds().election_timeout_ms // STEP_MS):
+        for _ in range(EngineLimits().election_timeout_ms // STEP_MS):
             engine.tick(engine.now + STEP_MS)
             engine.step(NodeId(2), LIFE, HeartbeatReply(ballot, Slot(0), Slot(0), 0))
             assert len(accepts(engine)) <= 1
@@ -187,7 +187,7 @@ def test_what_was_measured_is_void_after_a_lost_connection_and_after_silence() -
         say(engine, ballot, held=0)
         peer = engine.lead.peers[QUIET]
         assert (peer.backoff_ms, peer.took_ms) == (0, 0), happens
-        engine.tick(engine.now + Bounds().retransmit_ms)
+        engine.tick(engine.now + EngineLimits().retransmit_ms)
         assert slots(accepts(engine)) == [[1, 2]]
 
 
@@ -221,18 +221,18 @@ def test_copies_do_not_fill_a_slow_way() -> None:
         way.extend(entry.slot for accept in accepts(engine) for entry in accept.entries)
     assert held > 190, "of the 200 that fit in 30 s"
     assert carried - held <= 5, "copies"
-    assert proposed - held <= Bounds().in_flight_slots
+    assert proposed - held <= EngineLimits().in_flight_slots
 
 
 def test_a_follower_that_lost_what_it_held_in_memory_makes_progress_again() -> None:
     """It restarts in the same life, so what it says it holds goes down: each step up from there ends the backoff."""
-    peer = Peer(0)
+    peer = PeerProgress(0)
     peer.held = Slot(8)
-    peer.note_answer(10)
-    peer.start_pacing()  # its connection was lost
+    peer.record_reply(10)
+    peer.reset_timing()  # its connection was lost
     peer.held = Slot(2)
-    peer.note_answer(20)
+    peer.record_reply(20)
     peer.backoff_ms = 1_600
     peer.held = Slot(3)
-    peer.note_answer(30)
+    peer.record_reply(30)
     assert peer.backoff_ms == 0 and peer.patient_ms == 30

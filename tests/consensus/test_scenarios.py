@@ -9,7 +9,7 @@ import pytest
 from loggos.base.errors import PeerError
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot, make_ballot
 from loggos.consensus.codec import encode_rejoin
-from loggos.consensus.core import Bounds
+from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import (
     Accept,
@@ -19,7 +19,7 @@ from loggos.consensus.types import (
     HardState,
     Heartbeat,
     HeartbeatReply,
-    Kind,
+    EntryKind,
     Learn,
     Membership,
     Nack,
@@ -29,7 +29,7 @@ from loggos.consensus.types import (
     Promise,
     Ready,
     Rejoin,
-    Restored,
+    RestoredState,
     Voter,
 )
 from tests.consensus import planted
@@ -39,11 +39,11 @@ LIFE = Incarnation(1)
 MEMBERS = Membership({NodeId(node): Voter(LIFE, Slot(0)) for node in (1, 2, 3)}, {})
 
 
-def lone(node: int = 1, restored: Restored | None = None, bounds: Bounds = Bounds(), engine: type[Paxos] = Paxos) -> Paxos:
+def lone(node: int = 1, restored: RestoredState | None = None, bounds: EngineLimits = EngineLimits(), engine: type[Paxos] = Paxos) -> Paxos:
     """An engine of a cell of three, driven by hand."""
     found = engine(
         NodeId(node),
-        restored or Restored(HardState(Ballot(0), Slot(0)), Slot(0), MEMBERS),
+        restored or RestoredState(HardState(Ballot(0), Slot(0)), Slot(0), MEMBERS),
         now_ms=0,
         random=lambda bound: bound - 1,
         bounds=bounds,
@@ -69,11 +69,11 @@ def sent(readys: list[Ready], kind: type, *, after: bool = False) -> list[object
 
 
 def data(slot: int, ballot: int, payload: bytes = b"x", origin: int = 0) -> Entry:
-    return Entry(Slot(slot), Ballot(ballot), Ballot(origin or ballot), Kind.DATA, payload)
+    return Entry(Slot(slot), Ballot(ballot), Ballot(origin or ballot), EntryKind.DATA, payload)
 
 
 def noop(slot: int, ballot: int) -> Entry:
-    return Entry(Slot(slot), Ballot(ballot), Ballot(ballot), Kind.NOOP, b"")
+    return Entry(Slot(slot), Ballot(ballot), Ballot(ballot), EntryKind.NOOP, b"")
 
 
 B1, B2, B3 = make_ballot(1, NodeId(1)), make_ballot(2, NodeId(2)), make_ballot(3, NodeId(3))
@@ -276,7 +276,7 @@ def test_rule_3_a_commit_index_does_not_choose_an_entry_of_another_ballot() -> N
 
 
 def test_a_long_promise_comes_in_parts_and_a_lost_part_is_asked_for_again() -> None:
-    bounds = Bounds(entries_bytes=100)
+    bounds = EngineLimits(entries_bytes=100)
     acceptor = lone(node=2, bounds=bounds)
     acceptor.step(NodeId(3), LIFE, Accept(B3, tuple(data(slot, B3, b"y" * 60) for slot in range(1, 8)), Slot(0)))
     drain(acceptor)
@@ -387,17 +387,17 @@ def test_34_without_a_quorum_memory_is_bounded() -> None:
         if node != leader.node:
             world.crash(node)
     taken = sum(world.propose(leader, b"%d" % number) for number in range(1_000))
-    assert taken == Bounds().in_flight_slots
+    assert taken == EngineLimits().in_flight_slots
     for _ in range(10_000):
         world.ask_read(leader)
-    assert len(leader.engine.waiting) + sum(len(each.asks) for each in leader.engine.rounds) <= 2 * Bounds().read_waiting
+    assert len(leader.engine.waiting) + sum(len(each.asks) for each in leader.engine.rounds) <= 2 * EngineLimits().read_waiting
     world.network.clear()
     world.run(60_000)
-    assert leader.engine.status().last <= leader.slot + Bounds().window_slots
+    assert leader.engine.status().last <= leader.slot + EngineLimits().window_slots
 
 
 def test_34_an_accept_beyond_the_window_is_not_stored() -> None:
-    engine = lone(bounds=Bounds(window_slots=4))
+    engine = lone(bounds=EngineLimits(window_slots=4))
     engine.step(NodeId(2), LIFE, Accept(B2, tuple(data(slot, B2) for slot in range(3, 8)), Slot(0)))
     readys = drain(engine)
     assert engine.status().last == 4
@@ -467,7 +467,7 @@ def test_rule_6_a_new_life_votes_only_after_its_rejoin() -> None:
     engine.step(NodeId(3), Incarnation(7), HeartbeatReply(ballot, Slot(1), Slot(1), 0))
     engine.tick(engine.now + 10)
     config = [entry for ready in drain(engine) for entry in ready.entries]
-    assert [(entry.kind, entry.payload) for entry in config] == [(Kind.CONFIG, encode_rejoin(Rejoin(NodeId(3), Incarnation(7))))]
+    assert [(entry.kind, entry.payload) for entry in config] == [(EntryKind.CONFIG, encode_rejoin(Rejoin(NodeId(3), Incarnation(7))))]
     engine.step(NodeId(3), Incarnation(7), Accepted(ballot, Slot(2), Slot(2), Slot(1)))
     assert engine.status().chosen == 1, "its own vote does not choose its rejoin"
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(2), Slot(2), Slot(1)))
@@ -476,7 +476,7 @@ def test_rule_6_a_new_life_votes_only_after_its_rejoin() -> None:
     assert engine.propose(b"x")
     drain(engine)
     engine.step(NodeId(3), LIFE, Accepted(ballot, Slot(3), Slot(3), Slot(2)))
-    assert not engine.counts(NodeId(3), LIFE), "the old life votes no more"
+    assert not engine.is_current_voter(NodeId(3), LIFE), "the old life votes no more"
 
 
 def test_rule_6_testimony_counts_from_vouches_from_on() -> None:
@@ -492,7 +492,7 @@ def test_rule_6_testimony_counts_from_vouches_from_on() -> None:
     assert engine.lead is not None and engine.lead.next == 1, "node 3 cannot speak for slots below 5"
     engine.step(NodeId(2), LIFE, Promise(ballot, Slot(1), (data(1, B1, b"kept"),), Slot(0), Slot(0), Slot(0)))
     accepts = [message for message in sent(drain(engine), Accept) if isinstance(message, Accept)]
-    assert [(entry.kind, entry.payload) for entry in accepts[0].entries] == [(Kind.DATA, b"kept"), (Kind.NOOP, b"")]
+    assert [(entry.kind, entry.payload) for entry in accepts[0].entries] == [(EntryKind.DATA, b"kept"), (EntryKind.NOOP, b"")]
 
 
 def test_rule_6_that_a_rejoin_is_chosen_survives_a_crash_of_all() -> None:

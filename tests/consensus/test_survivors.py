@@ -7,7 +7,7 @@ import pytest
 from loggos.base.errors import PeerError
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot, make_ballot
 from loggos.consensus import codec
-from loggos.consensus.core import Bounds, Mark
+from loggos.consensus.core import EngineLimits, AppliedState
 from loggos.consensus.log import SlotLog
 from loggos.consensus.types import (
     Accept,
@@ -17,17 +17,17 @@ from loggos.consensus.types import (
     HardState,
     Heartbeat,
     HeartbeatReply,
-    Kind,
+    EntryKind,
     Learn,
     Membership,
     Prepare,
     PreVote,
     PreVoteReply,
     Promise,
-    ReadAsk,
+    ReadIndex,
     Ready,
     Rejoin,
-    Restored,
+    RestoredState,
     Role,
     SnapshotOffer,
     Voter,
@@ -40,7 +40,7 @@ from tests.consensus.test_scenarios import B1, B2, B3, LIFE, MEMBERS, data, drai
 
 def test_the_bytes_of_messages_with_entries_are_pinned() -> None:
     """Nodes of two versions talk to each other, and snapshots keep memberships: a change of these bytes must be meant."""
-    entry = Entry(Slot(3), Ballot(514), Ballot(257), Kind.DATA, b"xy")
+    entry = Entry(Slot(3), Ballot(514), Ballot(257), EntryKind.DATA, b"xy")
     accept = bytes.fromhex("05 0000000000000202 0000000000000002 00000001")
     packed = bytes.fromhex("0000000000000003 0000000000000202 0000000000000101 01 00000002") + b"xy"
     assert codec.encode_message(Accept(Ballot(514), (entry,), Slot(2))) == accept + packed
@@ -83,7 +83,7 @@ def test_a_prepare_that_was_lost_is_sent_again_under_the_same_ballot() -> None:
     ballot = engine.campaign.ballot
     engine.step(NodeId(2), LIFE, PreVoteReply(ballot, True, Ballot(0), NodeId(0)))
     assert len(sent(drain(engine), Prepare, after=True)) == 2
-    engine.tick(10_000 + Bounds().retransmit_ms)
+    engine.tick(10_000 + EngineLimits().retransmit_ms)
     assert sent(drain(engine), Prepare, after=True) == [Prepare(ballot, Slot(1))] * 2
 
 
@@ -108,9 +108,9 @@ def test_a_candidate_that_must_catch_up_stands_again_only_when_its_patience_ends
     ballot = engine.campaign.ballot
     drain(engine)
     engine.step(NodeId(2), LIFE, Promise(ballot, Slot(1), (), Slot(9), Slot(9), Slot(0)))
-    engine.tick(10_000 + Bounds().election_timeout_ms - 10)
+    engine.tick(10_000 + EngineLimits().election_timeout_ms - 10)
     assert not sent(drain(engine), PreVote)
-    engine.tick(10_000 + Bounds().election_timeout_ms + Bounds().election_jitter_ms)
+    engine.tick(10_000 + EngineLimits().election_timeout_ms + EngineLimits().election_jitter_ms)
     assert sent(drain(engine), PreVote)
 
 
@@ -131,7 +131,7 @@ def test_a_voter_that_has_promised_leaves_its_candidate_time() -> None:
         assert isinstance(reply, PreVoteReply)
         return reply.granted
 
-    grace_ms = Bounds().candidate_grace_ms
+    grace_ms = EngineLimits().candidate_grace_ms
     assert [is_granted(after_ms) for after_ms in (0, grace_ms - 1, grace_ms)] == [False, False, True]
 
 
@@ -139,7 +139,7 @@ def test_a_voter_that_has_promised_leaves_its_candidate_time() -> None:
 
 
 def test_what_is_proposed_at_once_leaves_in_messages_of_bounded_size() -> None:
-    engine = lone(bounds=Bounds(entries_bytes=100))
+    engine = lone(bounds=EngineLimits(entries_bytes=100))
     ballot = lead_by_hand(engine, [2])
     drain(engine)
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(1), Slot(1), Slot(0)))
@@ -151,7 +151,7 @@ def test_what_is_proposed_at_once_leaves_in_messages_of_bounded_size() -> None:
                 engine.step(NodeId(node), LIFE, Accepted(ballot, Slot(2), Slot(engine.log.last), Slot(1)))
             assert engine.can_propose()
         assert engine.propose(b"x" * size)
-    runs = engine.runs([entry for slot in range(2, 7) if (entry := engine.log.get(slot)) is not None])
+    runs = engine.split_into_messages([entry for slot in range(2, 7) if (entry := engine.log.get(slot)) is not None])
     assert [[len(entry.payload) for entry in run] for run in runs] == [[50, 50], [1], [300], [100]]
 
 
@@ -163,7 +163,7 @@ def test_a_silent_follower_does_not_keep_the_next_from_being_supplied() -> None:
         engine.tick(now)
         engine.step(NodeId(3), LIFE, HeartbeatReply(ballot, Slot(0), Slot(0), 0))
         outgoing = [out for ready in drain(engine) for out in ready.messages if isinstance(out.message, Accept)]
-    engine.tick(engine.now + Bounds().retransmit_ms)
+    engine.tick(engine.now + EngineLimits().retransmit_ms)
     outgoing = [out for ready in drain(engine) for out in ready.messages if isinstance(out.message, Accept)]
     assert [out.to for out in outgoing] == [3] and outgoing[0].message.entries == (noop(1, ballot),)
 
@@ -236,7 +236,7 @@ def test_patience_fades_by_a_quarter_with_every_quick_answer() -> None:
     patience = []
     for slot in range(1, 4):
         engine.step(NodeId(2), LIFE, Learn((noop(slot, B2),), Slot(9)))
-        patience.append(engine.fetch_patience_ms())
+        patience.append(engine.fetch_timeout_ms())
     assert patience == [1_200, 900, 675]
 
 
@@ -248,23 +248,23 @@ def test_a_barrier_that_waits_too_long_is_refused_once() -> None:
     began = engine.now
     engine.read_barrier(1)
     refused = []
-    for now in range(began + 100, began + 2 * Bounds().barrier_timeout_ms, 100):
+    for now in range(began + 100, began + 2 * EngineLimits().barrier_timeout_ms, 100):
         engine.tick(now)
         engine.step(NodeId(2), LIFE, HeartbeatReply(ballot, Slot(0), Slot(0), 0))
         refused += [(now - began, read) for ready in drain(engine) for read in ready.reads]
-    assert refused == [(Bounds().barrier_timeout_ms, (1, -1))] and engine.lead is not None
+    assert refused == [(EngineLimits().barrier_timeout_ms, (1, -1))] and engine.lead is not None
 
 
 def test_a_followers_barrier_is_refused_at_its_deadline() -> None:
     engine = lone(node=3)
     refused = []
-    for now in range(0, 2 * Bounds().barrier_timeout_ms, 100):
+    for now in range(0, 2 * EngineLimits().barrier_timeout_ms, 100):
         engine.tick(now)
         engine.step(NodeId(2), LIFE, Heartbeat(B2, Slot(0), 0))
         if now == 0:
             engine.read_barrier(1)
         refused += [(now, read) for ready in drain(engine) for read in ready.reads]
-    assert refused == [(Bounds().barrier_timeout_ms, (1, -1))]
+    assert refused == [(EngineLimits().barrier_timeout_ms, (1, -1))]
 
 
 # --- a node pressed for room ---------------------------------------------------------------------------------------------
@@ -275,10 +275,10 @@ def test_a_node_without_room_vouches_only_for_what_comes_before_the_first_entry_
     engine.step(NodeId(2), LIFE, Accept(B2, (noop(1, B2),), Slot(0)))
     engine.step(NodeId(2), LIFE, Accept(B2, (data(3, B2),), Slot(0)))
     drain(engine)
-    engine.pressure(True)
+    engine.set_backpressure(True)
     engine.step(NodeId(2), LIFE, Accept(B2, (noop(1, B2), data(2, B2), data(3, B2)), Slot(0)))
     assert sent(drain(engine), Accepted, after=True) == [Accepted(B2, Slot(1), Slot(1), Slot(0))]
-    engine.pressure(False)
+    engine.set_backpressure(False)
     engine.step(NodeId(2), LIFE, Accept(B2, (noop(1, B2), data(2, B2), data(3, B2)), Slot(0)))
     assert sent(drain(engine), Accepted, after=True) == [Accepted(B2, Slot(1), Slot(3), Slot(0))]
 
@@ -308,13 +308,13 @@ def test_votes_are_repeated_once_a_heartbeat_interval() -> None:
 
 
 def test_an_offered_snapshot_is_waited_for_and_one_that_brings_nothing_is_not() -> None:
-    for slot, asked_at in ((9, Bounds().snapshot_wait_ms), (0, 100)):
+    for slot, asked_at in ((9, EngineLimits().snapshot_wait_ms), (0, 100)):
         engine = lone(node=3)
         engine.step(NodeId(2), LIFE, Heartbeat(B2, Slot(9), 0))
         drain(engine)
         engine.step(NodeId(2), LIFE, SnapshotOffer(B2, Slot(slot)))
         asked = []
-        for now in range(10, Bounds().snapshot_wait_ms + 10, 10):
+        for now in range(10, EngineLimits().snapshot_wait_ms + 10, 10):
             engine.tick(now)
             engine.step(NodeId(2), LIFE, Heartbeat(B2, Slot(9), 0))
             asked += [now for _ in sent(drain(engine), Fetch)]
@@ -323,7 +323,7 @@ def test_an_offered_snapshot_is_waited_for_and_one_that_brings_nothing_is_not() 
 
 def test_a_lost_voter_votes_again_when_a_snapshot_tells_of_its_new_life() -> None:
     life = Incarnation(7)
-    engine = lone(node=3, restored=Restored(HardState(Ballot(0), Slot(0)), Slot(0), MEMBERS, (), life))
+    engine = lone(node=3, restored=RestoredState(HardState(Ballot(0), Slot(0)), Slot(0), MEMBERS, (), life))
     engine.step(NodeId(2), LIFE, Heartbeat(B2, Slot(9), 0))
     assert engine.status().role is Role.LEARNER
     engine.snapshot_installed(Slot(8), MEMBERS, B2)
@@ -340,10 +340,10 @@ def test_what_was_delivered_before_a_snapshot_does_not_come_back_into_the_next()
     voters = {**MEMBERS.voters, NodeId(1): Voter(Incarnation(7), Slot(5))}
     membership = Membership(voters, {})
     engine.snapshot_installed(Slot(5), membership, B3)
-    assert engine.applied_state() == Mark(Slot(5), membership, B3)
+    assert engine.applied_state() == AppliedState(Slot(5), membership, B3)
     engine.step(NodeId(2), LIFE, Learn((data(6, B3),), Slot(6)))
     drain(engine)
-    assert engine.applied_state() == Mark(Slot(6), membership, B3)
+    assert engine.applied_state() == AppliedState(Slot(6), membership, B3)
 
 
 def test_an_acceptance_of_no_slot_is_refused() -> None:
@@ -389,7 +389,7 @@ def test_a_pre_vote_for_a_ballot_that_is_promised_or_below_is_refused() -> None:
     engine.tick(10_000)
     promised = make_ballot(50, NodeId(2))
     engine.step(NodeId(2), LIFE, Prepare(promised, Slot(1)))
-    engine.tick(10_000 + Bounds().candidate_grace_ms)
+    engine.tick(10_000 + EngineLimits().candidate_grace_ms)
     drain(engine)
     for round_number, granted in ((49, False), (50, False), (51, True)):
         engine.step(NodeId(2), LIFE, PreVote(make_ballot(round_number, NodeId(2)), Slot(0)))
@@ -410,13 +410,13 @@ def test_what_a_follower_has_acknowledged_is_not_sent_again() -> None:
     drain(engine, persist=False)
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(1), Slot(1), Slot(0)))
     engine.step(NodeId(3), LIFE, HeartbeatReply(ballot, Slot(0), Slot(0), 0))
-    engine.tick(engine.now + Bounds().retransmit_ms)
+    engine.tick(engine.now + EngineLimits().retransmit_ms)
     readys = drain(engine, persist=False)
     assert [out.to for ready in readys for out in ready.messages if isinstance(out.message, Accept)] == [3]
 
 
 def test_open_slots_beyond_the_window_are_closed_as_it_moves_on() -> None:
-    engine = lone(bounds=Bounds(window_slots=4))
+    engine = lone(bounds=EngineLimits(window_slots=4))
     engine.tick(10_000)
     campaign = engine.campaign
     assert campaign is not None
@@ -453,13 +453,13 @@ def test_who_gave_entries_is_asked_for_more_until_it_offers_a_snapshot_instead()
 
 
 def test_a_follower_asks_for_no_more_barriers_at_once_than_its_bound() -> None:
-    engine = lone(node=3, bounds=Bounds(read_waiting=2))
+    engine = lone(node=3, bounds=EngineLimits(read_waiting=2))
     engine.step(NodeId(2), LIFE, Heartbeat(B2, Slot(0), 0))
     drain(engine)
     for context in (1, 2, 3):
         engine.read_barrier(context)
     readys = drain(engine)
-    assert len(sent(readys, ReadAsk)) == 2 and [read for ready in readys for read in ready.reads] == [(3, -1)]
+    assert len(sent(readys, ReadIndex)) == 2 and [read for ready in readys for read in ready.reads] == [(3, -1)]
 
 
 def test_a_cut_header_of_an_entry_is_told_as_such() -> None:
@@ -471,15 +471,15 @@ def test_a_snapshot_drops_the_entries_that_it_covers_and_nothing_lies_before_it(
     log = SlotLog(Slot(0))
     for slot in (1, 2, 3):
         log.put(data(slot, B1, b"x"))
-    log.jump(Slot(2))
+    log.skip_to(Slot(2))
     assert list(log.entries) == [3] and log.last == 3
-    log.jump(Slot(9))
+    log.skip_to(Slot(9))
     assert list(log.entries) == [] and log.last == 9
 
 
 def test_a_node_does_not_know_as_chosen_what_it_does_not_hold() -> None:
     """The hard state may be ahead of entries that were lost with it."""
-    engine = lone(restored=Restored(HardState(B1, Slot(5)), Slot(0), MEMBERS, (noop(1, B1),)))
+    engine = lone(restored=RestoredState(HardState(B1, Slot(5)), Slot(0), MEMBERS, (noop(1, B1),)))
     assert engine.log.chosen == 1
 
 
@@ -488,7 +488,7 @@ def test_who_answers_a_pre_vote_claims_nothing_by_default() -> None:
 
 
 def test_a_barrier_too_many_is_refused_at_once() -> None:
-    world = World(seed=1, bounds=Bounds(read_waiting=1, read_rounds=1))
+    world = World(seed=1, bounds=EngineLimits(read_waiting=1, read_rounds=1))
     leader = world.elect()
     for node in world.nodes:
         world.isolate(node)
@@ -501,7 +501,7 @@ def test_voters_stand_one_after_another_when_their_leader_is_gone() -> None:
     leader = world.elect()
     world.crash(leader.node)
     second = max(world.nodes)
-    assert world.nodes[second].engine.election_due_ms == world.now + Bounds().election_stagger_ms
+    assert world.nodes[second].engine.election_due_ms == world.now + EngineLimits().election_stagger_ms
 
 
 def test_what_a_follower_holds_does_not_shrink_with_an_older_vote() -> None:
@@ -532,7 +532,7 @@ def test_a_candidate_whose_vote_is_gone_by_a_snapshot_stands_no_more() -> None:
 def test_voters_that_start_together_stand_one_after_another() -> None:
     """Each after a time of its own, within the bound on it."""
     engine = lone()  # which draws the longest
-    due_ms = Bounds().pre_vote_retry_ms - 1
+    due_ms = EngineLimits().pre_vote_retry_ms - 1
     engine.tick(due_ms - 1)
     assert not sent(drain(engine), PreVote)
     engine.tick(due_ms)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from loggos.base.ids import NO_NODE, Incarnation, NodeId, Slot, make_ballot
 from loggos.consensus.codec import encode_rejoin
-from loggos.consensus.core import Bounds
+from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import (
     Accept,
@@ -14,7 +14,7 @@ from loggos.consensus.types import (
     HardState,
     Heartbeat,
     HeartbeatReply,
-    Kind,
+    EntryKind,
     Learn,
     Membership,
     Nack,
@@ -23,7 +23,7 @@ from loggos.consensus.types import (
     PreVoteReply,
     Promise,
     Rejoin,
-    Restored,
+    RestoredState,
     Role,
     Voter,
 )
@@ -33,7 +33,7 @@ OTHER_LIFE = Incarnation(7)
 
 
 def rejoin(slot: int, node: int) -> Entry:
-    return Entry(Slot(slot), B2, B2, Kind.CONFIG, encode_rejoin(Rejoin(NodeId(node), OTHER_LIFE)))
+    return Entry(Slot(slot), B2, B2, EntryKind.CONFIG, encode_rejoin(Rejoin(NodeId(node), OTHER_LIFE)))
 
 
 def leading_with_an_open_slot() -> Paxos:
@@ -73,10 +73,10 @@ def test_only_what_a_promise_waits_for_must_reach_the_disk_at_once() -> None:
 def test_a_leader_asks_for_the_testimony_it_lacks_once_in_a_while() -> None:
     engine = leading_with_an_open_slot()
     asked = []
-    for now in range(10_010, 10_010 + 2 * Bounds().retransmit_ms, 10):
+    for now in range(10_010, 10_010 + 2 * EngineLimits().retransmit_ms, 10):
         engine.tick(now)
         asked += [now for _ in sent(drain(engine), Prepare, after=True)]
-    assert asked == [10_000 + Bounds().retransmit_ms, 10_000 + 2 * Bounds().retransmit_ms], "the third voter, at its intervals"
+    assert asked == [10_000 + EngineLimits().retransmit_ms, 10_000 + 2 * EngineLimits().retransmit_ms], "the third voter, at its intervals"
 
 
 def test_a_leader_that_must_catch_up_after_all_gives_its_term_up() -> None:
@@ -89,7 +89,7 @@ def test_a_leader_that_must_catch_up_after_all_gives_its_term_up() -> None:
 
 def test_slots_that_waited_for_a_change_of_the_membership_are_closed_when_it_turns_out_void() -> None:
     """A Rejoin whose leader's run is broken: delivered as a no-op, it changes nothing, and nothing else happens then."""
-    found = Restored(HardState(B2, Slot(0)), Slot(0), MEMBERS, (rejoin(1, 3), data(2, B2)))
+    found = RestoredState(HardState(B2, Slot(0)), Slot(0), MEMBERS, (rejoin(1, 3), data(2, B2)))
     engine = lone(restored=found)
     ballot = lead_by_hand(engine, [2])
     (first,) = sent(drain(engine), Accept)[:1]
@@ -119,7 +119,7 @@ def test_votes_of_a_life_that_is_over_count_no_more_for_slots_still_open() -> No
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(1), Slot(1), Slot(0)))
     engine.step(NodeId(3), LIFE, Accepted(ballot, Slot(1), Slot(1), Slot(0)))
     drain(engine, persist=False)
-    assert engine.propose(encode_rejoin(Rejoin(NodeId(3), OTHER_LIFE)), Kind.CONFIG) and engine.propose(b"x")
+    assert engine.propose(encode_rejoin(Rejoin(NodeId(3), OTHER_LIFE)), EntryKind.CONFIG) and engine.propose(b"x")
     drain(engine, persist=False)
     engine.step(NodeId(3), LIFE, Accepted(ballot, Slot(2), Slot(3), Slot(1)))
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(2), Slot(2), Slot(1)))
@@ -135,7 +135,7 @@ def test_a_leader_whose_own_life_is_over_follows_nobody_as_a_learner() -> None:
     drain(engine)
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(1), Slot(1), Slot(0)))
     drain(engine)
-    assert engine.propose(encode_rejoin(Rejoin(NodeId(1), OTHER_LIFE)), Kind.CONFIG)
+    assert engine.propose(encode_rejoin(Rejoin(NodeId(1), OTHER_LIFE)), EntryKind.CONFIG)
     drain(engine)
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(2), Slot(2), Slot(1)))
     drain(engine)
@@ -144,14 +144,14 @@ def test_a_leader_whose_own_life_is_over_follows_nobody_as_a_learner() -> None:
 
 
 def test_a_voter_that_has_its_vote_again_leaves_the_leader_its_time() -> None:
-    engine = lone(node=3, restored=Restored(HardState(B2, Slot(0)), Slot(0), MEMBERS, (), OTHER_LIFE))
+    engine = lone(node=3, restored=RestoredState(HardState(B2, Slot(0)), Slot(0), MEMBERS, (), OTHER_LIFE))
     engine.tick(10_000)
     engine.step(NodeId(2), LIFE, Learn((noop(1, B2), rejoin(2, 3)), Slot(2)))
     drain(engine)
     assert engine.status().role is Role.FOLLOWER and engine.may_vote()
     engine.tick(10_010)
     assert not sent(drain(engine), PreVote)
-    engine.tick(10_000 + Bounds().election_timeout_ms + Bounds().election_jitter_ms)
+    engine.tick(10_000 + EngineLimits().election_timeout_ms + EngineLimits().election_jitter_ms)
     assert sent(drain(engine), PreVote)
 
 
@@ -223,7 +223,7 @@ def test_a_leader_keeps_no_votes_of_what_is_chosen() -> None:
 
 
 def test_a_lost_voter_is_taken_back_only_when_it_has_caught_up() -> None:
-    engine = lone(bounds=Bounds(in_flight_slots=4))
+    engine = lone(bounds=EngineLimits(in_flight_slots=4))
     ballot = lead_by_hand(engine, [2])
     for slot in range(1, 11):
         drain(engine)
@@ -235,7 +235,7 @@ def test_a_lost_voter_is_taken_back_only_when_it_has_caught_up() -> None:
         engine.step(NodeId(3), OTHER_LIFE, HeartbeatReply(ballot, Slot(chosen), Slot(chosen), 0, False))
         engine.tick(engine.now + 10)
         accepts = [accept for accept in sent(drain(engine), Accept) if isinstance(accept, Accept)]
-        proposed.append(any(entry.kind is Kind.CONFIG for accept in accepts for entry in accept.entries))
+        proposed.append(any(entry.kind is EntryKind.CONFIG for accept in accepts for entry in accept.entries))
     assert engine.status().chosen == 10 and proposed == [False, True]
 
 
@@ -251,7 +251,7 @@ def test_a_peer_that_is_lost_is_not_asked_for_entries() -> None:
 
 def test_promises_are_wanted_again_as_soon_as_a_change_of_the_membership_holds() -> None:
     """The new life's promise may be what the open slots wait for."""
-    found = Restored(HardState(B2, Slot(0)), Slot(0), MEMBERS, (noop(1, B2), rejoin(2, 3), data(3, B2)))
+    found = RestoredState(HardState(B2, Slot(0)), Slot(0), MEMBERS, (noop(1, B2), rejoin(2, 3), data(3, B2)))
     engine = lone(restored=found)
     ballot = lead_by_hand(engine, [3])
     drain(engine)

@@ -4,7 +4,7 @@ in peace."""
 from __future__ import annotations
 
 from loggos.base.ids import Incarnation, NodeId, Slot, make_ballot
-from loggos.base.limits import ELECTION_TIMEOUT_MS, HEARTBEAT_MS, UNHEARD_GRACE_MS
+from loggos.base.limits import ELECTION_TIMEOUT_MS, HEARTBEAT_MS, UNREACHABLE_GRACE_MS
 from loggos.consensus.types import Heartbeat, PreVote, Role
 from tests.consensus.harness import Node, World
 from tests.consensus.test_scenarios import drain, lone
@@ -18,7 +18,7 @@ def cut_to_leader(world: World) -> tuple[Node, Node]:
     leader = world.elect()
     victim = next(node for node in world.nodes.values() if node is not leader)
     world.run(200)
-    assert victim.engine.status().heard and victim.engine.status().leader == leader.node
+    assert victim.engine.status().is_reachable and victim.engine.status().leader == leader.node
     world.cut[(victim.node, leader.node)] = True
     return leader, victim
 
@@ -29,13 +29,13 @@ def test_it_learns_that_it_is_not_heard_and_stands_for_nothing() -> None:
     ballot = leader.engine.status().ballot
     other = next(node for node in world.nodes.values() if node not in (leader, victim))
     world.run(ELECTION_TIMEOUT_MS - 2 * HEARTBEAT_MS)
-    assert victim.engine.status().heard, "an election timeout has not passed"
-    world.run(3 * HEARTBEAT_MS + UNHEARD_GRACE_MS + HEARTBEAT_MS)
-    assert not victim.engine.status().heard and other.engine.status().heard and leader.engine.status().heard
+    assert victim.engine.status().is_reachable, "an election timeout has not passed"
+    world.run(3 * HEARTBEAT_MS + UNREACHABLE_GRACE_MS + HEARTBEAT_MS)
+    assert not victim.engine.status().is_reachable and other.engine.status().is_reachable and leader.engine.status().is_reachable
     victim.sent.clear()
     world.run(5_000)
     status = victim.engine.status()
-    assert (status.role, status.leader, status.ballot, status.heard) == (Role.FOLLOWER, leader.node, ballot, False)
+    assert (status.role, status.leader, status.ballot, status.is_reachable) == (Role.FOLLOWER, leader.node, ballot, False)
     assert not any(isinstance(message, PreVote) for _, message in victim.sent)
     assert leader.engine.status().settled and leader.engine.status().ballot == ballot
 
@@ -44,13 +44,13 @@ def test_it_still_follows_the_log_and_is_heard_again_once_the_way_is_open() -> N
     world = World(seed=4)
     leader, victim = cut_to_leader(world)
     world.run(1_000)
-    assert not victim.engine.status().heard
+    assert not victim.engine.status().is_reachable
     assert world.propose(leader, b"meanwhile")
     world.run(200)
     assert victim.state == [b"meanwhile"]
     world.cut.clear()
     world.run(3 * HEARTBEAT_MS)
-    assert victim.engine.status().heard and victim.engine.status().leader == leader.node
+    assert victim.engine.status().is_reachable and victim.engine.status().leader == leader.node
 
 
 def test_its_votes_count_if_they_arrive() -> None:
@@ -61,7 +61,7 @@ def test_its_votes_count_if_they_arrive() -> None:
     other = next(node for node in world.nodes.values() if node not in (leader, victim))
     world.isolate(other.node)
     world.cut[(victim.node, leader.node)] = False
-    assert not victim.engine.status().heard
+    assert not victim.engine.status().is_reachable
     assert world.propose(leader, b"two of three")
     world.flush()
     assert leader.state == [b"two of three"]
@@ -71,7 +71,7 @@ def test_barriers_that_it_asked_for_are_refused_at_once() -> None:
     world = World(seed=6)
     _, victim = cut_to_leader(world)
     context = world.ask_read(victim)
-    world.run(ELECTION_TIMEOUT_MS + UNHEARD_GRACE_MS + 3 * HEARTBEAT_MS)
+    world.run(ELECTION_TIMEOUT_MS + UNREACHABLE_GRACE_MS + 3 * HEARTBEAT_MS)
     assert victim.reads == [(context, Slot(-1))]
 
 
@@ -81,20 +81,20 @@ def test_one_word_after_a_pause_is_not_believed() -> None:
     follower.tick(1_000)
     for heard in (True, False, False, False):
         follower.step(NodeId(2), LIFE, Heartbeat(BALLOT, Slot(0), 0, heard))
-    assert follower.status().heard
+    assert follower.status().is_reachable
     follower.tick(1_050)
     follower.step(NodeId(2), LIFE, Heartbeat(BALLOT, Slot(0), 0, True))
-    follower.tick(1_000 + UNHEARD_GRACE_MS)
+    follower.tick(1_000 + UNREACHABLE_GRACE_MS)
     follower.step(NodeId(2), LIFE, Heartbeat(BALLOT, Slot(0), 0, False))
-    assert follower.status().heard, "it was heard in between"
+    assert follower.status().is_reachable, "it was heard in between"
 
 
 def test_the_news_reaches_the_driver_and_ends_with_the_leader() -> None:
     follower = lone(node=3)
-    for now_ms in (1_000, 1_000 + UNHEARD_GRACE_MS):
+    for now_ms in (1_000, 1_000 + UNREACHABLE_GRACE_MS):
         follower.tick(now_ms)
         follower.step(NodeId(2), LIFE, Heartbeat(BALLOT, Slot(0), 0, False))
-    assert [ready.status.heard for ready in drain(follower) if ready.status is not None][-1] is False
+    assert [ready.status.is_reachable for ready in drain(follower) if ready.status is not None][-1] is False
     follower.peer_lost(NodeId(2))
     told = [ready.status for ready in drain(follower) if ready.status is not None][-1]
-    assert (told.leader, told.heard) == (0, True)
+    assert (told.leader, told.is_reachable) == (0, True)

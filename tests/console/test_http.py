@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from loggos.console.http import Answer, Console, Page
+from loggos.console.http import ConsoleResponse, ConsoleServer, Page
 from loggos.host.loop import run as run_loop
-from loggos.host.world import HostWorld
+from loggos.host.world import HostEnvironment
 from loggos.node.config import NodeConfig
-from loggos.node.origins import Origins
+from loggos.node.origins import OriginCheck
 
 ROOM = 3
 CONFIG = NodeConfig(1, {"1": "127.0.0.1:1"}, "", http_names=("loggos.example",))
@@ -28,16 +28,16 @@ async def ask(port: int, request: bytes) -> bytes:
 
 
 PAGES: dict[str, Page] = {
-    "/": lambda _: Answer("text/plain", b"first\n"),
-    "/health": lambda _: Answer("text/plain", b"well\n"),
-    "/ill": lambda _: Answer("text/plain", b"ill\n", 503),
-    "/all/": lambda request: Answer("text/plain", f"{request.path} {request.accept}\n".encode()),
+    "/": lambda _: ConsoleResponse("text/plain", b"first\n"),
+    "/health": lambda _: ConsoleResponse("text/plain", b"well\n"),
+    "/ill": lambda _: ConsoleResponse("text/plain", b"ill\n", 503),
+    "/all/": lambda request: ConsoleResponse("text/plain", f"{request.path} {request.accept}\n".encode()),
 }
 
 
-async def serve(directory: Path, refused: list[str]) -> tuple[HostWorld, Console, int]:
-    world = HostWorld(directory)
-    console = Console(PAGES, ROOM, lambda: refused.append("one"), Origins(CONFIG))
+async def serve(directory: Path, refused: list[str]) -> tuple[HostEnvironment, ConsoleServer, int]:
+    world = HostEnvironment(directory)
+    console = ConsoleServer(PAGES, ROOM, lambda: refused.append("one"), OriginCheck(CONFIG))
     return world, console, await console.listen(world.network, "127.0.0.1", 0)
 
 

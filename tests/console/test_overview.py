@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from loggos.console.overview import overview_of
+from loggos.console.overview import render_overview
 
 STARTING = {"node": 2, "cell": "shop", "role": "starting", "leader": 0}
 RUNNING = {
@@ -19,7 +19,7 @@ RUNNING = {
 
 
 def test_it_tells_how_the_node_and_its_cell_are() -> None:
-    text = overview_of(RUNNING, serves=True)
+    text = render_overview(RUNNING, serves=True)
     expected = ["<title>node 2 of shop</title>", "Loggos 0.1.0; serves", "12,345", "10.0.0.1:2181", "not heard yet", "/status"]
     assert [words for words in expected if words not in text] == []
     assert "leads</td>" in text.partition("10.0.0.1:2181")[2].partition("</tr>")[0]
@@ -29,14 +29,14 @@ def test_it_tells_how_the_node_and_its_cell_are() -> None:
 
 
 def test_a_full_disk_is_told() -> None:
-    assert "Writes are refused, reads go on: no room" in overview_of({**RUNNING, "writes_refused": "no room"}, serves=True)
+    assert "Writes are refused, reads go on: no room" in render_overview({**RUNNING, "writes_refused": "no room"}, serves=True)
 
 
 def test_a_node_that_starts_has_a_page_too() -> None:
-    text = overview_of(STARTING, serves=False)
+    text = render_overview(STARTING, serves=False)
     assert "takes no clients" in text and "starting" in text
 
 
 def test_names_stay_text() -> None:
-    text = overview_of({**RUNNING, "cell": "<b>&", "writes_stopped": "<script>"}, serves=True)
+    text = render_overview({**RUNNING, "cell": "<b>&", "writes_stopped": "<script>"}, serves=True)
     assert "<script>" not in text and "<b>&" not in text and "Writes are stopped: &lt;script&gt;" in text

@@ -12,10 +12,10 @@ from typing import Any
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NO_NODE, Index, NodeId, Stamps
-from loggos.base.ports import Follower, ProtocolFactory
-from loggos.coordination.machine import CoordinationMachine
+from loggos.base.ports import LogListener, ProtocolFactory
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import CoordinationService, ServiceOptions
-from loggos.coordination.zookeeper.server import ZooKeeperDoor
+from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.levels import NEWEST_LEVEL
 
 WALL_MS = 1_700_000_000_000
@@ -94,8 +94,8 @@ class FakeLog:
 
     def __init__(self, cell: FakeCell, node: NodeId) -> None:
         self.cell, self.node = cell, node
-        self.machine = CoordinationMachine()
-        self.follower: Follower | None = None
+        self.machine = CoordinationStateMachine()
+        self.follower: LogListener | None = None
         self.index = Index(0)
         self.applied = 0  # entries
         self.held = False
@@ -124,13 +124,13 @@ class FakeLog:
             raise OverloadedError("full")
         self.cell.append(self.node, command)
 
-    def follow(self, machine: int, follower: Follower) -> None:
+    def follow(self, machine: int, follower: LogListener) -> None:
         self.follower = follower
 
     def tell(self, node: NodeId, machine: int, note: bytes) -> None:
         follower = self.cell.logs[node].follower
         assert follower is not None
-        follower.peer_note(self.node, note)
+        follower.on_peer_message(self.node, note)
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:
         self.barriers_asked += 1
@@ -154,8 +154,8 @@ class FakeLog:
             origin, command, stamps = self.cell.entries[self.applied]
             mine = origin == self.node and self.applied not in self.forgotten
             self.applied += 1
-            if not (self.plain and not self.follower.needs_all() and self._apply_plain(command, stamps, mine)):
-                answer = mine and self.follower.wants(command)
+            if not (self.plain and not self.follower.needs_every_command() and self._apply_plain(command, stamps, mine)):
+                answer = mine and self.follower.wants_reply(command)
                 outcome = self.machine.apply(Index(self.index + 1), stamps, command, answer)
                 self.index = Index(self.index + len(outcome.codes))
                 self.follower.applied(self.index, command, outcome)
@@ -167,13 +167,13 @@ class FakeLog:
     def _apply_plain(self, command: bytes, stamps: Stamps, mine: bool) -> bool:
         assert self.follower is not None
         index = Index(self.index + 1)
-        plain = self.machine.apply_plain(command, 0, len(command), index, stamps)
+        plain = self.machine.apply_fast(command, 0, len(command), index, stamps)
         if plain is None:
             return False
         self.plainly += 1
         self.index = index
         if mine:
-            self.follower.applied_plainly(index, plain)
+            self.follower.applied_fast(index, plain)
         return True
 
     def interrupt(self) -> None:
@@ -208,7 +208,7 @@ class FakeCell:
             node: service(log, log.machine, self.clock, self.entropy, self.spawner, node=node, options=options)
             for node, log in self.logs.items()
         }
-        self.doors = {node: ZooKeeperDoor(s) for node, s in self.services.items()}
+        self.doors = {node: ZooKeeperServer(s) for node, s in self.services.items()}
 
     def start(self) -> FakeCell:
         for service in self.services.values():

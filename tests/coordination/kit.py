@@ -20,7 +20,7 @@ from loggos.coordination.commands import (
     encode_reap,
     encode_requests,
 )
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.tree import Znode, encode_stat, listing_of_children
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import Acl
@@ -206,7 +206,7 @@ class Client:
 class Driver:
     """Applies commands in order, as the registry does: counts the index and keeps every event."""
 
-    machine: CoordinationMachine = field(default_factory=CoordinationMachine)
+    machine: CoordinationStateMachine = field(default_factory=CoordinationStateMachine)
     index: int = 0
     wall_ms: int = 1_000_000
     level: int = NEWEST_LEVEL

@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base import events
-from loggos.base.events import Event, LockBound, LockGone, SessionEnded
+from loggos.base.events import Event, LockBound, LockReleased, SessionEnded
 from loggos.base.ids import Stamps
 from loggos.coordination.commands import BIND, BIND_HEADER, BIND_LEVEL, Outcome, encode_bind
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from tests.coordination.kit import Driver, close, create, delete, multi, set_data
 
 EPHEMERAL = 1
@@ -18,8 +18,8 @@ NO_NODE, MARSHALLING, UNIMPLEMENTED = -101, -5, -6
 NOW = Stamps(1, 1, BIND_LEVEL)
 
 
-def heard(outcome: Outcome, *kinds: events.Kind) -> list[Event]:
-    return list(CoordinationMachine.events(outcome, kinds or CoordinationMachine.MAKES))
+def heard(outcome: Outcome, *kinds: events.EventType) -> list[Event]:
+    return list(CoordinationStateMachine.events(outcome, kinds or CoordinationStateMachine.MAKES))
 
 
 def test_binding_fails_unless_that_very_node_is_there() -> None:
@@ -29,7 +29,7 @@ def test_binding_fails_unless_that_very_node_is_there() -> None:
     czxid = driver.machine.tree.nodes[b"/lock"].czxid
     bound = driver.apply(encode_bind(b"/lock", czxid, b"producer 7"))
     assert (bound.codes, heard(bound)) == ([0], [LockBound(b"/lock", czxid, b"producer 7")])
-    assert heard(bound, LockGone) == []
+    assert heard(bound, LockReleased) == []
     for path, token in ((b"/lock", czxid + 1), (b"/other", czxid), (b"/none", czxid)):
         refused = driver.apply(encode_bind(path, token, b"producer 7"))
         assert (refused.codes, heard(refused)) == ([NO_NODE], []), path
@@ -51,7 +51,7 @@ def test_a_lock_is_also_bound_by_the_path_under_which_its_holders_queue() -> Non
 
 
 def test_who_came_from_a_snapshot_binds_the_same_holder() -> None:
-    driver, restored = Driver(), CoordinationMachine()
+    driver, restored = Driver(), CoordinationStateMachine()
     driver.client().run(create(b"/jobs"), create(b"/jobs/b-1"), create(b"/jobs/a-2"), create(b"/jobs/c-3"))
     restored.restore(driver.machine.snapshot())
     for path, code in ((b"/jobs/b-1", 0), (b"/jobs/a-2", NO_NODE), (b"/jobs/c-3", NO_NODE)):
@@ -61,7 +61,7 @@ def test_who_came_from_a_snapshot_binds_the_same_holder() -> None:
 
 def test_before_its_level_a_bind_is_no_command() -> None:
     """As every release applied it that did not know it: no index, no mark."""
-    machine = CoordinationMachine()
+    machine = CoordinationStateMachine()
     command = encode_bind(b"/zookeeper", 0, b"")
     older = machine.apply(1, Stamps(1, 1, BIND_LEVEL - 1), command, False)
     assert (older.codes, older.marks, older.refused) == ([], [], UNIMPLEMENTED)
@@ -70,7 +70,7 @@ def test_before_its_level_a_bind_is_no_command() -> None:
 
 @given(st.binary(max_size=30))
 def test_any_bytes_behind_bind_are_answered(rest: bytes) -> None:
-    outcome = CoordinationMachine().apply(1, NOW, bytes((BIND,)) + rest, False)
+    outcome = CoordinationStateMachine().apply(1, NOW, bytes((BIND,)) + rest, False)
     is_whole = len(rest) >= BIND_HEADER.size - 1 and len(rest) - BIND_HEADER.size + 1 >= int.from_bytes(rest[8:10])
     assert outcome.codes == [NO_NODE] if is_whole else outcome.refused == MARSHALLING
 
@@ -84,11 +84,11 @@ def test_what_is_gone_is_heard_in_order_whatever_removed_it() -> None:
 
     assert heard(keeper.run(set_data(b"/a", b"1"), create(b"/d"))) == []
     assert heard(keeper.run(delete(b"/a"), delete(b"/none"), delete(b"/c"))) == [
-        LockGone(b"/a", czxid[b"/a"]),
-        LockGone(b"/c", czxid[b"/c"]),
+        LockReleased(b"/a", czxid[b"/a"]),
+        LockReleased(b"/c", czxid[b"/c"]),
     ]
     assert heard(keeper.run(multi(delete(b"/d"), delete(b"/none")))) == [], "what was taken back has not happened"
-    gone = [LockGone(b"/b/1", czxid[b"/b/1"]), LockGone(b"/b/2", czxid[b"/b/2"])]
+    gone = [LockReleased(b"/b/1", czxid[b"/b/1"]), LockReleased(b"/b/2", czxid[b"/b/2"])]
     ended = owner.run(close())
     assert heard(ended) == [*gone, SessionEnded(owner.session)]
     assert heard(ended, SessionEnded) == [SessionEnded(owner.session)]
@@ -96,10 +96,10 @@ def test_what_is_gone_is_heard_in_order_whatever_removed_it() -> None:
     assert heard(driver.expire((idle.session, seen))) == [SessionEnded(idle.session)]
 
 
-@pytest.mark.parametrize("event", [LockBound(b"/a", 5, b"\xff"), LockGone(b"/a", 2**62), SessionEnded(2**62)])
+@pytest.mark.parametrize("event", [LockBound(b"/a", 5, b"\xff"), LockReleased(b"/a", 2**62), SessionEnded(2**62)])
 def test_every_kind_crosses_a_socket(event: Event) -> None:
-    assert events.decoder(CoordinationMachine.MAKES)(events.encode(event)) == event
+    assert events.decoder(CoordinationStateMachine.MAKES)(events.encode(event)) == event
 
 
 def test_a_signature_tells_what_a_kind_means() -> None:
-    assert events.signature(LockGone) == "LockGone(path: bytes, czxid: int)"
+    assert events.signature(LockReleased) == "LockGone(path: bytes, czxid: int)"

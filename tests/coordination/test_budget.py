@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 import pytest
 
-from loggos.base.limits import CLIENT_OUTPUT_PAUSE_BYTES, CLIENTS_HELD_LOOK_MS
-from loggos.coordination.budget import Budget, Holder
+from loggos.base.limits import CLIENT_OUTPUT_PAUSE_BYTES, CLIENTS_HELD_CHECK_MS
+from loggos.coordination.budget import ClientMemoryBudget, BudgetedConnection
 from loggos.coordination.service import CoordinationService, ServiceOptions
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, encode_buffer
@@ -27,25 +27,25 @@ DEADLINE_S = SMALL.frame_deadline_ms / 1000
 class FakeHolder:
     """Holds what it is told."""
 
-    def __init__(self, budget: Budget, held: int = 0) -> None:
+    def __init__(self, budget: ClientMemoryBudget, held: int = 0) -> None:
         self.budget, self.held = budget, held
         self.is_held_back = False
         self.evicted = ""
-        budget.count(self)
+        budget.update(self)
 
     def held_bytes(self) -> int:
         return self.held
 
-    def hold_back(self, on: bool) -> None:
+    def set_throttled(self, on: bool) -> None:
         self.is_held_back = on
 
-    def evict(self, why: str) -> None:
-        self.held, self.evicted = 0, why
-        self.budget.count(self)  # as a connection does when it ends
+    def evict(self, reason: str) -> None:
+        self.held, self.evicted = 0, reason
+        self.budget.update(self)  # as a connection does when it ends
 
     def hold(self, held: int) -> None:
         self.held = held
-        self.budget.count(self)
+        self.budget.update(self)
 
 
 def evicted(holders: Sequence[FakeHolder]) -> list[int]:
@@ -54,7 +54,7 @@ def evicted(holders: Sequence[FakeHolder]) -> list[int]:
 
 def test_over_the_bound_the_heaviest_go_until_a_quarter_is_free() -> None:
     clock = FakeClock()
-    budget = Budget(clock, 1_000, 500)
+    budget = ClientMemoryBudget(clock, 1_000, 500)
     holders = [FakeHolder(budget, size) for size in (100, 300, 250, 50, 200)]
     clock.now_s += 10
     assert budget.total_bytes == 900 and not evicted(holders)
@@ -65,7 +65,7 @@ def test_over_the_bound_the_heaviest_go_until_a_quarter_is_free() -> None:
 
 def test_a_large_request_that_just_arrives_weighs_less_than_a_small_one_that_never_ends() -> None:
     clock = FakeClock()
-    budget = Budget(clock, 1_000, 1_000)
+    budget = ClientMemoryBudget(clock, 1_000, 1_000)
     old = [FakeHolder(budget, 100) for _ in range(5)]
     clock.now_s += 20
     young = FakeHolder(budget, 501)
@@ -81,23 +81,23 @@ def test_a_large_request_that_just_arrives_weighs_less_than_a_small_one_that_nev
 
 def test_over_the_lower_bound_the_heaviest_are_held_back_and_go_on_when_others_gave_back() -> None:
     clock = FakeClock()
-    budget = Budget(clock, 1_000, 500)
+    budget = ClientMemoryBudget(clock, 1_000, 500)
     holders = [FakeHolder(budget, size) for size in (300, 100, 100, 50)]
     budget.sweep(clock.now_s)
     assert [holder.is_held_back for holder in holders] == [True, False, False, False]
-    assert budget.held_back == 1
+    assert budget.throttled_count == 1
     holders[0].held = 10  # taken by its client: nobody says so
     budget.sweep(clock.now_s)
     assert holders[0].is_held_back, "it is looked at now and then only"
-    budget.sweep(clock.now_s + CLIENTS_HELD_LOOK_MS / 1000)
+    budget.sweep(clock.now_s + CLIENTS_HELD_CHECK_MS / 1000)
     assert not holders[0].is_held_back and budget.total_bytes == 260 and not evicted(holders)
 
 
 def test_who_is_gone_holds_nothing_and_below_the_bounds_nobody_is_touched() -> None:
-    budget = Budget(FakeClock(), 1_000, 500)
+    budget = ClientMemoryBudget(FakeClock(), 1_000, 500)
     holders = [FakeHolder(budget, 100) for _ in range(5)]
-    budget.forget(holders[0])
-    budget.forget(holders[0])
+    budget.remove(holders[0])
+    budget.remove(holders[0])
     budget.sweep(10_000.0)
     assert budget.total_bytes == 400 and not any(holder.is_held_back or holder.evicted for holder in holders)
 
@@ -150,7 +150,7 @@ async def test_who_holds_most_is_not_read_from_until_the_others_gave_back() -> N
         if client not in held_back:
             client.lose()
     held_back[0].lose()
-    cell.advance(CLIENTS_HELD_LOOK_MS / 1000 + 0.1)
+    cell.advance(CLIENTS_HELD_CHECK_MS / 1000 + 0.1)
     assert not any(client.transport.paused for client in held_back[1:])
 
 
@@ -214,16 +214,16 @@ async def connected_already(cell: FakeCell, clients: list[RawClient]) -> list[Ra
     return living
 
 
-class CountingBudget(Budget):
+class CountingBudget(ClientMemoryBudget):
     calls = 0
 
-    def count(self, holder: Holder) -> None:
+    def update(self, connection: BudgetedConnection) -> None:
         self.calls += 1
-        super().count(holder)
+        super().update(connection)
 
 
 class CountingService(CoordinationService):
-    def make_budget(self) -> Budget:
+    def make_budget(self) -> ClientMemoryBudget:
         return CountingBudget(self.clock)
 
 
@@ -264,7 +264,7 @@ async def test_a_request_must_be_whole_some_time_after_its_first_byte_whatever_e
         if sent < len(frame):
             assert not dripping.closed and not slow.closed
     cell.advance(DEADLINE_S - 39, step_s=0.5)
-    assert dripping.closed and dripping.connection.closed_why.startswith("a request that was begun did not end")
+    assert dripping.closed and dripping.connection.close_reason.startswith("a request that was begun did not end")
     await settle()
     assert [reply.error for reply in slow.received() if isinstance(reply, Reply)] == [0]
     cell.advance(2 * DEADLINE_S, step_s=0.5)

@@ -10,8 +10,8 @@ import pytest
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NodeId
 from loggos.base.limits import CENSUS_PAUSE_MS, CENSUS_SLICE_NODES, CENSUS_WAITING_MAX
-from loggos.coordination.census import Census, Total
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.census import SubtreeCounter, SubtreeSize
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import ServiceOptions
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, encode_buffer
@@ -86,41 +86,41 @@ async def test_what_goes_meanwhile_does_not_count() -> None:
     names = [b"/a", *[b"/a/%d" % n for n in range(20)]]
     for name in names:
         client.made(kit.create(name))
-    found: asyncio.Future[Total] = asyncio.get_running_loop().create_future()
-    census = Census(driver.machine, slice_nodes=5)
-    assert census.ask(b"/a", found.set_result, lambda: True) is None
+    found: asyncio.Future[SubtreeSize] = asyncio.get_running_loop().create_future()
+    census = SubtreeCounter(driver.machine, slice_nodes=5)
+    assert census.count(b"/a", found.set_result, lambda: True) is None
     for name in reversed(names):
         assert client.code(kit.delete(name)) == 0
-    assert await found == Total(0, 0, 0)
+    assert await found == SubtreeSize(0, 0, 0)
 
 
 @in_loop
 async def test_too_many_counts_are_refused_and_small_ones_are_not() -> None:
-    machine = CoordinationMachine()
+    machine = CoordinationStateMachine()
     driver = kit.Driver(machine)
     client = driver.client()
     for name in (b"/a", b"/a/b", b"/a/c", b"/d"):
         client.made(kit.create(name, b"xx"))
-    census = Census(machine, slice_nodes=2)
-    assert census.ask(b"/d", lambda _: None, lambda: True) == Total(1, 2, 2)
-    found: list[Total] = []
+    census = SubtreeCounter(machine, slice_nodes=2)
+    assert census.count(b"/d", lambda _: None, lambda: True) == SubtreeSize(1, 2, 2)
+    found: list[SubtreeSize] = []
     for _ in range(CENSUS_WAITING_MAX):
-        assert census.ask(b"/a", found.append, lambda: len(found) < 3) is None
+        assert census.count(b"/a", found.append, lambda: len(found) < 3) is None
     with pytest.raises(OverloadedError, match="ask again later"):
-        census.ask(b"/a", found.append, lambda: True)
-    assert census.ask(b"/d", found.append, lambda: True) == Total(1, 2, 2)
-    assert census.whole() == Total(0, 0, 0), "not known yet"
-    last: asyncio.Future[Total] = asyncio.get_running_loop().create_future()
-    told: list[Total] = []
-    census = Census(machine, slice_nodes=2)
+        census.count(b"/a", found.append, lambda: True)
+    assert census.count(b"/d", found.append, lambda: True) == SubtreeSize(1, 2, 2)
+    assert census.estimate_tree() == SubtreeSize(0, 0, 0), "not known yet"
+    last: asyncio.Future[SubtreeSize] = asyncio.get_running_loop().create_future()
+    told: list[SubtreeSize] = []
+    census = SubtreeCounter(machine, slice_nodes=2)
     for _ in range(5):
-        assert census.ask(b"/a", told.append, lambda: len(told) < 3) is None
-    census.whole()
-    assert census.ask(b"/a", last.set_result, lambda: True) is None
-    assert await last == Total(3, 2 + 4 + 4, 6)
+        assert census.count(b"/a", told.append, lambda: len(told) < 3) is None
+    census.estimate_tree()
+    assert census.count(b"/a", last.set_result, lambda: True) is None
+    assert await last == SubtreeSize(3, 2 + 4 + 4, 6)
     nodes = machine.tree.nodes
-    assert census.whole() == Total(len(nodes), sum(map(len, nodes)), sum(len(node.data or b"") for node in nodes.values()))
-    assert told == [Total(3, 2 + 4 + 4, 6)] * 3
+    assert census.estimate_tree() == SubtreeSize(len(nodes), sum(map(len, nodes)), sum(len(node.data or b"") for node in nodes.values()))
+    assert told == [SubtreeSize(3, 2 + 4 + 4, 6)] * 3
 
 
 @in_loop
@@ -159,16 +159,16 @@ async def test_a_quota_s_statistics_are_those_of_now() -> None:
     assert await said() == b"count=4,bytes=15"
 
 
-class Timed(Census):
+class Timed(SubtreeCounter):
     """Knows when it took its turns."""
 
-    def __init__(self, machine: CoordinationMachine, slice_nodes: int = CENSUS_SLICE_NODES) -> None:
+    def __init__(self, machine: CoordinationStateMachine, slice_nodes: int = CENSUS_SLICE_NODES) -> None:
         super().__init__(machine, slice_nodes)
         self.turns_s: list[float] = []
 
-    def _turn(self) -> None:
+    def _run_slice(self) -> None:
         self.turns_s.append(asyncio.get_running_loop().time())
-        super()._turn()
+        super()._run_slice()
 
 
 @in_loop
@@ -180,15 +180,15 @@ async def test_counts_that_begin_as_others_end_take_no_larger_share_of_the_loop(
     census, ended = Timed(cell.logs[NodeId(1)].machine), asyncio.Event()
     left = 12
 
-    def done(total: Total) -> None:
+    def done(total: SubtreeSize) -> None:
         nonlocal left
         left -= 1
         if left == 0:
             ended.set()
         elif left > 0:
-            assert census.ask(b"/many", done, lambda: True) is None
+            assert census.count(b"/many", done, lambda: True) is None
 
-    assert census.ask(b"/many", done, lambda: True) is None
+    assert census.count(b"/many", done, lambda: True) is None
     async with asyncio.timeout(DEADLINE_S):
         await ended.wait()
     gaps_s = [after - before for before, after in pairwise(census.turns_s)]
@@ -198,19 +198,19 @@ async def test_counts_that_begin_as_others_end_take_no_larger_share_of_the_loop(
 class Resting(Timed):
     """For as long as this test takes."""
 
-    def rest_s(self, total: Total) -> float:
-        return super().rest_s(total) * 1e9
+    def cache_ttl_s(self, total: SubtreeSize) -> float:
+        return super().cache_ttl_s(total) * 1e9
 
 
 @in_loop
 async def test_a_large_tree_is_not_counted_anew_for_each_monitor_that_asks() -> None:
-    machine, last = CoordinationMachine(), asyncio.get_running_loop().create_future()
+    machine, last = CoordinationStateMachine(), asyncio.get_running_loop().create_future()
     census = Resting(machine, slice_nodes=1)
-    assert census.whole() == Total(0, 0, 0), "not known yet"
-    assert census.ask(b"/", last.set_result, lambda: True) is None
+    assert census.estimate_tree() == SubtreeSize(0, 0, 0), "not known yet"
+    assert census.count(b"/", last.set_result, lambda: True) is None
     await last
     turns = len(census.turns_s)
     for _ in range(10):
-        assert census.whole().nodes == len(machine.tree.nodes)
+        assert census.estimate_tree().nodes == len(machine.tree.nodes)
         await asyncio.sleep(CENSUS_PAUSE_MS / 1000)
     assert len(census.turns_s) == turns, "what was found a moment ago will do"

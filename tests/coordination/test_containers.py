@@ -15,8 +15,8 @@ from loggos.base.limits import (
     HEARTBEAT_MS,
 )
 from loggos.coordination.commands import REAP, ZOOKEEPER_39_LEVEL, ReapItem, encode_reap
-from loggos.coordination.containers import Containers
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.containers import ContainerReaper
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import ServiceOptions
 from loggos.coordination.tree import CONTAINER
 from loggos.coordination.zookeeper import codec
@@ -113,7 +113,7 @@ def test_it_may_have_children_of_every_kind_and_outlives_its_maker(driver: Drive
     client.run(close())
     assert driver.machine.tree.nodes[b"/c"].children == {b"/c/c": None} and is_container(driver, b"/c/c")
     assert driver.client().code(delete(b"/c/c")) == OK, "anyone may delete it as any node"
-    assert list(driver.machine.tree.emptied) == [b"/c"]
+    assert list(driver.machine.tree.empty_containers) == [b"/c"]
 
 
 # --- when it may go --------------------------------------------------------------------------------------------------
@@ -126,7 +126,7 @@ def test_one_that_was_left_empty_goes_like_a_deleted_node(driver: Driver, client
     assert outcome.codes == [OK] and outcome.replies is None and driver.index == pzxid + 1
     assert driver.kinds() == [(DELETED, b"/c")] and driver.events[0].index == driver.index
     assert driver.stat_of(b"/") == root._replace(cversion=root.cversion + 1, children=1, pzxid=driver.index)
-    assert b"/c" not in driver.machine.tree.nodes and not driver.machine.tree.emptied
+    assert b"/c" not in driver.machine.tree.nodes and not driver.machine.tree.empty_containers
 
 
 def test_each_that_goes_takes_an_index_and_one_that_stays_takes_none(driver: Driver, client: Client) -> None:
@@ -152,7 +152,7 @@ def test_what_may_not_go_stays(driver: Driver, client: Client) -> None:
 def test_one_that_was_made_anew_is_another(driver: Driver, client: Client) -> None:
     pzxid = emptied(driver, client, b"/c")
     client.run(delete(b"/c"), create_container(b"/c"))
-    assert not driver.machine.tree.emptied and driver.reap((b"/c", pzxid), (b"/c", driver.index)).codes == []
+    assert not driver.machine.tree.empty_containers and driver.reap((b"/c", pzxid), (b"/c", driver.index)).codes == []
 
 
 def test_a_failed_multi_leaves_the_empty_ones_as_they_were(driver: Driver, client: Client) -> None:
@@ -161,14 +161,14 @@ def test_a_failed_multi_leaves_the_empty_ones_as_they_were(driver: Driver, clien
     client.run(create_container(b"/new"), create_container(b"/used"), create(b"/used/x"))
     parts = [delete(b"/a"), create(b"/b/y"), create(b"/new/x"), delete(b"/new/x"), delete(b"/used/x"), delete(b"/used")]
     assert client.multi(*parts, check(b"/nothing"))[-1] == (-1, NO_NODE)
-    assert sorted(driver.machine.tree.emptied) == [b"/a", b"/b"]
+    assert sorted(driver.machine.tree.empty_containers) == [b"/a", b"/b"]
     assert driver.reap((b"/a", pzxid), (b"/new", driver.stat_of(b"/new").pzxid)).codes == [OK]
 
 
 def test_the_outer_one_is_left_empty_by_the_inner(driver: Driver, client: Client) -> None:
     client.run(create_container(b"/o"))
     pzxid = emptied(driver, client, b"/o/i")
-    assert driver.reap((b"/o/i", pzxid)).codes == [OK] and list(driver.machine.tree.emptied) == [b"/o"]
+    assert driver.reap((b"/o/i", pzxid)).codes == [OK] and list(driver.machine.tree.empty_containers) == [b"/o"]
     assert driver.reap((b"/o", driver.index)).codes == [OK]
 
 
@@ -185,9 +185,9 @@ def test_a_reap_that_is_cut_is_refused_whole(driver: Driver, client: Client, cut
 def test_a_snapshot_keeps_what_is_a_container_and_which_are_empty(driver: Driver, client: Client) -> None:
     pzxid = emptied(driver, client, b"/empty")
     client.run(create_container(b"/new"), create_container(b"/used"), create(b"/used/x"), create(b"/used/y"), delete(b"/used/y"))
-    copy = CoordinationMachine()
+    copy = CoordinationStateMachine()
     copy.restore(list(driver.machine.snapshot()))
-    assert copy.digest() == driver.machine.digest() and list(copy.tree.emptied) == [b"/empty"]
+    assert copy.digest() == driver.machine.digest() and list(copy.tree.empty_containers) == [b"/empty"]
     containers = [path for path, node in copy.tree.nodes.items() if node.owner == CONTAINER]
     assert sorted(containers) == [b"/empty", b"/new", b"/used"]
     driver.machine = copy
@@ -219,7 +219,7 @@ def keep(cell: FakeCell, seconds: float) -> None:
     """Let time pass, but for sessions, which nothing here is about."""
     cell.clock.now_s += seconds
     for service in cell.services.values():
-        service.containers.tick(int(cell.clock.now_s * 1000), service.liveness.leading)
+        service.container_reaper.tick(int(cell.clock.now_s * 1000), service.session_tracker.leading)
 
 
 @in_loop
@@ -314,7 +314,7 @@ async def test_a_multitude_goes_in_bounded_commands_tick_by_tick_and_waits_for_a
     count = CONTAINERS_REAPED_PER_CHECK_MAX + 5
     for number in range(count):
         client.run(create_container(b"/c%05d" % number), create(b"/c%05d/x" % number), delete(b"/c%05d/x" % number))
-    containers = Containers(log, log.machine)
+    containers = ContainerReaper(log, log.machine)
     now_ms, entries = 0, len(cell.entries)
     containers.tick(now_ms, True)
     now_ms += CONTAINER_CHECK_MS
@@ -331,11 +331,11 @@ async def test_a_multitude_goes_in_bounded_commands_tick_by_tick_and_waits_for_a
     commands = [command for _, command, _ in cell.entries[entries:]]
     assert len(commands) == ticks and containers.reaps_proposed == CONTAINERS_REAPED_PER_CHECK_MAX
     assert sum(len(driver.apply(command).codes) for command in commands) == CONTAINERS_REAPED_PER_CHECK_MAX
-    assert len(log.machine.tree.emptied) == 5, "the rest is seen at the next looks"
+    assert len(log.machine.tree.empty_containers) == 5, "the rest is seen at the next looks"
     for _ in range(2):
         now_ms += CONTAINER_CHECK_MS
         containers.tick(now_ms, True)
-    assert len(driver.apply(cell.entries[-1][1]).codes) == 5 and not log.machine.tree.emptied
+    assert len(driver.apply(cell.entries[-1][1]).codes) == 5 and not log.machine.tree.empty_containers
 
 
 # --- on the wire -----------------------------------------------------------------------------------------------------

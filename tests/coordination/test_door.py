@@ -90,7 +90,7 @@ async def test_a_later_attach_elsewhere_closes_the_older_connection() -> None:
     new.session, new.password = old.session, old.password
     await new.connect()
     assert old.closed and not new.closed
-    assert "newer" in old.connection.closed_why
+    assert "newer" in old.connection.close_reason
 
 
 @in_loop

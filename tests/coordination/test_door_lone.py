@@ -57,11 +57,11 @@ async def test_it_is_with_the_log_before_the_turn_ends_and_answered_with_the_bat
     cell, client = held_cell()
     entries = len(cell.entries)
     client.send(client.set(b"/v", b"1"))
-    assert len(cell.entries) == entries + 1 and client.connection.has_unknown()
+    assert len(cell.entries) == entries + 1 and client.connection.has_writes_in_flight()
     plainly = cell.logs[1].plainly
     cell.logs[1].step()
     assert answers(client) == [(2, 0)] and cell.logs[1].plainly == plainly + 1
-    assert client.connection.outstanding == 0 and not client.connection.has_unknown()
+    assert client.connection.outstanding == 0 and not client.connection.has_writes_in_flight()
     await settle()
     assert len(cell.entries) == entries + 1, "it is not sent again at the turn's end"
 
@@ -93,7 +93,7 @@ async def test_an_interruption_closes_a_client_whose_lone_write_is_under_way() -
 @in_loop
 async def test_what_counts_for_people_is_counted_once() -> None:
     cell, client = held_cell()
-    counters, tally = cell.services[1].counters, client.connection.tally
+    counters, tally = cell.services[1].counters, client.connection.stats
     writes, packets, received = counters.writes, counters.packets_received, tally.received
     client.send(client.set(b"/v", b"1"))
     cell.logs[1].step()
@@ -258,7 +258,7 @@ async def test_a_full_log_makes_it_wait_and_it_is_sent_once() -> None:
     log, entries = cell.logs[1], len(cell.entries)
     log.full = True
     client.send(client.set(b"/v", b"1"))
-    assert len(cell.entries) == entries and not client.connection.has_unknown(), "nothing was taken"
+    assert len(cell.entries) == entries and not client.connection.has_writes_in_flight(), "nothing was taken"
     await settle()
     assert client.transport.paused
     client.send(client.set(b"/v", b"2"))
@@ -302,9 +302,9 @@ async def test_writes_of_our_own_making_are_not_answered_and_lone_ones_around_th
     connection = client.connection
     for number in range(2, 5):
         client.send(client.set(b"/v", b"%d" % number))
-        connection._instead[connection.sequence] = b""
+        connection._reply_overrides[connection.sequence] = b""
         cell.logs[1].step()
-        assert answers(client) == [] and connection._instead == {} and connection.outstanding == 0
+        assert answers(client) == [] and connection._reply_overrides == {} and connection.outstanding == 0
         client.send(client.set(b"/v", b"%d" % number))
         cell.logs[1].step()
         assert answers(client) == [(client.xid, 0)]
@@ -410,14 +410,14 @@ def apply_all(cell: FakeCell) -> None:
 async def test_a_node_with_clients_is_attended_and_one_with_watches_needs_all() -> None:
     cell = FakeCell(auto=False).start()
     service = cell.services[1]
-    assert not service.is_attended() and not service.needs_all()
+    assert not service.has_waiters() and not service.needs_every_command()
     client = RawClient(cell)
     client.send(client.hello())
-    assert service.is_attended(), "its connect request is under way"
+    assert service.has_waiters(), "its connect request is under way"
     cell.logs[1].step()
     client.frames()
-    assert service.is_attended() and not service.needs_all()
+    assert service.has_waiters() and not service.needs_every_command()
     client.send(client.exists(b"/none", watch=True))
-    assert service.needs_all()
+    assert service.needs_every_command()
     client.lose()
-    assert not service.is_attended() and not service.needs_all()
+    assert not service.has_waiters() and not service.needs_every_command()

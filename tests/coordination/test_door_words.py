@@ -150,7 +150,7 @@ async def test_cons_tells_the_last_the_least_and_the_average_latency_apart() -> 
 
 @in_loop
 async def test_mntr_has_the_size_of_the_data_who_waits_for_a_sync_and_what_the_node_adds() -> None:
-    cell = FakeCell(2, options=ServiceOptions(facts=lambda: {"learners": 1})).start()
+    cell = FakeCell(2, options=ServiceOptions(extra_stats=lambda: {"learners": 1})).start()
     client = await RawClient(cell).connect()
     await client.do(client.create(b"/abc", b"12345"))
     cell.logs[1].hold_barriers = True

@@ -23,7 +23,7 @@ from tests.coordination.raw_client import RawClient, in_loop, settle
 def read(cell: FakeCell) -> dict[str, float]:
     metrics = Metrics()
     figures.register(cell.services[1], metrics)
-    figures.register_door(cell.doors[1], metrics)
+    figures.register_server(cell.doors[1], metrics)
     return {
         sample.name + "".join(f"{{{value}}}" for value in sample.labels.values()): sample.value
         for family in text_string_to_metric_families(metrics.render().decode())

@@ -9,13 +9,13 @@ import pytest
 from loggos.base.ids import NodeId
 from loggos.base.limits import HEARTBEAT_MS, IDLE_TICK_MS, SESSION_TICK_MS, SESSION_TICK_MS_MIN
 from loggos.coordination.service import ServiceOptions
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from tests.coordination.fake_log import FakeCell
 
 
 @pytest.mark.parametrize(("tick_ms", "period_ms"), [(SESSION_TICK_MS, IDLE_TICK_MS), (SESSION_TICK_MS_MIN, HEARTBEAT_MS)])
 def test_the_idle_period_is_below_the_shortest_session_timeout(tick_ms: int, period_ms: int) -> None:
-    world = SimWorld(1)
+    world = SimEnvironment(1)
     times: list[float] = []
 
     async def main() -> None:

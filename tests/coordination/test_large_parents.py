@@ -8,7 +8,7 @@ import pytest
 
 from loggos.base.ids import NodeId
 from loggos.base.limits import CHILDREN_BYTES_MAX, CLIENT_OUTPUT_PAUSE_BYTES, LISTING_LOOSE_NAMES_MAX
-from loggos.coordination.tree import Children, Tree
+from loggos.coordination.tree import ChildSet, Tree
 from loggos.coordination.zookeeper.codec import QUOTA_EXCEEDED, Reader
 from tests.coordination.fake_log import FakeCell
 from tests.coordination.kit import names_of_children
@@ -17,7 +17,7 @@ from tests.coordination.raw_client import RawClient, Reply, in_loop, settle
 ROOT = b"/"
 
 
-def planted(tree: Tree, count: int, name_bytes: int = 20) -> Children:
+def planted(tree: Tree, count: int, name_bytes: int = 20) -> ChildSet:
     """That many children below /p."""
     tree.create(b"/p", ROOT, b"", (), 1, 0, 0)
     for number in range(count):
@@ -34,7 +34,7 @@ def test_500_000_children_have_room() -> None:
 
 def test_a_listing_has_the_names_in_order_whatever_came_and_went() -> None:
     tree, chance = Tree(), random.Random(1)
-    tree.plant()
+    tree.add_reserved_nodes()
     children = planted(tree, LISTING_LOOSE_NAMES_MAX - 100, 4)
     for number in range(6_000):
         if chance.random() < 0.45:
@@ -54,7 +54,7 @@ def test_a_listing_has_the_names_in_order_whatever_came_and_went() -> None:
 
 def test_a_listing_encodes_few_names_anew_however_many_there_are() -> None:
     tree = Tree()
-    tree.plant()
+    tree.add_reserved_nodes()
     children = planted(tree, 5 * LISTING_LOOSE_NAMES_MAX)
     loose, *kept = children.listing()
     assert len(loose) == LISTING_LOOSE_NAMES_MAX * 24

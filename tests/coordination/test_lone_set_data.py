@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from loggos.base.ids import Index, NodeId, SessionId, Stamps
 from loggos.coordination.commands import Outcome, encode_attach, encode_requests
-from loggos.coordination.machine import CoordinationMachine, Plain, encode_stat_reply
+from loggos.coordination.machine import CoordinationStateMachine, FastPathResult, encode_stat_reply
 from loggos.coordination.zookeeper.codec import INT32, OP_CREATE, OP_SET_DATA, encode_buffer
 from loggos.node.levels import NEWEST_LEVEL
 
@@ -19,8 +19,8 @@ PATHS = [b"/open", b"/closed", b"/none", b"", b"/", b"/open/"]
 NINE = Stamps(9, 9, NEWEST_LEVEL)
 
 
-class GeneralWay(CoordinationMachine):
-    def apply_plain(self, batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> Plain | None:
+class GeneralWay(CoordinationStateMachine):
+    def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> FastPathResult | None:
         return None
 
 
@@ -33,7 +33,7 @@ def create(path: bytes, permissions: int) -> bytes:
     return frame(OP_CREATE, encode_buffer(path) + encode_buffer(b"old") + acl + INT32.pack(0))
 
 
-def prepared(kind: type[CoordinationMachine]) -> tuple[CoordinationMachine, SessionId]:
+def prepared(kind: type[CoordinationStateMachine]) -> tuple[CoordinationStateMachine, SessionId]:
     """A machine with one session that has made two znodes; its next index is 4."""
     machine = kind()
     attach = encode_attach(SessionId(0), NodeId(1), 1, 10_000, bytes(16), "10.0.0.1")
@@ -50,14 +50,14 @@ def seen(outcome: Outcome) -> list[object]:
 
 def both_ways(command: bytes, answer: bool) -> Outcome:
     """AssertionError where they differ."""
-    (short, _), (general, _) = prepared(CoordinationMachine), prepared(GeneralWay)
+    (short, _), (general, _) = prepared(CoordinationStateMachine), prepared(GeneralWay)
     outcome = short.apply(4, NINE, command, answer)
     assert seen(outcome) == seen(general.apply(4, NINE, command, answer))
     assert short.digest() == general.digest()
     return outcome
 
 
-SESSION = prepared(CoordinationMachine)[1]
+SESSION = prepared(CoordinationStateMachine)[1]
 
 
 @settings(max_examples=300)
@@ -92,16 +92,16 @@ def test_every_path_with_a_good_request() -> None:
         body = encode_buffer(path) + encode_buffer(b"new") + INT32.pack(-1)
         command = encode_requests(SESSION, 1, 3, [frame(OP_SET_DATA, body)])
         both_ways(command, True)
-        machine, _ = prepared(CoordinationMachine)
-        plain = machine.apply_plain(command, 0, len(command), Index(4), NINE)
+        machine, _ = prepared(CoordinationStateMachine)
+        plain = machine.apply_fast(command, 0, len(command), Index(4), NINE)
         assert (plain is not None) == (path in (b"/open", b"/")), path
 
 
 def test_the_short_way_is_taken() -> None:
     body = encode_buffer(b"/open") + encode_buffer(b"new") + INT32.pack(-1)
     command = encode_requests(SESSION, 1, 3, [frame(OP_SET_DATA, body)])
-    machine, session = prepared(CoordinationMachine)
-    plain = machine.apply_plain(b"before" + command + b"behind", 6, 6 + len(command), Index(4), NINE)
+    machine, session = prepared(CoordinationStateMachine)
+    plain = machine.apply_fast(b"before" + command + b"behind", 6, 6 + len(command), Index(4), NINE)
     assert plain is not None
     mark, found, xid, path, node = plain
     assert (mark, found, xid, path, node) == (1, machine.sessions[session], 7, b"/open", machine.tree.nodes[b"/open"])
@@ -115,10 +115,10 @@ def test_where_it_gives_nothing_it_has_done_nothing(path: bytes, data: bytes, at
     body = encode_buffer(path) + encode_buffer(data) + INT32.pack(-1)
     command = bytearray(encode_requests(SESSION, 1, 3, [frame(OP_SET_DATA, body)]))
     command[at % len(command)] = value
-    machine, _ = prepared(CoordinationMachine)
+    machine, _ = prepared(CoordinationStateMachine)
     before = machine.digest()
-    plain = machine.apply_plain(b"!" + bytes(command) + behind, 1, 1 + len(command), Index(4), NINE)
-    other, _ = prepared(CoordinationMachine)
+    plain = machine.apply_fast(b"!" + bytes(command) + behind, 1, 1 + len(command), Index(4), NINE)
+    other, _ = prepared(CoordinationStateMachine)
     codes = other.apply(4, NINE, bytes(command), False).codes
     assert machine.digest() == (before if plain is None else other.digest())
     assert plain is None or codes == [0]

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from loggos.base.ids import SessionId, Stamps
 from loggos.coordination.commands import encode_requests
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.node.levels import NEWEST_LEVEL
 from tests.coordination import kit
 from tests.coordination.kit import Driver, create, frame, parse_reply
@@ -46,7 +46,7 @@ def bent(draw: st.DrawFn) -> bytes:
     return frame(9, (opcode, body))
 
 
-def machines() -> tuple[CoordinationMachine, CoordinationMachine, SessionId]:
+def machines() -> tuple[CoordinationStateMachine, CoordinationStateMachine, SessionId]:
     drivers = [Driver(), Driver()]
     clients = [driver.client() for driver in drivers]
     for client in clients:
@@ -64,7 +64,7 @@ def answers_agree(frames: list[bytes]) -> None:
     assert outcome.replies is not None and len(outcome.replies) == len(frames)
     for position, reply in enumerate(outcome.replies):
         assert parse_reply(reply).zxid == 100 + position
-    copy = CoordinationMachine()
+    copy = CoordinationStateMachine()
     copy.restore(loud.snapshot())
     assert copy.digest() == loud.digest()
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from loggos.base.ids import Stamps
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.tree import CONTAINER
 from loggos.node.levels import NEWEST_LEVEL
 from tests.coordination import kit
@@ -138,7 +138,7 @@ class Pair:
             return
         digest, chunks, names = self.running
         self.running = None
-        copy = CoordinationMachine()
+        copy = CoordinationStateMachine()
         copy.restore(chunks)
         assert copy.digest() == digest
         assert sorted(copy.tree.nodes) == names
@@ -147,7 +147,7 @@ class Pair:
 
     def go_on_from_a_snapshot(self) -> None:
         """A node that was restored answers like one that was not."""
-        machine = CoordinationMachine()
+        machine = CoordinationStateMachine()
         machine.restore(list(self.driver.machine.snapshot()))
         self.running = None
         assert machine.digest() == self.driver.machine.digest()
@@ -165,19 +165,19 @@ class Pair:
 
     def same_elsewhere(self) -> None:
         """Another node that applies the same log, without replies, ends in the same state."""
-        other = CoordinationMachine()
+        other = CoordinationStateMachine()
         for index, wall_ms, command in self.driver.log:
             other.apply(index, Stamps(wall_ms, 0, NEWEST_LEVEL), command, False)
         assert other.digest() == self.driver.machine.digest()
 
 
-def check_links(machine: CoordinationMachine) -> None:
+def check_links(machine: CoordinationStateMachine) -> None:
     """What is derived agrees with what it is derived from."""
     for path, node in machine.tree.nodes.items():
         if node.children is not None:
             assert node.children and node.children.listing_bytes == sum(4 + len(name) for name in names_of_children(node)), path
     left = {p for p, node in machine.tree.nodes.items() if node.owner == CONTAINER and node.creates and not node.children}
-    assert machine.tree.emptied.keys() == left
+    assert machine.tree.empty_containers.keys() == left
     owned = {(session.id, path) for session in machine.sessions.values() for path in session.ephemerals}
     assert owned == {(node.owner, path) for path, node in machine.tree.nodes.items() if node.owner > 0}
 

@@ -110,7 +110,7 @@ def test_a_failed_multi_changes_nothing_and_tells_which_part(driver: Driver, cli
     session.sequence, session.last_seen = session.sequence - 1, index
     assert driver.machine.digest() == before
     assert driver.machine.tree.nodes[b"/a"].children == children
-    assert driver.machine.tree.undo is None and not driver.machine.tree.emptied
+    assert driver.machine.tree.undo is None and not driver.machine.tree.empty_containers
     kids = driver.machine.tree.nodes[b"/a"].children
     assert kids is not None and kids.listing_bytes == 7
 

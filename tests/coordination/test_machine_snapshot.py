@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from loggos.base.errors import InternalError
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import SCRUB_SLICE_ITEMS, SNAPSHOT_SLICE_BYTES
-from loggos.base.steps import Digesting
+from loggos.base.steps import DigestSteps
 from loggos.coordination.acl import OPEN_ACL
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.node.levels import NEWEST_LEVEL
 from tests.coordination.kit import Acl, Client, Driver, auth, close, create, delete, multi, set_acl, set_data
 
@@ -39,8 +39,8 @@ def driver() -> Driver:
     return driver
 
 
-def restored(chunks: Iterator[bytes] | list[bytes]) -> CoordinationMachine:
-    machine = CoordinationMachine()
+def restored(chunks: Iterator[bytes] | list[bytes]) -> CoordinationStateMachine:
+    machine = CoordinationStateMachine()
     machine.restore(chunks)
     return machine
 
@@ -81,7 +81,7 @@ def test_slices_are_bounded(driver: Driver) -> None:
     slices = list(driver.machine.snapshot())
     assert len(slices) > 5
     assert max(map(len, slices)) < SNAPSHOT_SLICE_BYTES + 2000
-    assert driver.machine.tree.saver is None and driver.machine.sessions.saver is None
+    assert driver.machine.tree.copy_on_write is None and driver.machine.sessions.copy_on_write is None
 
 
 def test_what_happens_between_slices_does_not_show(driver: Driver) -> None:
@@ -130,7 +130,7 @@ def test_an_abandoned_snapshot_saves_nothing_more(driver: Driver) -> None:
     chunks = driver.machine.snapshot()
     next(chunks)
     chunks.close()  # type: ignore[attr-defined]
-    assert driver.machine.tree.saver is None and driver.machine.sessions.saver is None
+    assert driver.machine.tree.copy_on_write is None and driver.machine.sessions.copy_on_write is None
 
 
 @pytest.mark.parametrize("size", [1, 1000, 1 << 30])
@@ -201,7 +201,7 @@ kinds = st.builds(lambda kind, rest: bytes([kind]) + rest, st.integers(0, 4), st
 
 @given(st.one_of(st.binary(max_size=60), st.lists(kinds, max_size=3).map(framed)), st.booleans())
 def test_bytes_that_are_no_snapshot_are_refused(data: bytes, after_magic: bool) -> None:
-    machine = CoordinationMachine()
+    machine = CoordinationStateMachine()
     digest = machine.digest()
     whole = next(iter(machine.snapshot()))
     magic = whole[: 4 + int.from_bytes(whole[:4], "big")]
@@ -211,17 +211,17 @@ def test_bytes_that_are_no_snapshot_are_refused(data: bytes, after_magic: bool) 
 
 
 def test_an_ephemeral_without_its_session_is_refused() -> None:
-    machine = CoordinationMachine()
+    machine = CoordinationStateMachine()
     machine.tree.nodes[b"/zookeeper/quota"].owner = 5
     with pytest.raises(InternalError):
-        CoordinationMachine().restore(list(machine.snapshot()))
+        CoordinationStateMachine().restore(list(machine.snapshot()))
 
 
 def test_what_is_applied_between_the_steps_of_a_restore_is_replaced_and_until_then_there(driver: Driver) -> None:
     chunks = list(driver.machine.snapshot())
     present = Driver()
     client = present.client()
-    steps, number = present.machine.restoring(chunks), 0
+    steps, number = present.machine.restore_steps(chunks), 0
     while True:
         try:
             next(steps)
@@ -241,7 +241,7 @@ def test_a_snapshot_that_breaks_off_late_changes_nothing(driver: Driver) -> None
     present = Driver()
     present.client().made(create(b"/present"))
     before = present.machine.digest()
-    steps = present.machine.restoring(chunks[:-1])
+    steps = present.machine.restore_steps(chunks[:-1])
     with pytest.raises(InternalError):
         for _ in steps:
             pass
@@ -259,7 +259,7 @@ class Plainly:
         command = client.command(set_data(path, data))
         driver = self.driver
         driver.index += 1
-        plain = driver.machine.apply_plain(command, 0, len(command), Index(driver.index), Stamps(driver.wall_ms, 0, NEWEST_LEVEL))
+        plain = driver.machine.apply_fast(command, 0, len(command), Index(driver.index), Stamps(driver.wall_ms, 0, NEWEST_LEVEL))
         assert plain is not None, path
         self.times += 1
 
@@ -306,7 +306,7 @@ def test_the_short_way_at_any_time_of_a_snapshot(script: list[tuple[int, int, bo
 # --- the digest by a walk ------------------------------------------------------------------------------------------------------
 
 
-def ended(steps: Digesting) -> int | None:
+def ended(steps: DigestSteps) -> int | None:
     """What the steps that are left give."""
     while True:
         try:
@@ -319,7 +319,7 @@ def ended(steps: Digesting) -> int | None:
 def test_a_digest_in_steps_is_of_its_start_whatever_happens_between_them(driver: Driver) -> None:
     machine, clients, plainly = driver.machine, clients_of(driver), Plainly(driver)
     before = machine.digest()
-    steps = machine.digesting()
+    steps = machine.digest_steps()
     next(steps)
     for taken in range(20):
         for client in (clients[0], clients[2]):
@@ -331,8 +331,8 @@ def test_a_digest_in_steps_is_of_its_start_whatever_happens_between_them(driver:
         next(steps)
     clients[2].run(close())
     assert ended(steps) == before != machine.digest()
-    assert machine.tree.saver is None and machine.sessions.saver is None
-    assert ended(machine.digesting()) == machine.digest(), "and the next one is of the next state"
+    assert machine.tree.copy_on_write is None and machine.sessions.copy_on_write is None
+    assert ended(machine.digest_steps()) == machine.digest(), "and the next one is of the next state"
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 30), st.booleans()), max_size=40), st.integers(1, 7))
@@ -341,7 +341,7 @@ def test_a_digest_in_steps_with_writes_at_any_time(script: list[tuple[int, int, 
     driver.machine.slice_items = slice_items
     clients, plainly = [driver.client() for _ in range(3)], Plainly(driver)
     clients[0].run(*[create(b"/n%02d" % number, VALUE) for number in range(31)])
-    before, steps = driver.machine.digest(), driver.machine.digesting()
+    before, steps = driver.machine.digest(), driver.machine.digest_steps()
     next(steps)
     digest: list[int | None] = []
     for who, number, is_plain in script:
@@ -358,18 +358,18 @@ def test_a_digest_in_steps_with_writes_at_any_time(script: list[tuple[int, int, 
 
 
 def test_the_steps_of_a_digest_are_bounded(driver: Driver) -> None:
-    assert len(list(driver.machine.digesting())) > driver.machine.item_count() / SCRUB_SLICE_ITEMS
+    assert len(list(driver.machine.digest_steps())) > driver.machine.item_count() / SCRUB_SLICE_ITEMS
     assert driver.machine.item_count() == len(driver.machine.tree.nodes) + 3
     large = Driver()
     large.client().run(*[create(b"/large%d" % number, b"v" * (SNAPSHOT_SLICE_BYTES // 2)) for number in range(20)])
-    assert len(list(large.machine.digesting())) > 8
+    assert len(list(large.machine.digest_steps())) > 8
 
 
 def test_a_digest_is_not_begun_while_a_snapshot_is_made_and_leaves_it_whole(driver: Driver) -> None:
     machine, before = driver.machine, driver.machine.digest()
     slices = machine.snapshot()
     chunks, epoch = [next(slices)], machine.tree.epoch
-    steps = machine.digesting()
+    steps = machine.digest_steps()
     assert next(steps, "ended") == "ended" and machine.tree.epoch == epoch
     clients_of(driver)[0].run(set_data(b"/d5/n0999", b"new"))
     assert restored([*chunks, *slices]).digest() == before
@@ -378,7 +378,7 @@ def test_a_digest_is_not_begun_while_a_snapshot_is_made_and_leaves_it_whole(driv
 @pytest.mark.parametrize("steps_before", [1, 2, 5])
 def test_a_digest_gives_way_to_a_snapshot_and_leaves_it_whole(driver: Driver, steps_before: int) -> None:
     machine, client = driver.machine, clients_of(driver)[0]
-    steps = machine.digesting()
+    steps = machine.digest_steps()
     for _ in range(steps_before):
         next(steps)
     client.run(set_data(b"/d5/n0999", b"new"))
@@ -389,14 +389,14 @@ def test_a_digest_gives_way_to_a_snapshot_and_leaves_it_whole(driver: Driver, st
     assert ended(steps) is None
     client.run(set_data(b"/d5/n0997", b"new"))
     assert restored([*chunks, *slices]).digest() == before
-    assert ended(machine.digesting()) == machine.digest()
+    assert ended(machine.digest_steps()) == machine.digest()
 
 
 @pytest.mark.parametrize("steps_before", [0, 1, 2, 5])
 def test_a_digest_that_is_abandoned_saves_nothing_more(driver: Driver, steps_before: int) -> None:
-    steps = driver.machine.digesting()
+    steps = driver.machine.digest_steps()
     for _ in range(steps_before):
         next(steps)
     steps.close()
-    assert driver.machine.tree.saver is None and driver.machine.sessions.saver is None
+    assert driver.machine.tree.copy_on_write is None and driver.machine.sessions.copy_on_write is None
     assert len(list(driver.machine.snapshot())) > 5

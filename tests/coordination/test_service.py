@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from loggos.base.ids import Index, SessionId
 from loggos.base.leases import Leases
 from loggos.base.limits import HEARTBEAT_MS, SESSION_BUCKET_MS
-from loggos.coordination.liveness import Liveness, Progress
+from loggos.coordination.liveness import SessionTracker, ApplyTimeline
 from tests.coordination.fake_log import FakeCell
 from tests.coordination.raw_client import RawClient, in_loop, settle
 
@@ -22,7 +22,7 @@ def test_a_lease_never_ends_early_and_always_within_two_buckets(script: list[tup
     now = 0
     for session, wait_ms, timeout_ms in script:
         before, now = now, now + wait_ms
-        for ended in leases.due(now, 100):
+        for ended in leases.pop_expired(now, 100):
             assert ends[ended] <= now, "early"
             del ends[ended]
         for left, end in ends.items():
@@ -36,10 +36,10 @@ def test_due_is_bounded_and_the_rest_stays_due() -> None:
     leases: Leases[SessionId] = Leases()
     for session in range(10):
         leases.grant(SessionId(session), 100, 0)
-    assert leases.due(10_000, 4) == [0, 1, 2, 3]
+    assert leases.pop_expired(10_000, 4) == [0, 1, 2, 3]
     leases.drop(SessionId(5))
-    assert leases.due(10_000, 100) == [4, 6, 7, 8, 9]
-    assert leases.due(10_000, 100) == []
+    assert leases.pop_expired(10_000, 100) == [4, 6, 7, 8, 9]
+    assert leases.pop_expired(10_000, 100) == []
 
 
 def test_renewing_is_independent_of_how_many_sessions_there_are() -> None:
@@ -48,7 +48,7 @@ def test_renewing_is_independent_of_how_many_sessions_there_are() -> None:
     for session in range(20_000):
         leases.grant(SessionId(session), 10_000 + session % 1_000, 0)
     assert len(leases._buckets) <= 12
-    assert leases.due(9_000, 100) == []
+    assert leases.pop_expired(9_000, 100) == []
 
 
 # --- by when an index was applied ------------------------------------------------------
@@ -57,7 +57,7 @@ def test_renewing_is_independent_of_how_many_sessions_there_are() -> None:
 @given(st.lists(st.tuples(st.integers(1, 400), st.integers(0, 3)), min_size=1, max_size=300), st.integers(1_000, 60_000))
 def test_progress_is_never_too_early_and_late_by_little(script: list[tuple[int, int]], span_ms: int) -> None:
     """However many marks are kept, and whichever of them were given up for others."""
-    progress = Progress(marks_max=32)
+    progress = ApplyTimeline(marks_max=32)
     now, index, applied = 0, 0, {0: 0}
     progress.begin(Index(0), 0)
     for wait_ms, count in script:
@@ -65,13 +65,13 @@ def test_progress_is_never_too_early_and_late_by_little(script: list[tuple[int, 
         for _ in range(count):
             index += 1
             applied[index] = now
-        progress.note(Index(index), now)
+        progress.record(Index(index), now)
         if progress.is_full():
-            progress.forget(now - span_ms)
+            progress.trim(now - span_ms)
     longest_ms = 3 * max(span_ms // 16, SESSION_BUCKET_MS) + 400
     for index, applied_ms in applied.items():
         if applied_ms > now - span_ms:
-            assert applied_ms <= progress.when_ms(Index(index), now) <= applied_ms + longest_ms
+            assert applied_ms <= progress.applied_at_ms(Index(index), now) <= applied_ms + longest_ms
 
 
 # --- expiry -------------------------------------------------------------------------
@@ -111,7 +111,7 @@ async def test_a_follower_expires_nobody() -> None:
     await RawClient(cell, 2).connect(timeout_ms=4_000)
     cell.leader = 0  # type: ignore[assignment]
     for service in cell.services.values():
-        service.liveness.leader_changed(False)
+        service.session_tracker.leader_changed(False)
     cell.advance(60, step_s=0.4)
     assert len(cell.entries) == 1
 
@@ -155,8 +155,8 @@ async def test_touches_without_a_leader_are_kept_for_the_next_one() -> None:
     client.send(client.ping())
     cell.advance(0.5)
     noted: list[bytes] = []
-    heard = cell.services[1].liveness.heard
-    cell.services[1].liveness.heard = lambda sender, note: (noted.append(note), heard(sender, note))[1]  # type: ignore[method-assign]
+    heard = cell.services[1].session_tracker.receive_heartbeats
+    cell.services[1].session_tracker.receive_heartbeats = lambda sender, note: (noted.append(note), heard(sender, note))[1]  # type: ignore[method-assign]
     cell.lead(1)
     cell.advance(0.1)
     assert noted == [client.session.to_bytes(8, "big")]
@@ -170,7 +170,7 @@ async def test_a_leader_that_stood_still_does_not_hold_it_against_its_sessions()
     cell.clock.now_s += 3600
     cell.advance(1)
     await settle()
-    assert client.session in cell.logs[1].machine.sessions and cell.services[1].liveness.stalls == 1
+    assert client.session in cell.logs[1].machine.sessions and cell.services[1].session_tracker.stalls == 1
     cell.advance(4)
     await settle()
     assert not cell.logs[1].machine.sessions
@@ -196,7 +196,7 @@ async def test_a_command_applied_before_the_expiry_is_proposed_is_a_sign_of_life
     """Found by simulation: a write was applied, its touch had not been relayed yet, and the lease had just run out."""
     cell = FakeCell().start()
     client = await RawClient(cell).connect(timeout_ms=4_000)
-    deaf = Liveness(cell.logs[1], cell.logs[1].machine)  # a leader that no touch has reached
+    deaf = SessionTracker(cell.logs[1], cell.logs[1].machine)  # a leader that no touch has reached
     deaf.leader_changed(True)
     cell.advance(3.9)
     await client.do(client.create(b"/a"))
@@ -239,7 +239,7 @@ async def test_touches_cost_one_note_per_heartbeat() -> None:
     clients = [await RawClient(cell, 2).connect() for _ in range(20)]
     cell.advance(HEARTBEAT_MS / 1000)
     notes: list[bytes] = []
-    cell.services[1].liveness.heard = lambda sender, note: notes.append(note)  # type: ignore[method-assign]
+    cell.services[1].session_tracker.receive_heartbeats = lambda sender, note: notes.append(note)  # type: ignore[method-assign]
     for _ in range(5):
         for client in clients:
             client.send(client.ping())

@@ -7,16 +7,16 @@ import random
 from collections.abc import Sequence
 from itertools import islice
 
-from loggos.des.arrivals import feed, poisson, renewal
-from loggos.des.dice import Dice, Streams
+from loggos.des.arrivals import schedule_arrivals, poisson, renewal
+from loggos.des.dice import RandomSource, RandomStreams
 from loggos.des.kernel import Kernel
-from loggos.des.laws import Law
-from loggos.des.station import FifoStation, SharingStation, Station
+from loggos.des.laws import Distribution
+from loggos.des.station import FifoStation, ProcessorSharingStation, Station
 
-Kind = type[FifoStation] | type[SharingStation]
+Kind = type[FifoStation] | type[ProcessorSharingStation]
 
 
-def streams(seed: object) -> Streams:
+def streams(seed: object) -> RandomStreams:
     return lambda purpose: random.Random(f"{seed} {purpose}")
 
 
@@ -28,10 +28,10 @@ class Driven:
     ) -> None:
         self.kernel = Kernel()
         self.left: list[float | None] = [None] * len(times)
-        self.station: Station = kind(self.kernel, self._done, servers=servers, room=room)
+        self.station: Station = kind(self.kernel, self._done, servers=servers, capacity=room)
         self._works = works
         numbers = iter(range(len(times)))
-        feed(self.kernel, times, lambda _: self._arrive(next(numbers)))
+        schedule_arrivals(self.kernel, times, lambda _: self._arrive(next(numbers)))
 
     def run(self) -> Driven:
         self.kernel.run()
@@ -45,7 +45,7 @@ class Driven:
 
 
 def sojourns(
-    kind: Kind, gaps: Law, work: Law, seed: object, *, jobs: int, servers: int = 1, warm_up: int = 0
+    kind: Kind, gaps: Distribution, work: Distribution, seed: object, *, jobs: int, servers: int = 1, warm_up: int = 0
 ) -> tuple[list[float], Station]:
     """The times that jobs spend in a station, those after the warm-up, and the station."""
     of = streams(seed)
@@ -55,5 +55,5 @@ def sojourns(
     return [left - time for left, time in zip(driven.left, times, strict=True) if left is not None][warm_up:], driven.station
 
 
-def poisson_times(rate: float, dice: Dice, jobs: int) -> list[float]:
+def poisson_times(rate: float, dice: RandomSource, jobs: int) -> list[float]:
     return list(islice(poisson(rate, dice), jobs))

@@ -9,15 +9,15 @@ import ciw
 import pytest
 
 from loggos.des import laws
-from loggos.des.laws import Law
-from loggos.des.station import FifoStation, SharingStation
+from loggos.des.laws import Distribution
+from loggos.des.station import FifoStation, ProcessorSharingStation
 from tests.des.driving import Driven, streams
 
 JOBS = 1_500
 AFTER_ALL = 1e8
 
 
-def drawn(law: Law, seed: str) -> list[float]:
+def drawn(law: Distribution, seed: str) -> list[float]:
     draw = law.sampler(streams(seed)("gaps and works"))
     return [draw() for _ in range(JOBS)]
 
@@ -42,10 +42,10 @@ def ends_in_ciw(gaps: list[float], works: list[float], servers: int, room: float
 )
 @pytest.mark.parametrize("servers", [1, 3])
 @pytest.mark.parametrize("is_sharing", [False, True], ids=["fifo", "sharing"])
-def test_every_end_is_the_same(work: Law, servers: int, is_sharing: bool) -> None:
+def test_every_end_is_the_same(work: Distribution, servers: int, is_sharing: bool) -> None:
     gaps, works = drawn(laws.gamma(1.0 / (0.9 * servers), 2.0), "gaps"), drawn(work, "works")
     expected = ends_in_ciw(gaps, works, servers, math.inf, is_sharing)
-    driven = Driven(SharingStation if is_sharing else FifoStation, times_of(gaps), works, servers).run()
+    driven = Driven(ProcessorSharingStation if is_sharing else FifoStation, times_of(gaps), works, servers).run()
     assert len(expected) == JOBS and driven.left == pytest.approx(expected, rel=1e-9)
 
 

@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 from loggos.base.errors import InputError
 from loggos.des import arrivals, laws
 from loggos.des.kernel import Kernel
-from loggos.des.statistics import sectioned
+from loggos.des.statistics import batch_estimate
 
 
 def test_poisson_arrivals_come_at_their_rate_with_exponential_gaps() -> None:
     times = list(islice(arrivals.poisson(5.0, random.Random(1)), 40_000))
     gaps = [later - earlier for earlier, later in pairwise(times)]
-    mean, squares = sectioned(gaps, confidence=0.999), sectioned([gap * gap for gap in gaps], confidence=0.999)
+    mean, squares = batch_estimate(gaps, confidence=0.999), batch_estimate([gap * gap for gap in gaps], confidence=0.999)
     assert mean.low <= 0.2 <= mean.high and squares.low <= 0.08 <= squares.high
 
 
@@ -64,7 +64,7 @@ def test_a_rate_that_changes_smoothly_is_followed() -> None:
 @given(st.lists(st.floats(0, 10), max_size=20).map(sorted))
 def test_a_kernel_is_fed_each_arrival_at_its_time(times: list[float]) -> None:
     kernel, seen = Kernel(), list[tuple[float, float]]()
-    arrivals.feed(kernel, times, lambda time_s: seen.append((time_s, kernel.now_s)))
+    arrivals.schedule_arrivals(kernel, times, lambda time_s: seen.append((time_s, kernel.now_s)))
     assert kernel.pending <= 1
     kernel.run()
     assert seen == [(time_s, time_s) for time_s in times]

@@ -12,8 +12,8 @@ from scipy import stats
 
 from loggos.base.errors import InputError
 from loggos.des import laws
-from loggos.des.laws import Law
-from loggos.des.statistics import sectioned
+from loggos.des.laws import Distribution
+from loggos.des.statistics import batch_estimate
 
 LAWS = [
     laws.exponential(2.0),
@@ -27,18 +27,18 @@ LAWS = [
     laws.bounded_pareto(0.5, 100.0, 1.0),
     laws.bounded_pareto(0.5, 100.0, 2.0),
     laws.recorded([0.0, 1.0, 1.0, 6.0]),
-    laws.fitted(2.0, 0.5),
-    laws.fitted(2.0, 1.0),
-    laws.fitted(2.0, 3.0),
+    laws.from_moments(2.0, 0.5),
+    laws.from_moments(2.0, 1.0),
+    laws.from_moments(2.0, 3.0),
 ]
 
 
 @pytest.mark.parametrize("law", LAWS, ids=[f"{law.name} {law.cv2:.3g}" for law in LAWS])
-def test_a_law_has_its_mean_and_its_variance(law: Law) -> None:
+def test_a_law_has_its_mean_and_its_variance(law: Distribution) -> None:
     draw = law.sampler(random.Random("moments"))
     values = [draw() for _ in range(40_000)]
-    mean = sectioned(values, confidence=0.999)
-    squares = sectioned([value * value for value in values], confidence=0.999)
+    mean = batch_estimate(values, confidence=0.999)
+    squares = batch_estimate([value * value for value in values], confidence=0.999)
     assert min(values) >= 0.0
     assert mean.low <= law.mean_s <= mean.high and mean.half_width < 0.12 * law.mean_s
     assert squares.low <= (law.cv2 + 1.0) * law.mean_s**2 <= squares.high
@@ -54,9 +54,9 @@ def test_a_law_has_its_mean_and_its_variance(law: Law) -> None:
         (laws.lognormal(2.0, 2.0), stats.lognorm(math.sqrt(math.log(3.0)), scale=2.0 / math.sqrt(3.0))),
         (laws.bounded_pareto(0.5, 100.0, 1.5), stats.truncpareto(1.5, 200.0, scale=0.5)),
     ],
-    ids=lambda value: value.name if isinstance(value, Law) else "",
+    ids=lambda value: value.name if isinstance(value, Distribution) else "",
 )
-def test_a_law_has_its_shape(law: Law, reference: stats.rv_continuous) -> None:
+def test_a_law_has_its_shape(law: Distribution, reference: stats.rv_continuous) -> None:
     draw = law.sampler(random.Random("shape"))
     values = np.array([draw() for _ in range(20_000)])
     assert stats.kstest(values, reference.cdf).pvalue > 0.001
@@ -64,7 +64,7 @@ def test_a_law_has_its_shape(law: Law, reference: stats.rv_continuous) -> None:
 
 
 def test_a_deterministic_law_is_always_the_same() -> None:
-    draw = laws.fitted(2.0, 0.0).sampler(random.Random(1))
+    draw = laws.from_moments(2.0, 0.0).sampler(random.Random(1))
     assert [draw() for _ in range(3)] == [2.0, 2.0, 2.0]
 
 
@@ -88,9 +88,9 @@ def test_the_bounds_of_a_bounded_pareto_hold() -> None:
         (lambda: laws.recorded([]), "at least one"),
         (lambda: laws.recorded([1.0, -2.0]), "-2.0 at place 1"),
         (lambda: laws.recorded([0.0, 0.0]), "all recorded durations are 0"),
-        (lambda: laws.fitted(1.0, math.nan), "cv² nan"),
+        (lambda: laws.from_moments(1.0, math.nan), "cv² nan"),
     ],
 )
-def test_what_is_no_law_is_refused(make: Callable[[], Law], what: str) -> None:
+def test_what_is_no_law_is_refused(make: Callable[[], Distribution], what: str) -> None:
     with pytest.raises(InputError, match=what):
         make()

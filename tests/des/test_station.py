@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
 from loggos.des.kernel import Kernel
-from loggos.des.station import FifoStation, SharingStation
+from loggos.des.station import FifoStation, ProcessorSharingStation
 from tests.des.driving import Driven, Kind
 
-KINDS: list[Kind] = [FifoStation, SharingStation]
+KINDS: list[Kind] = [FifoStation, ProcessorSharingStation]
 JOBS = st.lists(st.tuples(st.floats(0, 3), st.floats(0, 3)), min_size=1, max_size=40)  # gap, work
 
 
@@ -55,7 +55,7 @@ def test_processor_sharing_gives_every_job_its_part(jobs: list[tuple[float, floa
         else:
             present[coming] = works[coming]
             coming += 1
-    assert Driven(SharingStation, times, works, servers).run().left == pytest.approx(left, abs=1e-6)
+    assert Driven(ProcessorSharingStation, times, works, servers).run().left == pytest.approx(left, abs=1e-6)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -79,7 +79,7 @@ def test_a_full_station_refuses(kind: Kind) -> None:
     assert driven.left[2] is None and driven.left[3] == 6.0 and driven.station.refused == 1
 
 
-@pytest.mark.parametrize(("kind", "ends"), [(FifoStation, [3.0, 8.25]), (SharingStation, [6.25, 8.25])])
+@pytest.mark.parametrize(("kind", "ends"), [(FifoStation, [3.0, 8.25]), (ProcessorSharingStation, [6.25, 8.25])])
 def test_a_change_of_speed_holds_for_the_work_that_is_left(kind: Kind, ends: list[float]) -> None:
     """Works of 2 and 4: at speed 1 until 1, at 0.5 until 3.5, stalled until 4.5, then at 1."""
     driven = Driven(kind, [0.0, 0.0], [2.0, 4.0])
@@ -118,7 +118,7 @@ def test_a_station_may_be_given_work_by_its_own_end() -> None:
         if rounds:
             station.arrive(1.0, rounds - 1)
 
-    station = SharingStation(kernel, done)
+    station = ProcessorSharingStation(kernel, done)
     station.arrive(1.0, 2)
     kernel.run()
     assert ends == [1.0, 2.0, 3.0]
@@ -129,7 +129,7 @@ def test_what_is_no_station_is_refused(kind: Kind) -> None:
     with pytest.raises(InputError, match="0 servers"):
         kind(Kernel(), print, servers=0)
     with pytest.raises(InputError, match="room for 1 jobs"):
-        kind(Kernel(), print, servers=2, room=1)
+        kind(Kernel(), print, servers=2, capacity=1)
     with pytest.raises(InputError, match="speed -1"):
         kind(Kernel(), print, speed=-1.0)
     with pytest.raises(InputError, match="speed nan"):

@@ -13,9 +13,9 @@ import pytest
 
 from loggos.des import laws
 from loggos.des.arrivals import batches, poisson
-from loggos.des.laws import Law
-from loggos.des.station import FifoStation, SharingStation
-from loggos.des.statistics import Estimate, mean, over_runs, quantile
+from loggos.des.laws import Distribution
+from loggos.des.station import FifoStation, ProcessorSharingStation
+from loggos.des.statistics import Estimate, mean, replication_estimate, quantile
 from tests.des.driving import Driven, Kind, poisson_times, sojourns, streams
 
 RUNS = 8
@@ -28,8 +28,8 @@ def erlang_c(servers: int, offered: float) -> float:
     return last / (sum(terms) + last)
 
 
-def response(kind: Kind, gaps: Law, work: Law, *, servers: int = 1, jobs: int = 30_000) -> Estimate:
-    return over_runs(
+def response(kind: Kind, gaps: Distribution, work: Distribution, *, servers: int = 1, jobs: int = 30_000) -> Estimate:
+    return replication_estimate(
         [
             mean(sojourns(kind, gaps, work, f"{gaps.name} {work.name} {run}", jobs=jobs, servers=servers, warm_up=jobs // 10)[0])
             for run in range(RUNS)
@@ -53,7 +53,7 @@ def test_the_law_of_the_response_of_one_exponential_server() -> None:
     runs = [
         sojourns(FifoStation, laws.exponential(2.0), laws.exponential(1.0), f"law {run}", jobs=30_000)[0] for run in range(RUNS)
     ]
-    assert_holds(over_runs([quantile(sorted(run), 0.99) for run in runs], confidence=0.99), 2.0 * math.log(100.0), 0.06)
+    assert_holds(replication_estimate([quantile(sorted(run), 0.99) for run in runs], confidence=0.99), 2.0 * math.log(100.0), 0.06)
 
 
 @pytest.mark.parametrize(
@@ -83,18 +83,18 @@ def test_several_servers_and_bounded_room() -> None:
         driven.run()
         empty.append(empty_times / len(times[::3]))
         responses.append(mean([left - time for left, time in zip(driven.left, times, strict=True) if left is not None]))
-    assert_holds(over_runs(empty, 0.99), 0.255037, 0.03)
-    assert_holds(over_runs(responses, 0.99), 0.036517, 0.01)
+    assert_holds(replication_estimate(empty, 0.99), 0.255037, 0.03)
+    assert_holds(replication_estimate(responses, 0.99), 0.036517, 0.01)
 
 
 @pytest.mark.parametrize(
     "work", [laws.deterministic(1.0), laws.erlang(1.0, 4), laws.hyperexponential(1.0, 4.0), laws.lognormal(1.0, 2.0)]
 )
-def test_processor_sharing_is_insensitive_and_first_come_first_served_is_not(work: Law) -> None:
+def test_processor_sharing_is_insensitive_and_first_come_first_served_is_not(work: Distribution) -> None:
     """M/G/1-PS: S / (1 - ρ) whatever the law; M/G/1: Pollaczek and Khinchine."""
     rho = 0.7
     jobs = 15_000 if work.cv2 <= 1.0 else 40_000
-    assert_holds(response(SharingStation, laws.exponential(1.0 / rho), work, jobs=jobs), 1.0 / (1.0 - rho), 0.08)
+    assert_holds(response(ProcessorSharingStation, laws.exponential(1.0 / rho), work, jobs=jobs), 1.0 / (1.0 - rho), 0.08)
     queueing = 1.0 + rho * (1.0 + work.cv2) / (2.0 * (1.0 - rho))
     assert_holds(response(FifoStation, laws.exponential(1.0 / rho), work, jobs=jobs), queueing, 0.15)
     if work.cv2 != 1.0:
@@ -108,7 +108,7 @@ def test_processor_sharing_is_insensitive_and_first_come_first_served_is_not(wor
 def test_any_arrivals_any_work_several_servers(ca2: float, cs2: float, rho: float, low: float, high: float) -> None:
     """Allen and Cunneen's formula is an approximation: it errs by what is known of it, from some -10 % to +10 %."""
     servers = 4
-    gaps, work = laws.fitted(1.0 / (rho * servers), ca2), laws.fitted(1.0, cs2)
+    gaps, work = laws.from_moments(1.0 / (rho * servers), ca2), laws.from_moments(1.0, cs2)
     waiting = response(FifoStation, gaps, work, servers=servers, jobs=20_000).value - 1.0
     formula = erlang_c(servers, rho * servers) / (servers * (1.0 - rho)) * (ca2 + cs2) / 2.0
     assert low <= formula / waiting - 1.0 <= high
@@ -122,7 +122,7 @@ def test_batches_wait_for_their_own() -> None:
         times = list(islice(batches(poisson(0.25, of("arrivals")), lambda: 2), 30_000))
         driven = Driven(FifoStation, times, [1.0] * len(times)).run()
         results.append(mean([left - time for left, time in zip(driven.left, times, strict=True) if left is not None]))
-    assert_holds(over_runs(results, 0.99), 0.5 * 2.0 / (2.0 * 0.5) + 1.5, 0.03)
+    assert_holds(replication_estimate(results, 0.99), 0.5 * 2.0 / (2.0 * 0.5) + 1.5, 0.03)
 
 
 def test_a_server_that_breaks_down_is_a_slower_one() -> None:

@@ -3,15 +3,15 @@
 import asyncio
 
 from loggos.files.limits import REPLAY_BYTES
-from loggos.files.machine import FilesMachine
-from loggos.files.replay import ReplayBound
-from loggos.sim.world import SimWorld
+from loggos.files.machine import FilesStateMachine
+from loggos.files.replay import SnapshotTrigger
+from loggos.sim.world import SimEnvironment
 
 
 def test_in_a_lull_or_when_there_are_very_many():
     async def main():
         made = []
-        bound = ReplayBound(world.loop, FilesMachine(), lambda: made.append(True))
+        bound = SnapshotTrigger(world.loop, FilesStateMachine(), lambda: made.append(True))
         for changes, lull_s, expected in ((9, 5, 0), (30, 0, 0), (0, 5, 1), (100, 0, 2)):
             for _ in range(changes):
                 bound.applied(0, bytes(REPLAY_BYTES // 10), None)
@@ -19,5 +19,5 @@ def test_in_a_lull_or_when_there_are_very_many():
             await asyncio.sleep(lull_s)
             assert len(made) == expected
 
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         world.run(main(), limit_s=100)

@@ -66,7 +66,7 @@ async def test_the_rarest_blocks_are_copied_first(play):
     await play.put("/two", data(12 * BLOCK), replication=3)
     await play.do("PUT", "/", "SETNODE", node=2, mode="maintenance")
     await play.put("/one", data(4 * BLOCK), replication=3)
-    play.host(3).platter.faults.sync_s = 0.01
+    play.host(3).device.faults.sync_s = 0.01
     await play.do("PUT", "/", "SETNODE", node=3, mode="service")
     await play.until(lambda: any(3 in block.holders for block in play.blocks("/two")))
     assert all(3 in block.holders for block in play.blocks("/one"))
@@ -157,7 +157,7 @@ async def test_another_node_repairs_what_one_cannot_write(play):
 @story()
 async def test_a_node_whose_folder_of_blocks_is_deleted_fetches_all_again(play):
     await play.put("/f", data(BLOCK))
-    del play.host(2).platter.directory("data").entries["blocks"]
+    del play.host(2).device.directory("data").entries["blocks"]
     await play.do("PUT", "/", "SCRUB")
     await asyncio.sleep(10)
     assert play.disks.are_in_order()
@@ -193,7 +193,7 @@ async def test_a_file_is_not_under_replicated_for_its_neighbour_in_a_pack(play):
 async def test_a_full_disk_is_compacted_after_a_third_of_its_files_is_deleted(play):
     for number in range(60):
         await play.put(f"/{number}", data(1500, number))
-    platter = play.host(1).platter
+    platter = play.host(1).device
     platter.faults.quota_bytes -= platter.free_bytes() - (1 << 30) + 1
     await play.until(lambda: play.machine.blocks.stores[1].is_full)
     before = sum([block.length for block in play.machine.blocks.all])

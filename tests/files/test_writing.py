@@ -17,7 +17,7 @@ async def test_every_size_around_piece_packet_and_block_comes_back_from_every_no
 @story()
 async def test_small_files_share_a_block_and_its_syncs(play):
     await play.put("/first", b"x")
-    play.host(2).platter.faults.sync_s = 0.02
+    play.host(2).device.faults.sync_s = 0.02
     await asyncio.gather(*[play.put(f"/f{number}", data(20, number)) for number in range(100)])
     assert len(shelf_of(play.host(2)).entries) == 1
     assert play.blocks("/f99")[0].length < 10 * 512, "each sync begins a piece"
@@ -46,7 +46,7 @@ async def test_a_holder_that_dies_is_replaced_and_the_upload_goes_on(play):
 @story()
 async def test_a_holder_whose_disk_hangs_is_left_out(play):
     await play.put("/first", b"x")
-    play.host(3).platter.hang()
+    play.host(3).device.hang()
     await play.put("/small", b"y")
     await play.put("/large", data(BLOCK))
     assert [sorted(play.blocks(path)[0].holders) for path in ("/first", "/small", "/large")] == [[1, 2, 3], [1, 2], [1, 2]]

@@ -8,8 +8,8 @@ from typing import Any
 from hypothesis import strategies as st
 
 from loggos.fleet.scheduler import events
-from loggos.fleet.scheduler.plan import Evicted, Moved, Placed, Plan
-from loggos.fleet.scheduler.values import Affinity, Constraint, Job, Match, Node, Placement, Queue, Request, Spread, TaskId
+from loggos.fleet.scheduler.plan import Evicted, Moved, Placed, SchedulingPlan
+from loggos.fleet.scheduler.values import Affinity, Constraint, Job, Match, Node, Placement, Queue, ResourceRequest, Spread, TaskId
 
 ZONES = ("a", "b", "c")
 
@@ -19,7 +19,7 @@ def node(name: str, cpu: int = 8, memory: int = 16, gpus: int = 0, **labels: str
 
 
 def job(name: str, cpu: int = 1, memory: int = 1, count: int = 1, gpus: int = 0, gpu_milli: int = 1_000, **more: object) -> Job:
-    request = Request({"cpu": cpu, "memory": memory}, gpus, gpu_milli)
+    request = ResourceRequest({"cpu": cpu, "memory": memory}, gpus, gpu_milli)
     return Job(name, request, count, **more)  # type: ignore[arg-type]
 
 
@@ -67,7 +67,7 @@ class Ledger:
         ended = sum(task.job == name for task in self.ended)
         return min(self.jobs[name].gang, self.jobs[name].count - ended)
 
-    def follow(self, plan: Plan) -> None:
+    def follow(self, plan: SchedulingPlan) -> None:
         """Carry out the plan. AssertionError: something in it breaks a rule."""
         for decision in plan.decisions:
             match decision:
@@ -165,9 +165,9 @@ nodes = st.builds(
 )
 shares = st.sampled_from((200, 300, 500, 700, 1_000))
 requests = st.one_of(
-    st.builds(lambda cpu, memory: Request({"cpu": cpu, "memory": memory}), st.integers(0, 4), st.integers(0, 4)),
-    st.builds(lambda cpu, milli: Request({"cpu": cpu}, 1, milli), st.integers(0, 3), shares),
-    st.builds(lambda gpus: Request({"cpu": 1}, gpus), st.integers(1, 3)),
+    st.builds(lambda cpu, memory: ResourceRequest({"cpu": cpu, "memory": memory}), st.integers(0, 4), st.integers(0, 4)),
+    st.builds(lambda cpu, milli: ResourceRequest({"cpu": cpu}, 1, milli), st.integers(0, 3), shares),
+    st.builds(lambda gpus: ResourceRequest({"cpu": 1}, gpus), st.integers(1, 3)),
 )
 
 

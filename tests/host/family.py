@@ -8,9 +8,9 @@ import sys
 import time
 from pathlib import Path
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.host.loop import run
-from loggos.host.world import HostWorld
+from loggos.host.world import HostEnvironment
 
 
 def tell_number(path: bytes) -> None:
@@ -21,19 +21,19 @@ def hang() -> None:
     time.sleep(1000)
 
 
-async def hangs(world: World, given: bytes) -> None:
+async def hangs(world: Environment, given: bytes) -> None:
     """Its loop never turns again."""
     tell_number(given)
     hang()
 
 
-async def waits(world: World, given: bytes) -> None:
+async def waits(world: Environment, given: bytes) -> None:
     tell_number(given)
     await asyncio.Event().wait()
 
 
 async def parent(directory: Path) -> None:
-    world = HostWorld(directory / "data")
+    world = HostEnvironment(directory / "data")
     for name, program in (("a", hangs), ("b", waits)):
         await world.children.start(program, str(directory / name).encode(), name)
     await asyncio.Event().wait()

@@ -16,12 +16,12 @@ import pytest
 
 from loggos.app.processes import is_running
 from loggos.base.errors import ConfigError
-from loggos.base.ports import World
-from loggos.host.ahead import Ahead, fork_ahead
-from loggos.host.child import load, lock_holders, refuse_other_release
+from loggos.base.ports import Environment
+from loggos.host.ahead import PreforkedProcess, prefork
+from loggos.host.child import load, lock_holders, check_release
 from loggos.host.children import RELEASE
 from loggos.host.loop import run
-from loggos.host.world import HostWorld
+from loggos.host.world import HostEnvironment
 
 pytestmark = pytest.mark.process
 DEADLINE_S = 300
@@ -70,15 +70,15 @@ def test_children_end_with_a_parent_that_is_killed(tmp_path: Path) -> None:
             until_gone(number_of(tmp_path / name))
 
 
-async def says_something(world: World, given: bytes) -> None:
+async def says_something(world: Environment, given: bytes) -> None:
     logging.getLogger("loggos.trial").info("something happened", {"why": given.decode()})
 
 
 def test_what_a_child_logs_is_in_its_directory(tmp_path: Path) -> None:
     async def main() -> str:
-        world = HostWorld(tmp_path)
+        world = HostEnvironment(tmp_path)
         child = await world.children.start(says_something, b"just so", "a")
-        how = await child.ended()
+        how = await child.wait()
         await world.close()
         return how
 
@@ -94,11 +94,11 @@ def test_a_child_that_dies_while_it_is_being_started_is_reported_as_ended(tmp_pa
         until_gone(child.pid)
 
     async def main() -> str:
-        world = HostWorld(tmp_path)
+        world = HostEnvironment(tmp_path)
         asyncio.get_running_loop().call_soon(kill_child)
         try:
             child = await world.children.start(says_something, b"", "a")
-            return await child.ended()
+            return await child.wait()
         finally:
             await world.close()
 
@@ -106,9 +106,9 @@ def test_a_child_that_dies_while_it_is_being_started_is_reported_as_ended(tmp_pa
 
 
 def test_a_child_of_another_release_says_so() -> None:
-    refuse_other_release(RELEASE)
+    check_release(RELEASE)
     with pytest.raises(ConfigError, match=r"this node runs Loggos 0\.0\.9, and .* is installed now: restart the node"):
-        refuse_other_release("0.0.9")
+        check_release("0.0.9")
 
 
 def test_a_program_that_is_not_there_is_named() -> None:
@@ -116,13 +116,13 @@ def test_a_program_that_is_not_there_is_named() -> None:
         load("loggos.host.child:nothing")
 
 
-async def waits(world: World, given: bytes) -> None:
+async def waits(world: Environment, given: bytes) -> None:
     (Path(given.decode()) / "here").write_text(str(os.getpid()))
     await asyncio.Event().wait()
 
 
-def ahead_of(directory: Path) -> Ahead:
-    ahead = fork_ahead(str(directory))
+def ahead_of(directory: Path) -> PreforkedProcess:
+    ahead = prefork(str(directory))
     if ahead is None:
         pytest.skip("this system does not tell of the end of a process by a descriptor")
     return ahead
@@ -139,20 +139,20 @@ def play_ahead(directory: Path) -> None:
     ahead = ahead_of(directory / "a")
 
     async def main() -> None:
-        world = HostWorld(directory)
-        world.host_children.ahead = ahead
+        world = HostEnvironment(directory)
+        world.host_children.preforked = ahead
         first = await world.children.start(waits, str(directory).encode(), "a")
         pid = await asyncio.to_thread(number_of, directory / "here")
         assert pid == ahead.pid == first.pid  # type: ignore[attr-defined]
         first.kill()
-        assert await first.ended() == "killed by SIGKILL"
+        assert await first.wait() == "killed by SIGKILL"
         (directory / "here").unlink()
         second = await world.children.start(waits, str(directory).encode(), "a")
         assert await asyncio.to_thread(number_of, directory / "here") != pid
         os.kill(second.pid, signal.SIGSTOP)  # type: ignore[attr-defined]
         assert lock_holders(str(directory / "a")) == [second.pid]  # type: ignore[attr-defined]
         second.stop()
-        assert await second.ended() == "exit code 0"
+        assert await second.wait() == "exit code 0"
         await world.close()
 
     run(main)

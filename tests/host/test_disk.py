@@ -18,7 +18,7 @@ from loggos.base.ports import Buffer
 from loggos.host import direct
 from loggos.host.disk import HostDisk, SystemCalls, make_directory
 
-joined = pytest.mark.skipif(not SystemCalls.can_join, reason="no RWF_DSYNC on this system")
+joined = pytest.mark.skipif(not SystemCalls.has_write_sync, reason="no RWF_DSYNC on this system")
 
 
 class Calls(SystemCalls):
@@ -272,7 +272,7 @@ def test_what_nobody_reads_leaves_the_page_cache_once_it_is_durable(tmp_path: Pa
     async def program(disk: HostDisk) -> None:
         file = await disk.open("log", create=True)
         await file.write_sync(0, [piece, piece])
-        file.is_read = False
+        file.keep_cached = False
         for number in range(2, 5):
             await file.write_sync(number * len(piece), [piece])
         await asyncio.gather(*[file.write_sync(number * len(piece), [piece]) for number in (5, 6)])

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from loggos.base.limits import LOG_EVENTS_BURST, LOG_EVENTS_PER_S
-from loggos.host.logs import EventHandler, EventLog, format_value, gathered
+from loggos.host.logs import EventHandler, EventLog, format_value, capture_logging
 
 
 class Lines:
@@ -67,7 +67,7 @@ def test_what_others_say_in_many_words_is_one_kind_and_what_ends_the_node_is_alw
 
 def test_all_that_a_process_logs_is_gathered_for_a_while_only(tmp_path: Path) -> None:
     lines = Lines()
-    with gathered(lines, lambda: lines.now_s):
+    with capture_logging(lines, lambda: lines.now_s):
         logging.getLogger("loggos.coordination.x").info("client disconnected", {"why": "it is gone"})
         logging.getLogger("loggos.coordination.x").debug("no")
         logging.getLogger("another").info("no")

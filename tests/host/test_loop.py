@@ -8,7 +8,7 @@ from typing import Literal
 
 import pytest
 
-from loggos.host.loop import collect_seldom, settle_garbage
+from loggos.host.loop import disable_full_gc, freeze_gc
 
 ITEMS = 600_000
 LOOKED_AT_MAX = 400_000  # objects of one collection: a node is deaf meanwhile
@@ -32,10 +32,10 @@ def passes() -> Iterator[list[int]]:
 
 
 def test_a_state_that_grows_is_looked_at_in_small_parts(passes: list[int]) -> None:
-    collect_seldom()
+    disable_full_gc()
     passes.clear()
     state = [[number] for number in range(ITEMS)]
     assert passes and 2 not in passes, "no full collection"
     assert len(gc.get_objects(generation=0)) + len(gc.get_objects(generation=1)) < LOOKED_AT_MAX, "what the next one looks at"
-    settle_garbage()
+    freeze_gc()
     assert gc.get_freeze_count() > len(state)

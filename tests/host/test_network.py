@@ -11,7 +11,7 @@ import pytest
 
 from loggos.base.limits import PEER_USER_TIMEOUT_MS
 from loggos.host.loop import run as run_loop
-from loggos.host.world import HostWorld
+from loggos.host.world import HostEnvironment
 
 BURST = 200
 
@@ -38,7 +38,7 @@ def test_a_burst_of_refused_connections_takes_few_descriptors(uvloop: bool, tmp_
     """All of them wait when the loop turns; those refused are closed before the next ones are taken."""
 
     async def main() -> None:
-        world = HostWorld(tmp_path)
+        world = HostEnvironment(tmp_path)
         Refused.most = Refused.ended = 0
         server = await world.network.listen("127.0.0.1", 0, Refused)
         clients = [socket.create_connection(("127.0.0.1", server.port), 10.0) for _ in range(BURST)]
@@ -57,7 +57,7 @@ def test_a_burst_of_refused_connections_takes_few_descriptors(uvloop: bool, tmp_
 @pytest.mark.parametrize("uvloop", [False, True])
 def test_a_name_is_resolved_to_addresses(uvloop: bool, tmp_path: Path) -> None:
     async def main() -> None:
-        world = HostWorld(tmp_path)
+        world = HostEnvironment(tmp_path)
         for address in ("127.0.0.1", "::1", "fe80::1%3"):
             assert list(await world.network.resolve(address)) == [address]
         assert {"127.0.0.1", "::1"} & set(await world.network.resolve("localhost"))
@@ -70,7 +70,7 @@ def test_a_name_is_resolved_to_addresses(uvloop: bool, tmp_path: Path) -> None:
 @pytest.mark.parametrize("uvloop", [False, True])
 def test_a_dialled_connection_gives_up_a_silent_machine_in_seconds(uvloop: bool, tmp_path: Path) -> None:
     async def main() -> None:
-        world = HostWorld(tmp_path)
+        world = HostEnvironment(tmp_path)
         server = await world.network.listen("127.0.0.1", 0, asyncio.Protocol)
         transport, _ = await world.network.connect("127.0.0.1", server.port, asyncio.Protocol)
         connection = transport.get_extra_info("socket")

@@ -1,22 +1,22 @@
 """Memory for bulk data."""
 
-from loggos.host.pages import Pages, begins_on_page
+from loggos.host.pages import BufferPool, is_page_aligned
 
 MIB = 1 << 20
 
 
 def test_a_place_is_used_again_only_when_its_last_view_is_gone():
-    pages = Pages(2 * MIB)
-    part = pages.place(MIB)[5:9]
+    pages = BufferPool(2 * MIB)
+    part = pages.allocate(MIB)[5:9]
     part[:] = b"kept"
-    others = [pages.place(MIB) for _ in range(3)]  # more than there is
+    others = [pages.allocate(MIB) for _ in range(3)]  # more than there is
     for other in others:
         other[:] = b"x" * MIB
     assert part == b"kept"
     del part
-    assert pages.place(MIB)[5:9] == b"kept"
+    assert pages.allocate(MIB)[5:9] == b"kept"
 
 
 def test_whole_pages_behind_a_head_begin_on_a_page():
-    place = Pages(2 * MIB).place(38 + MIB)
-    assert len(place) == 38 + MIB and begins_on_page(place[38:]) and not begins_on_page(place)
+    place = BufferPool(2 * MIB).allocate(38 + MIB)
+    assert len(place) == 38 + MIB and is_page_aligned(place[38:]) and not is_page_aligned(place)

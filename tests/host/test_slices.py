@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from loggos.app.processes import child_environment
-from loggos.host.slices import SLICE_NS, ask_for_short_slices
+from loggos.host.slices import SLICE_NS, request_short_time_slices
 
 ASK = "import os; os.nice(3); from loggos.host.slices import ask_for_short_slices as ask; ask(); print(os.nice(0))"
 GET = 315  # sched_getattr on x86-64
@@ -24,7 +24,7 @@ def test_a_process_keeps_its_priority() -> None:
 
 @pytest.mark.skipif(platform.machine() != "x86_64" or sys.platform != "linux", reason="the call has another number there")
 def test_the_system_knows_what_was_asked_for() -> None:
-    ask_for_short_slices()
+    request_short_time_slices()
     told = ctypes.create_string_buffer(56)
     assert ctypes.CDLL(None).syscall(GET, 0, told, len(told), 0) == 0
     release = tuple(int(part) for part in platform.release().split(".")[:2])

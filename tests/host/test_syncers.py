@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from loggos.host.syncers import Syncers
+from loggos.host.syncers import SyncPool
 
 
 def test_all_are_synced_at_the_same_time() -> None:
@@ -14,7 +14,7 @@ def test_all_are_synced_at_the_same_time() -> None:
         together.wait()  # nobody passes alone
         return f"synced {file}"
 
-    syncers = Syncers(sync, 4)
+    syncers = SyncPool(sync, 4)
     assert syncers.all([1, 2, 3]) == ["synced 1", "synced 2", "synced 3"]
     assert syncers.all([4, 5, 6]) == ["synced 4", "synced 5", "synced 6"]
     syncers.stop()

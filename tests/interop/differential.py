@@ -1,7 +1,7 @@
 """Runs one program against two servers and finds where they answer differently; shortens the program that shows it.
 
 What differs by nature is paired, not ignored: zxids and session ids must be the same up to renaming, zxids in the same order.
-Deliberate differences are a table (`Difference`), each with its reason: anything else is a defect of one of the two.
+Deliberate differences are a table (`DiffEntry`), each with its reason: anything else is a defect of one of the two.
 """
 
 from __future__ import annotations

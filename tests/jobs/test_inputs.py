@@ -12,7 +12,7 @@ import pytest
 import loggos
 from loggos.jobs.inputs.text import lines
 from loggos.jobs.ledger.entries import Committed
-from loggos.jobs.records import Range
+from loggos.jobs.records import InputRange
 from tests.jobs.kit import outcome, same, text
 
 TEXT = "größe\x0cone\n\ntwo\u2028 words\nlast\n"
@@ -31,7 +31,7 @@ def test_every_line_is_in_one_range_wherever_the_file_is_cut(content, here):
     (file := here / "file").write_bytes(content)
     size, expected = len(content), content.decode("utf-8-sig").splitlines()
     for step in range(1, size + 1):
-        ranges = [Range(str(file), str(file), at, min(at + step, size), size) for at in range(0, size, step)]
+        ranges = [InputRange(str(file), str(file), at, min(at + step, size), size) for at in range(0, size, step)]
         assert b"".join(block for each in ranges for block in lines(each, "")).decode().splitlines() == expected
 
 
@@ -75,7 +75,7 @@ def test_rows_of_csv_spill_by_their_size():
 
     Path("wide").write_text("id,text\n" + "".join(f"{number % 2},{'x' * 10_000}\n" for number in range(800)))
     entries = []
-    by_id.run("wide", "out", engine="inline", spill_bytes=2 << 20, told=lambda entry, _: entries.append(entry))
+    by_id.run("wide", "out", engine="inline", spill_bytes=2 << 20, on_entry=lambda entry, _: entries.append(entry))
     assert len(next(entry for entry in entries if isinstance(entry, Committed)).done.runs) >= 3
     assert text("out") == "0\t400\n1\t400\n"
 

@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 import loggos
-from loggos.cli.job.keeping import shown
+from loggos.cli.job.keeping import show_job
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.ledger.entries import Committed
-from loggos.jobs.records import REDUCE, Plan, Settings, Spec, Task
-from loggos.jobs.shipping import by_value
+from loggos.jobs.records import REDUCE, StepPlan, JobSettings, JobSpec, TaskAttempt
+from loggos.jobs.shipping import pickle_by_value
 from loggos.jobs.sizes import size_of
-from loggos.jobs.steps.pipes import Commands
-from loggos.jobs.steps.sorting import Sorting
+from loggos.jobs.steps.pipes import CommandStep
+from loggos.jobs.steps.sorting import SortStep
 from tests.jobs.kit import command, text
 from tests.jobs.test_streaming import LIB, stream
 
@@ -37,7 +37,7 @@ def test_one_record_with_a_large_output_spills_and_its_hot_key_is_named(skip, ca
 
     Path("one").write_text("x\n")
     entries = []
-    fan_out.run("one", "out", engine="inline", spill_bytes=1 << 20, skip=skip, told=lambda entry, _: entries.append(entry))
+    fan_out.run("one", "out", engine="inline", spill_bytes=1 << 20, skip=skip, on_entry=lambda entry, _: entries.append(entry))
     assert len(next(entry for entry in entries if isinstance(entry, Committed)).done.runs) > 15
     lines = text("out").splitlines()
     assert len(lines) == 226
@@ -45,7 +45,7 @@ def test_one_record_with_a_large_output_spills_and_its_hot_key_is_named(skip, ca
     assert "hot key 'hot'" in caplog.text
 
 
-@pytest.mark.parametrize("step", [Sorting(), Commands("streaming", "")], ids=["sort", "streaming"])
+@pytest.mark.parametrize("step", [SortStep(), CommandStep("streaming", "")], ids=["sort", "streaming"])
 def test_a_reducer_of_lines_merges_many_runs_within_the_spill_limit(step, here):
     chance = random.Random(3)
     keys = [sorted(chance.choices(range(500), k=16)) for _ in range(100)]
@@ -54,8 +54,8 @@ def test_a_reducer_of_lines_merges_many_runs_within_the_spill_limit(step, here):
         return b"".join([b"%03d\t%b\n" % (key, b"x" * 30_000) for key in some])
 
     runs = tuple(map(lines, [own[:8], own[8:]]) for own in keys)  # a frame of each is 24 MB
-    spec = Spec("id", "name", (), (), "out", str(here), Settings(spill_bytes=1 << 20))
-    attempt = Attempt(Task(spec, b"", b"", 0, 0, True, REDUCE, 0, Plan((), 1), carried=runs))
+    spec = JobSpec("id", "name", (), (), "out", str(here), JobSettings(spill_bytes=1 << 20))
+    attempt = Attempt(TaskAttempt(spec, b"", b"", 0, 0, True, REDUCE, 0, StepPlan((), 1), carried=runs))
     tracemalloc.start()
     try:
         done = attempt.work(step)
@@ -96,7 +96,7 @@ def test_a_recursive_cached_function_is_sent_by_value():
     def fibonacci(n):
         return n if n < 2 else fibonacci(n - 1) + fibonacci(n - 2)
 
-    assert pickle.loads(by_value(fibonacci))(60) == 1_548_008_755_920
+    assert pickle.loads(pickle_by_value(fibonacci))(60) == 1_548_008_755_920
 
 
 def test_generic_functions_and_methods_are_sent_by_value():
@@ -117,8 +117,8 @@ def test_generic_functions_and_methods_are_sent_by_value():
         def _(self, value: int):
             return "number"
 
-    assert pickle.loads(by_value(depth))([1, [[2]]]) == 3
-    kinds = pickle.loads(by_value(Kinds))()
+    assert pickle.loads(pickle_by_value(depth))([1, [[2]]]) == 3
+    kinds = pickle.loads(pickle_by_value(Kinds))()
     assert (kinds.of(1), kinds.of("1")) == ("number", "other")
 
 
@@ -126,11 +126,11 @@ def test_generic_functions_and_methods_are_sent_by_value():
 def test_each_line_has_its_own_mapper_whose_stderr_is_kept(capsys):
     entries = []
     options = f"""-inputformat {LIB}.NLineInputFormat -mapper "sh -c 'echo odd >&2; cat'" """
-    stream("one\r\ntwo\n", options, id="raw", told=lambda entry, _: entries.append(entry))
+    stream("one\r\ntwo\n", options, id="raw", on_entry=lambda entry, _: entries.append(entry))
     assert text("out") == "0\tone\n5\ttwo\n"
     logs = [log for entry in entries if isinstance(entry, Committed) for log in entry.done.logs]
     assert logs == [("1-m-00000", "odd\n"), ("1-m-00001", "odd\n")]
-    shown("raw", "", as_json=False)
+    show_job("raw", "", as_json=False)
     assert "log of task 1-m-00001:\nodd" in capsys.readouterr().out
 
 

@@ -10,9 +10,9 @@ import pytest
 
 import loggos
 from loggos.app.processes import child_environment
-from loggos.base.users import own_user
+from loggos.base.users import process_user
 from loggos.jobs.ledger.entries import Began, Planned
-from loggos.jobs.places import resolved
+from loggos.jobs.places import resolve_url
 from loggos.testing import start_cluster
 from tests.interop.cluster import eventually
 from tests.jobs.kit import THREE, command, counted, outcome, same, text, words
@@ -33,7 +33,7 @@ def forgotten_afterwards():
     """fsspec drops the file systems that it keeps in a forked child, where one of hdfs-native then waits for its threads for
     ever. Later tests fork."""
     yield
-    resolved.cache_clear()
+    resolve_url.cache_clear()
     fsspec.get_filesystem_class("hdfs").clear_instance_cache()
     gc.collect()
 
@@ -41,7 +41,7 @@ def forgotten_afterwards():
 @pytest.mark.usefixtures("forgotten_afterwards")
 @pytest.mark.parametrize("scheme", ["file", "memory", "loggos", "webhdfs", pytest.param("hdfs", marks=pytest.mark.full)])
 def test_the_same_on_every_file_system(scheme, cell, top, here, request):
-    web = cell.webhdfs[0].replace("http://", f"{own_user()}@")
+    web = cell.webhdfs[0].replace("http://", f"{process_user()}@")
     url = f"{scheme}://" + {"file": str(here), "loggos": cell.hosts, "webhdfs": web}.get(scheme, "") + top
     url = request.getfixturevalue("hdfs").rpc + top if scheme == "hdfs" else url
     fs, path = upload(url)
@@ -53,7 +53,7 @@ def test_the_same_on_every_file_system(scheme, cell, top, here, request):
 def test_a_pinned_job_reads_what_was_there_at_its_start(cell, top):
     fs, _ = upload(url := f"loggos://{cell.hosts}{top}")
     change = lambda entry, state: isinstance(entry, Planned) and fs.rm(f"{top}/in/*")
-    outcome(words, "out", f"{url}/in/?", snapshot=True, told=change)
+    outcome(words, "out", f"{url}/in/?", snapshot=True, on_entry=change)
     assert sorted(text("out").splitlines()) == counted() and fs.ls(f"{top}/in/.snapshot") == []
 
 
@@ -61,7 +61,7 @@ def test_a_kill_takes_the_folder_away_from_the_running_attempt(cell, top):
     fs, _ = upload(url := f"loggos://{cell.hosts}{top}")
     kill = lambda entry, state: isinstance(entry, Began) and command("job", "kill", state.spec.id)
     with pytest.raises(loggos.JobError, match="was killed"):
-        outcome(words, f"{url}/out", f"{url}/in", told=kill)
+        outcome(words, f"{url}/out", f"{url}/in", on_entry=kill)
     assert fs.ls(top) == [f"{top}/in"]
 
 

@@ -7,7 +7,7 @@ import pytest
 
 import loggos
 from loggos.jobs.ledger.entries import Planned
-from loggos.jobs.loading import loaded
+from loggos.jobs.loading import load_job
 from tests.jobs.kit import command, outcome, text, words
 
 pytestmark = pytest.mark.process
@@ -30,7 +30,7 @@ class picky:
 def picky(what):
     Path("picky.py").write_text(SOURCE.format(what))
     Path("lines").write_text("a\nb\npoison\nc\n")
-    return loaded(["picky.py"])
+    return load_job(["picky.py"])
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ def test_the_limit_of_skipped_records_is_the_whole_jobs():
 def test_an_input_that_changes_fails_the_job():
     change = lambda entry, state: isinstance(entry, Planned) and Path("in/c").write_text("other")
     with pytest.raises(loggos.JobError, match="has changed since"):
-        outcome(words, "out", told=change)
+        outcome(words, "out", on_entry=change)
 
 
 def test_from_a_failure_by_replay_and_a_fix_to_the_result():

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 
 import loggos
 from loggos.jobs.attempt import Attempt
-from loggos.jobs.coordinator import Coordinator, Stopped, clean_up, kill
+from loggos.jobs.coordinator import JobCoordinator, JobStopped, clean_up, kill
 from loggos.jobs.engines import Engine
-from loggos.jobs.ledger.entries import Began, Claimed, Committed, Lost, State
+from loggos.jobs.ledger.entries import Began, Claimed, Committed, Lost, JobState
 from loggos.jobs.ledger.ledger import Ledger
-from loggos.jobs.places import Folder
-from loggos.jobs.publishing import Publisher
-from loggos.jobs.records import Failure, JobError, Settings, Spec
+from loggos.jobs.places import FsDirectory
+from loggos.jobs.publishing import OutputCommitter
+from loggos.jobs.records import AttemptFailure, JobError, JobSettings, JobSpec
 from loggos.jobs.scheduler import key_of
 from tests.jobs.kit import outcome, text, tree, two_steps
 
@@ -50,7 +50,7 @@ class Unruly(Engine):
             return []
         task, fate = self.running.pop(self.chance.randrange(len(self.running))), self.chance.random()
         result = Attempt(task).run() if fate > 0.1 else None
-        return [(key_of(task), result if fate > 0.2 else Failure("killed", task.name, is_death=True))]
+        return [(key_of(task), result if fate > 0.2 else AttemptFailure("killed", task.name, is_death=True))]
 
     def stop(self, key):
         """It comes to its end all the same."""
@@ -65,16 +65,16 @@ class Trial:
     def __init__(self, at, strike, scheme, coordinator, state):
         self.entries, self.written, self.steps, self.at, self.strike = [], [], 0, at, strike
         self.is_killed, trial, top = False, self, Path.cwd()
-        self.spec = Spec("j", "", (), (f"{top}/in/a",), f"{scheme}{top}/out{at}", f"{top}/work{at}", Settings(**SETTINGS))
+        self.spec = JobSpec("j", "", (), (f"{top}/in/a",), f"{scheme}{top}/out{at}", f"{top}/work{at}", JobSettings(**SETTINGS))
 
-        class Watched(Folder):
+        class Watched(FsDirectory):
             def move(self, *where):
                 super().move(*where)
                 trial.step()
 
         class Struck(coordinator):
             def publish(self, publisher):
-                super().publish(Publisher(Watched(trial.spec.work), Folder(trial.spec.output), self._planner.outputs()))
+                super().publish(OutputCommitter(Watched(trial.spec.work), FsDirectory(trial.spec.output), self._planner.outputs()))
 
         self.coordinator, self.ledger = Struck, type("Own", (Ledger,), {"STATE": state})
 
@@ -94,7 +94,7 @@ class Trial:
         return is_next
 
     def run(self):
-        with suppress(Died, Stopped):
+        with suppress(Died, JobStopped):
             self.coordinator(self.ledger(self, "j"), self.spec, two_steps.whole, Unruly(self.steps)).run()
 
     def history(self):
@@ -104,7 +104,7 @@ class Trial:
 
 
 def die(trial):
-    assert not Folder(trial.spec.output).has() or "_SUCCESS" in tree(trial.spec.output) or "memory" in trial.spec.output
+    assert not FsDirectory(trial.spec.output).exists() or "_SUCCESS" in tree(trial.spec.output) or "memory" in trial.spec.output
     raise Died
 
 
@@ -131,7 +131,7 @@ def spoil(trial):
         file.unlink() if number % 2 else file.write_bytes(file.read_bytes()[:-1])
 
 
-def faults(strike, scheme="", coordinator=Coordinator, state=State):
+def faults(strike, scheme="", coordinator=JobCoordinator, state=JobState):
     expected = outcome(two_steps, "plain", "in/a", **SETTINGS)
     for at in count(2):
         trial = Trial(at, strike, scheme, coordinator, state)
@@ -143,7 +143,7 @@ def faults(strike, scheme="", coordinator=Coordinator, state=State):
                 yield "a committed task is done again"
             committed |= {entry.task} if isinstance(entry, Committed) else set()
             committed -= {*entry.tasks} if isinstance(entry, Lost) else set()
-        if trial.is_killed and Folder(trial.spec.output).has():
+        if trial.is_killed and FsDirectory(trial.spec.output).exists():
             yield "a killed job has an output"
         if not trial.is_killed and (tree(trial.spec.output), trial.ledger(trial, "j").state.counters()) != expected:
             yield "output or counters differ"
@@ -180,25 +180,25 @@ def test_a_mapper_that_draws_lots_and_runs_again_gives_each_record_once():
             next(Path(state.spec.work).glob("*.runs")).unlink()
 
     Path("lines").write_text("\n".join(map(str, range(100))))
-    outcome(dealt, "out", "lines", told=lose)
+    outcome(dealt, "out", "lines", on_entry=lose)
     assert sorted(map(int, text("out").split())) == [*range(100)]
 
 
-class PublishesThoughKilled(Coordinator):
-    def publish(self, publisher):
+class PublishesThoughKilled(JobCoordinator):
+    def publish(self, committer):
         if not self._state.is_decided:
-            publisher.prepare()
-            publisher.publish()
+            committer.prepare()
+            committer.publish()
             self._state.is_decided = True
-        super().publish(publisher)
+        super().publish(committer)
 
 
-class ForgetsCommits(Coordinator):
-    def is_left(self, task):
+class ForgetsCommits(JobCoordinator):
+    def is_pending(self, task):
         return True
 
 
-class CountsInItsMemory(State):
+class CountsInItsMemory(JobState):
     """What a former coordinator had counted is gone."""
 
     def apply(self, entry):

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 
 import loggos
 from loggos.base.errors import InputError
-from loggos.jobs.inputs.formats import Reader
+from loggos.jobs.inputs.formats import InputReader
 from loggos.jobs.outputs import ENCODERS
-from loggos.jobs.records import Range
+from loggos.jobs.records import InputRange
 from tests.jobs.kit import outcome, same, text
 
 CELLS = st.text('ab1 ,;|\t"\r\n#=é', max_size=6)
@@ -32,7 +32,7 @@ VALUES = st.recursive(
 def read(content, format, warn=lambda _: None):
     with tempfile.NamedTemporaryFile(buffering=0) as file:
         size = file.write(content)
-        blocks = Reader(format, "", b"", warn).records(Range(file.name, file.name, 0, size, size))
+        blocks = InputReader(format, "", b"", warn).records(InputRange(file.name, file.name, 0, size, size))
         return [record for block in blocks for record in block]
 
 

@@ -12,7 +12,7 @@ import pytest
 
 import loggos
 from loggos.app.processes import child_environment
-from loggos.jobs.streaming import parsed
+from loggos.jobs.streaming import parse_streaming_args
 from tests.jobs.kit import command, counted, text, tree
 
 pytestmark = pytest.mark.process
@@ -21,7 +21,7 @@ LIB = "org.apache.hadoop.mapred.lib"
 
 def stream(content, options, **more):
     Path("lines").write_text(content, "utf-8")
-    job, inputs, output, settings = parsed(["-input", "lines", "-output", "out", *shlex.split(options)])
+    job, inputs, output, settings = parse_streaming_args(["-input", "lines", "-output", "out", *shlex.split(options)])
     return job.run(inputs, output, engine="inline", **settings, **more)
 
 
@@ -165,7 +165,7 @@ def test_retry_from_another_directory_runs_the_fixed_script_on_the_same_data(her
     Path("lines").write_text("x\n")
     Path("map.sh").write_text("exit 3\n")
     Path("data").write_text("first\n")
-    job, inputs, output, settings = parsed(shlex.split("-input lines -output out -files map.sh,data -mapper 'sh map.sh'"))
+    job, inputs, output, settings = parse_streaming_args(shlex.split("-input lines -output out -files map.sh,data -mapper 'sh map.sh'"))
     with pytest.raises(loggos.JobError, match="retry fix"):
         job.run(inputs, output, id="fix", engine="inline", **settings | {"attempts": 1})
     Path("map.sh").write_text("cat data\n")

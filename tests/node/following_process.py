@@ -14,26 +14,26 @@ import tempfile
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NodeId
 from loggos.host.loop import run
-from loggos.host.world import HostWorld
+from loggos.host.world import HostEnvironment
 from loggos.node.remote.client import RemoteLog
-from loggos.node.remote.mirror import Followed, MachineMirror
+from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from tests.node.kit import LEDGER, Ledger, OutcomeJson, Watcher
 
 
 async def follow(path: str, count: int, directory: str) -> None:
     ledger = Ledger()
     log = RemoteLog(
-        HostWorld(directory),
+        HostEnvironment(directory),
         path,
-        {LEDGER: Followed(OutcomeJson(), MachineMirror(ledger))},
-        cell="kit",
+        {LEDGER: FollowedMachine(OutcomeJson(), StateMachineMirror(ledger))},
+        cluster="kit",
         node=NodeId(1),
         name="following process",
         log=lambda event, **fields: None,
         fatal=lambda error: sys.exit(str(error)),
     )
     watcher = Watcher(log)
-    log.follow(LEDGER, watcher)
+    log.subscribe(LEDGER, watcher)
     await log.start()
     sent = 0
     while ledger.totals.get("process", 0) < count:

@@ -10,28 +10,28 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol
 
-from loggos.base.events import Event, Kind
+from loggos.base.events import Event, EventType
 from loggos.base.ids import Index, NodeId
-from loggos.base.ports import Log, World
-from loggos.base.steps import Digesting, Steps
+from loggos.base.ports import Log, Environment
+from loggos.base.steps import DigestSteps, Steps
 from loggos.host.loop import run as run_loop
-from loggos.host.world import HostWorld
-from loggos.node.batch import runs_of
+from loggos.host.world import HostEnvironment
+from loggos.node.batch import parse_runs
 from loggos.node.config import NodeConfig, Ports
 from loggos.node.levels import NEWEST_LEVEL
-from loggos.node.member import CellMember, MemberParts
-from loggos.node.registry import Registry
+from loggos.node.member import ClusterMember, MemberComponents
+from loggos.node.registry import StateMachineRegistry
 from loggos.node.remote.client import RemoteLog
-from loggos.node.remote.mirror import Followed, MachineMirror
+from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from loggos.node.remote.server import LogServer
 from loggos.node.replica import Replica
-from loggos.node.sizes import Sizes
-from loggos.sim.world import SimHost, SimWorld
+from loggos.node.sizes import StorageSizes
+from loggos.sim.world import SimHost, SimEnvironment
 from loggos.storage.journal import Journal
 
 LEDGER, ECHO = 7, 8
 PEER_PORT = 2185
-SMALL = Sizes(segment_bytes=64 << 10, snapshot_journal_bytes=32 << 10, log_tail_bytes=16 << 10)
+SMALL = StorageSizes(segment_bytes=64 << 10, snapshot_journal_bytes=32 << 10, log_tail_bytes=16 << 10)
 
 
 class OlderJournal(Journal):
@@ -41,7 +41,7 @@ class OlderJournal(Journal):
         super().__init__(*args, **kwargs)
 
 
-class ThisRegistry(Registry):
+class ThisRegistry(StateMachineRegistry):
     """Of a release that knows the newest rules alone: its cells have them from their first batch on."""
 
     levels = range(NEWEST_LEVEL, NEWEST_LEVEL + 1)
@@ -81,7 +81,7 @@ class Ledger:
     """Adds up: `name=amount`, several joined by ';', each one operation. Negative amounts are refused with code -1."""
 
     ID = LEDGER
-    MAKES: tuple[Kind, ...] = (Booked,)
+    MAKES: tuple[EventType, ...] = (Booked,)
     slice_items = 50
 
     def __init__(self) -> None:
@@ -91,7 +91,7 @@ class Ledger:
 
     def apply(self, first_index: Index, stamps: Any, command: bytes, answer: bool) -> Outcome:
         self.applied.append(command)
-        self.last_cell_ms = stamps.cell_ms
+        self.last_cell_ms = stamps.cluster_ms
         outcome = Outcome([], [], [] if answer else None)
         for number, operation in enumerate(command.split(b";")):
             name, _, amount = operation.partition(b"=")
@@ -108,7 +108,7 @@ class Ledger:
     def change_of(self, amount: int) -> int:
         return amount
 
-    def events(self, outcome: Outcome, kinds: Collection[Kind]) -> list[Event]:
+    def events(self, outcome: Outcome, kinds: Collection[EventType]) -> list[Event]:
         assert list(kinds) == [Booked], "it is asked for what somebody hears"
         return [Booked(outcome.totals)]
 
@@ -117,7 +117,7 @@ class Ledger:
         for start in range(0, len(items), self.slice_items):
             yield json.dumps(items[start : start + self.slice_items]).encode()
 
-    def restoring(self, chunks: Iterable[bytes]) -> Steps:
+    def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
         totals: dict[str, int] = {}
         for chunk in chunks:
             totals.update(json.loads(chunk))
@@ -131,7 +131,7 @@ class Ledger:
     def item_count(self) -> int:
         return len(self.totals)
 
-    def digesting(self) -> Digesting:
+    def digest_steps(self) -> DigestSteps:
         copy = Ledger()
         copy.totals = dict(self.totals)
         yield
@@ -146,13 +146,13 @@ class Echo(Ledger):
 
     ID = ECHO
     MAKES = ()
-    HEARS: tuple[Kind, ...] = (Booked,)
+    HEARS: tuple[EventType, ...] = (Booked,)
 
     def __init__(self) -> None:
         super().__init__()
         self.heard: list[tuple[int, Event]] = []
 
-    def hear(self, index: Index, stamps: Any, event: Event) -> bool:
+    def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
         self.heard.append((index, event))
         return True
 
@@ -170,17 +170,17 @@ class Watcher:
     def lapsed(self, command: bytes) -> None:
         self.lapses.append(command)
 
-    def wants(self, command: bytes) -> bool:
+    def wants_reply(self, command: bytes) -> bool:
         self.asked.append(command)
         return self.answers
 
-    def is_attended(self) -> bool:
+    def has_waiters(self) -> bool:
         return True
 
-    def needs_all(self) -> bool:
+    def needs_every_command(self) -> bool:
         return True
 
-    def applied_plainly(self, index: Index, plain: Any) -> None:
+    def applied_fast(self, index: Index, result: Any) -> None:
         raise AssertionError("it needs to be told all")
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
@@ -200,8 +200,8 @@ class Watcher:
     def restored(self) -> None:
         self.events.append(("restored",))
 
-    def peer_note(self, sender: NodeId, note: bytes) -> None:
-        self.events.append(("peer_note", int(sender), note))
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        self.events.append(("peer_note", int(sender), message))
 
     def of(self, kind: str) -> list[tuple[Any, ...]]:
         return [event for event in self.events if event[0] == kind]
@@ -213,7 +213,7 @@ class Watcher:
 
 def commands_of(data: bytes, offset: int = 0) -> list[tuple[int, NodeId, int, bytes]]:
     """The runs of a batch with their commands: machine, origin, epoch, command."""
-    return [(machine, origin, epoch, data[at:end]) for machine, origin, epoch, at, end in runs_of(data, offset)]
+    return [(machine, origin, epoch, data[at:end]) for machine, origin, epoch, at, end in parse_runs(data, offset)]
 
 
 class Site(Protocol):
@@ -221,7 +221,7 @@ class Site(Protocol):
 
     def address(self, number: int) -> str: ...
 
-    def begin(self, node: CellNode, main: Callable[[World], Coroutine[Any, Any, None]]) -> None: ...
+    def begin(self, node: CellNode, main: Callable[[Environment], Coroutine[Any, Any, None]]) -> None: ...
 
     async def on(self, number: int, work: Callable[[], Any]) -> Any:
         """Run `work` as code of that node."""
@@ -238,8 +238,8 @@ class CellNode:
 
     cell: Cell
     number: int
-    world: World | None = None
-    member: CellMember | None = None
+    world: Environment | None = None
+    member: ClusterMember | None = None
     server: LogServer | None = None
     machines: list[Any] = field(default_factory=list)
     log: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
@@ -269,8 +269,8 @@ class Cell:
         self.site, self.voters, self.learners = site, voters, learners
         self.nodes = {number: CellNode(self, number) for number in range(1, voters + learners + 1)}
         self.up: dict[int, None] = {}
-        self.parts = MemberParts(sizes=SMALL, registry=ThisRegistry)
-        self.parts_of: dict[int, MemberParts] = {}
+        self.parts = MemberComponents(sizes=SMALL, registry=ThisRegistry)
+        self.parts_of: dict[int, MemberComponents] = {}
         self.machines: Callable[[int], list[Any]] = lambda number: [Ledger()]
         self.serves: list[int] = []  # machines followed from other processes
         self.codecs: dict[int, Any] = {}  # where a machine has not that of the ledgers
@@ -299,10 +299,10 @@ class Cell:
             node.member = node.server = None
             self.site.begin(node, lambda world, node=node: self._main(node, world))  # type: ignore[misc]
 
-    async def _main(self, node: CellNode, world: World) -> None:
+    async def _main(self, node: CellNode, world: Environment) -> None:
         node.world, node.machines = world, self.machines(node.number)
         parts = self.parts_of.get(node.number, self.parts)
-        node.member = CellMember(
+        node.member = ClusterMember(
             self.config(node.number),
             world,
             lambda: node.machines,
@@ -375,7 +375,7 @@ async def until(condition: Callable[[], Any], limit_s: float = 30.0) -> None:
 class SimSite:
     """Hosts n1, n2, … of a simulated world."""
 
-    def __init__(self, world: SimWorld, nodes: int) -> None:
+    def __init__(self, world: SimEnvironment, nodes: int) -> None:
         self.world = world
         self.hosts: dict[int, SimHost] = {number: world.host(f"n{number}") for number in range(1, nodes + 1)}
 
@@ -385,13 +385,13 @@ class SimSite:
     def socket(self, number: int) -> str:
         return "log.sock"
 
-    def begin(self, node: CellNode, main: Callable[[World], Coroutine[Any, Any, None]]) -> None:
+    def begin(self, node: CellNode, main: Callable[[Environment], Coroutine[Any, Any, None]]) -> None:
         self.hosts[node.number].start(main, "node")
 
     async def on(self, number: int, work: Callable[[], Any]) -> Any:
         results: list[Any] = []
 
-        async def main(world: World) -> None:
+        async def main(world: Environment) -> None:
             try:
                 result = work()
                 results.append(await result if asyncio.iscoroutine(result) else result)
@@ -428,7 +428,7 @@ class HostSite:
     def __init__(self, directory: Path, nodes: int) -> None:
         self.directory = directory
         self.ports = free_ports(nodes)
-        self.worlds: dict[int, HostWorld] = {}
+        self.worlds: dict[int, HostEnvironment] = {}
 
     def address(self, number: int) -> str:
         return f"127.0.0.1:{self.ports[number - 1]}"
@@ -436,8 +436,8 @@ class HostSite:
     def socket(self, number: int) -> str:
         return str(self.directory / f"{number}.sock")
 
-    def begin(self, node: CellNode, main: Callable[[World], Coroutine[Any, Any, None]]) -> None:
-        world = HostWorld(self.directory / str(node.number), lambda name, error: node.fatal.append(error))
+    def begin(self, node: CellNode, main: Callable[[Environment], Coroutine[Any, Any, None]]) -> None:
+        world = HostEnvironment(self.directory / str(node.number), lambda name, error: node.fatal.append(error))
         self.worlds[node.number] = world
         world.spawner.spawn(main(world), "node")
 
@@ -461,7 +461,7 @@ Scenario = Callable[[Cell], Coroutine[Any, Any, None]]
 
 def in_simulation(scenario: Scenario, voters: int = 3, learners: int = 0, seed: int = 1, limit_s: float = 300.0) -> str:
     """Run it in a simulated world; gives the trace's hash."""
-    with SimWorld(seed) as world:
+    with SimEnvironment(seed) as world:
         world.run(scenario(Cell(SimSite(world, voters + learners), voters, learners)), limit_s)
         return world.digest()
 
@@ -514,8 +514,8 @@ async def connect_all(
         log = kind(
             node.world,
             node.cell.site.socket(node.number),
-            {copy.ID: Followed(OutcomeJson(), MachineMirror(copy) if has_state else None, replies) for copy in copies},
-            cell=options.pop("cell", "kit"),
+            {copy.ID: FollowedMachine(OutcomeJson(), StateMachineMirror(copy) if has_state else None, replies) for copy in copies},
+            cluster=options.pop("cell", "kit"),
             node=options.pop("node_id", NodeId(node.number)),
             name=name,
             log=lambda event, **fields: node.log.append((event, fields)),
@@ -523,12 +523,12 @@ async def connect_all(
         )
         for copy in copies:
             watchers[copy.ID] = Watcher(log)
-            log.follow(copy.ID, watchers[copy.ID])
+            log.subscribe(copy.ID, watchers[copy.ID])
         await log.start()
         return log
 
     return await node.cell.site.on(node.number, start), watchers
 
 
-def with_sizes(parts: MemberParts, **sizes: int) -> MemberParts:
+def with_sizes(parts: MemberComponents, **sizes: int) -> MemberComponents:
     return replace(parts, sizes=replace(parts.sizes, **sizes))

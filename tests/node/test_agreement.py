@@ -13,19 +13,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.ids import Index, NodeId, SessionId, Slot, Stamps
-from loggos.base.limits import DIGEST_AGAIN_MS, SCRUB_EVERY_MS, SCRUB_IDLE_MS, SCRUB_ITEM_MS
-from loggos.base.steps import Digesting, all_steps
+from loggos.base.limits import DIGEST_RESEND_MS, SCRUB_EVERY_MS, SCRUB_IDLE_MS, SCRUB_ITEM_MS
+from loggos.base.steps import DigestSteps, run_steps
 from loggos.coordination.commands import MACHINE_ID, encode_attach, encode_requests
-from loggos.coordination.machine import CoordinationMachine, Plain
+from loggos.coordination.machine import CoordinationStateMachine, FastPathResult
 from loggos.node.agreement import is_due
 from loggos.node.digests import DIGEST_EVERY
 from loggos.node.levels import NEWEST_LEVEL
-from loggos.node.registry import Registry
+from loggos.node.registry import StateMachineRegistry
 from tests.coordination.kit import create, frame, set_data
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, in_simulation, until
 
 UNDER_LOAD_S = 2 * SCRUB_EVERY_MS / 1000
-AT_REST_S = (SCRUB_IDLE_MS + 3 * DIGEST_AGAIN_MS) / 1000
+AT_REST_S = (SCRUB_IDLE_MS + 3 * DIGEST_RESEND_MS) / 1000
 
 
 # --- when ----------------------------------------------------------------------------------------------------------------------
@@ -50,11 +50,11 @@ def test_nodes_that_count_differently_meet_where_the_slower_one_scrubs(clock: li
 # --- nodes of the real machine -----------------------------------------------------------------------------------------------
 
 
-class Corrupt(CoordinationMachine):
+class Corrupt(CoordinationStateMachine):
     """Stores the same garbage on every plain setData; its versions and answers are as they should be."""
 
-    def apply_plain(self, batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> Plain | None:
-        plain = super().apply_plain(batch, at, end, index, stamps)
+    def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> FastPathResult | None:
+        plain = super().apply_fast(batch, at, end, index, stamps)
         if plain is not None:
             plain[-1].data = b"CORRUPT"
         return plain
@@ -68,8 +68,8 @@ class Writer:
         self.session = SessionId(0)
 
     @property
-    def machine(self) -> CoordinationMachine:
-        machine: CoordinationMachine = self.cell.nodes[self.number].machines[0]
+    def machine(self) -> CoordinationStateMachine:
+        machine: CoordinationStateMachine = self.cell.nodes[self.number].machines[0]
         return machine
 
     async def begin(self) -> None:
@@ -95,7 +95,7 @@ class Writer:
 
 async def formed(cell: Cell, corrupt: int) -> Writer:
     """A cell of coordination machines, one of them corrupt, and a writer at a sound follower or leader."""
-    cell.machines = lambda number: [Corrupt() if number == corrupt else CoordinationMachine()]
+    cell.machines = lambda number: [Corrupt() if number == corrupt else CoordinationStateMachine()]
     cell.start()
     await cell.until_led()
     writer = Writer(cell, next(number for number in cell.nodes if number != corrupt))
@@ -151,9 +151,9 @@ def test_a_node_that_comes_back_to_a_cell_at_rest_is_compared() -> None:
         await cell.stop(3)
         await writer.write(10)
         others = [cell.nodes[1], cell.nodes[2]]
-        await until(lambda: all(node.replica.agreement.full.newest is not None for node in others), AT_REST_S)
+        await until(lambda: all(node.replica.consistency.full.newest is not None for node in others), AT_REST_S)
         slot = others[0].replica.registry.slot
-        await until(lambda: all(node.replica.agreement.full.agreed_slot == slot for node in others), 1)
+        await until(lambda: all(node.replica.consistency.full.agreed_slot == slot for node in others), 1)
         cell.start(3)
         await found(cell, 3, AT_REST_S + 5)
 
@@ -166,8 +166,8 @@ def test_without_a_majority_for_a_full_digest_writes_stop() -> None:
 
         number = 0
 
-        def digesting(self) -> Digesting:
-            digest = yield from super().digesting()
+        def digest_steps(self) -> DigestSteps:
+            digest = yield from super().digest_steps()
             return None if digest is None else digest + self.number
 
     async def scenario(cell: Cell) -> None:
@@ -192,14 +192,14 @@ def test_sound_nodes_agree_on_full_digests_under_load_and_at_rest_and_scrub_each
         writer = await formed(cell, corrupt=0)
         await writer.write(int(UNDER_LOAD_S / 0.05), 0.05)
         nodes = list(cell.nodes.values())
-        under_load = [node.replica.agreement.full.agreed_slot for node in nodes]
+        under_load = [node.replica.consistency.full.agreed_slot for node in nodes]
         assert all(under_load)
-        await until(lambda: all(node.replica.agreement.full.agreed_slot > under_load[0] for node in nodes), AT_REST_S)
-        assert len({node.replica.agreement.full.newest for node in nodes}) == 1
+        await until(lambda: all(node.replica.consistency.full.agreed_slot > under_load[0] for node in nodes), AT_REST_S)
+        assert len({node.replica.consistency.full.newest for node in nodes}) == 1
         scrubs = [node.member.metrics.counters["scrubs"] for node in nodes]  # type: ignore[union-attr]
         await asyncio.sleep(AT_REST_S)
         assert [node.member.metrics.counters["scrubs"] for node in nodes] == scrubs  # type: ignore[union-attr]
-        assert [node.replica.registry.full_digest() for node in nodes] == [nodes[0].replica.agreement.full.newest[1]] * 3  # type: ignore[index]
+        assert [node.replica.registry.full_digest() for node in nodes] == [nodes[0].replica.consistency.full.newest[1]] * 3  # type: ignore[index]
 
     in_simulation(scenario)
 
@@ -226,9 +226,9 @@ def test_a_rolling_digest_is_told_again_to_a_node_that_was_away() -> None:
             before = cell.nodes[1].replica.registry.slot
             await cell.propose(1, b"b=1")
             await until(lambda b=before: cell.nodes[1].replica.registry.slot > b)
-        await asyncio.sleep(DIGEST_AGAIN_MS / 1000)
+        await asyncio.sleep(DIGEST_RESEND_MS / 1000)
         cell.start(3)
-        await until(lambda: cell.nodes[3].fatal, 5 * DIGEST_AGAIN_MS / 1000)
+        await until(lambda: cell.nodes[3].fatal, 5 * DIGEST_RESEND_MS / 1000)
         assert "by its rolling digest" in str(cell.nodes[3].fatal[0])
 
     in_simulation(scenario)
@@ -249,7 +249,7 @@ class Stepped(Ledger):
             yield json.dumps([item]).encode()
         self.walked = False
 
-    def digesting(self) -> Digesting:
+    def digest_steps(self) -> DigestSteps:
         if self.walked:
             return None
         begun, items, digest = self.begun, dict(self.totals), self.digest()
@@ -273,18 +273,18 @@ async def stepped(cell: Cell) -> CellNode:
 def test_a_scrub_is_not_begun_while_a_snapshot_is_made_and_does_not_end_it() -> None:
     async def scenario(cell: Cell) -> None:
         node = await stepped(cell)
-        registry: Registry = node.replica.registry
+        registry: StateMachineRegistry = node.replica.registry
         chunks = registry.snapshot()
         taken = [next(chunks), next(chunks)]
         walks = dict(registry.walks)
-        await cell.site.on(node.number, node.replica.agreement.scrub)
+        await cell.site.on(node.number, node.replica.consistency.scrub)
         await asyncio.sleep(1)
         counters = node.member.metrics.counters  # type: ignore[union-attr]
-        assert registry.walks == walks and node.replica.agreement.full.newest is None
+        assert registry.walks == walks and node.replica.consistency.full.newest is None
         assert (counters.get("scrubs"), counters["scrubs_given_up"]) == (None, 1)
         assert len([*taken, *chunks]) == 21
-        await cell.site.on(node.number, node.replica.agreement.scrub)
-        await until(lambda: node.replica.agreement.full.newest is not None, 1)
+        await cell.site.on(node.number, node.replica.consistency.scrub)
+        await until(lambda: node.replica.consistency.full.newest is not None, 1)
 
     in_simulation(scenario)
 
@@ -292,13 +292,13 @@ def test_a_scrub_is_not_begun_while_a_snapshot_is_made_and_does_not_end_it() -> 
 def test_a_scrub_gives_way_to_a_snapshot_and_is_made_up_for_at_rest() -> None:
     async def scenario(cell: Cell) -> None:
         node = await stepped(cell)
-        await cell.site.on(node.number, node.replica.agreement.scrub)
+        await cell.site.on(node.number, node.replica.consistency.scrub)
         await asyncio.sleep(0.05)
         chunks = list(node.replica.registry.snapshot())
         await asyncio.sleep(1)
-        assert len(chunks) == 21 and node.replica.agreement.full.newest is None
+        assert len(chunks) == 21 and node.replica.consistency.full.newest is None
         assert node.member.metrics.counters["scrubs_given_up"] == 1  # type: ignore[union-attr]
-        await until(lambda: node.replica.agreement.full.agreed_slot == node.replica.registry.slot, AT_REST_S)
+        await until(lambda: node.replica.consistency.full.agreed_slot == node.replica.registry.slot, AT_REST_S)
 
     in_simulation(scenario)
 
@@ -308,7 +308,7 @@ def test_a_scrub_that_somebody_asked_for_gives_way_to_one_that_all_nodes_make() 
 
     async def scenario(cell: Cell) -> None:
         node = await stepped(cell)
-        agreement, registry = node.replica.agreement, node.replica.registry
+        agreement, registry = node.replica.consistency, node.replica.registry
         await cell.site.on(node.number, agreement.scrub)
         asked_at = registry.slot
         await cell.propose(node.number, b"more=1")
@@ -326,13 +326,13 @@ def test_a_scrub_of_a_state_that_is_replaced_is_given_up() -> None:
         node = await stepped(cell)
         registry = node.replica.registry
         chunks = list(registry.snapshot())
-        await cell.site.on(node.number, node.replica.agreement.scrub)
+        await cell.site.on(node.number, node.replica.consistency.scrub)
         await asyncio.sleep(0.05)
         await cell.site.on(node.number, lambda: registry.restore(chunks))
         await asyncio.sleep(1)
-        assert node.replica.agreement.full.newest is None
-        await cell.site.on(node.number, node.replica.agreement.scrub)
-        await until(lambda: node.replica.agreement.full.newest == (registry.slot, registry.full_digest()), 1)
+        assert node.replica.consistency.full.newest is None
+        await cell.site.on(node.number, node.replica.consistency.scrub)
+        await until(lambda: node.replica.consistency.full.newest == (registry.slot, registry.full_digest()), 1)
 
     in_simulation(scenario)
 
@@ -343,18 +343,18 @@ def test_a_machine_that_gives_way_gives_all_of_them_up() -> None:
 
     walked, other = Stepped(), Other()
     walked.totals, other.totals = {"a": 1}, {"a": 1}
-    registry = Registry([other, walked], lambda origin, epoch: False)
-    steps = registry.digesting()
+    registry = StateMachineRegistry([other, walked], lambda origin, epoch: False)
+    steps = registry.digest_steps()
     assert next(steps, "ended") is None
     registry.slices([LEDGER])
-    assert all_steps(steps) is None, "it gave way"
+    assert run_steps(steps) is None, "it gave way"
     walked.walked = True
-    assert next(registry.digesting(), "ended") == "ended"
+    assert next(registry.digest_steps(), "ended") == "ended"
     walked.walked = False
     for machine in (walked, other):
         machine.totals = {"a": 1, "b": 2}
     last: Any = None
-    steps = registry.digesting()
+    steps = registry.digest_steps()
     while True:
         try:
             next(steps)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from loggos.base.machine import LAPSED
-from loggos.base.ports import Urgency
+from loggos.base.machine import EXPIRED
+from loggos.base.ports import Priority
 from tests.node.kit import LEDGER, Cell, connect, in_simulation, until
 
 
@@ -23,7 +23,7 @@ def test_who_proposed_a_command_is_told_what_became_of_it() -> None:
 
         def ask(name: str, **how: Any) -> None:
             def answer(outcome: Any) -> None:
-                assert outcome is None or outcome.codes == [LAPSED] or watcher.commands[-1] == f"{name}=1".encode()
+                assert outcome is None or outcome.codes == [EXPIRED] or watcher.commands[-1] == f"{name}=1".encode()
                 told.append((name, outcome and outcome.codes))
 
             log.propose(LEDGER, f"{name}=1".encode(), answer, **how)
@@ -32,11 +32,11 @@ def test_who_proposed_a_command_is_told_what_became_of_it() -> None:
             other.propose(LEDGER, b"a=1")  # the same words, and not ours
             ask("a")
             ask("late", until_ms=1)
-            ask("urgent", urgency=Urgency.MEMBERS)
+            ask("urgent", priority=Priority.MEMBERS)
 
         await cell.site.on(1, work)
         await until(lambda: len(told) == 3)
-        assert sorted(told) == [("a", [0]), ("late", [LAPSED]), ("urgent", [0])]
+        assert sorted(told) == [("a", [0]), ("late", [EXPIRED]), ("urgent", [0])]
         assert copy.totals == {"first": 1, "a": 2, "urgent": 1}
         await cell.stop(2, 3)
         await cell.site.on(1, lambda: ask("lost"))

@@ -9,7 +9,7 @@ from loggos.base.ids import Incarnation, NodeId
 from loggos.base.limits import HEARTBEAT_MS, TICK_MS
 from loggos.consensus.codec import decode_message
 from loggos.consensus.types import Heartbeat
-from loggos.node.wire import Type
+from loggos.node.wire import FrameType
 from tests.node.kit import LEDGER, Cell, CellNode, Watcher, in_simulation, until
 
 
@@ -18,7 +18,7 @@ class Idle(Watcher):
 
     waits = False
 
-    def is_attended(self) -> bool:
+    def has_waiters(self) -> bool:
         return self.waits
 
 
@@ -27,7 +27,7 @@ def idle_followers(cell: Cell) -> dict[int, Idle]:
 
     def attach(node: CellNode) -> None:
         watchers[node.number] = Idle(node.replica)
-        node.replica.follow(LEDGER, watchers[node.number])
+        node.replica.subscribe(LEDGER, watchers[node.number])
 
     cell.attach = attach
     return watchers
@@ -35,7 +35,7 @@ def idle_followers(cell: Cell) -> dict[int, Idle]:
 
 def attended(leader: CellNode, node: CellNode) -> bool:
     engine: Any = leader.replica.engine
-    return bool(engine.lead.peers[node.number].attended)
+    return bool(engine.lead.peers[node.number].has_waiters)
 
 
 def test_a_leader_knows_where_nobody_waits_and_what_it_does_not_say_comes_with_a_heartbeat() -> None:
@@ -95,7 +95,7 @@ def test_an_answer_of_the_same_turn_does_not_come_behind_the_question() -> None:
         leader = await cell.until_led()
         idle = next(node for node in cell.running() if node is not leader)
         replica, loop = idle.replica, asyncio.get_running_loop()
-        step = replica._handlers[Type.MESSAGE]
+        step = replica._handlers[FrameType.MESSAGE]
         asked_at: list[float] = []
 
         def step_and_ask(sender: NodeId, incarnation: Incarnation, body: bytes) -> None:
@@ -109,10 +109,10 @@ def test_an_answer_of_the_same_turn_does_not_come_behind_the_question() -> None:
             watchers[idle.number].waits = False
             await asyncio.sleep(0.3)
             assert not attended(leader, idle)
-            replica._handlers[Type.MESSAGE] = step_and_ask
+            replica._handlers[FrameType.MESSAGE] = step_and_ask
             await until(lambda number=number: idle.ledger.totals.get("a") == number + 1)  # type: ignore[misc]
             assert (loop.time() - asked_at.pop()) * 1000 < HEARTBEAT_MS / 2 and attended(leader, idle)
-            replica._handlers[Type.MESSAGE] = step
+            replica._handlers[FrameType.MESSAGE] = step
 
     in_simulation(scenario)
 
@@ -137,14 +137,14 @@ def test_what_comes_before_a_leader_is_settled_is_proposed_when_it_is() -> None:
         settled_at: list[float] = []
 
         def attach(node: CellNode) -> None:
-            node.replica.follow(LEDGER, Hasty(node.replica))
-            begin_term = node.replica.leading.begin_term
+            node.replica.subscribe(LEDGER, Hasty(node.replica))
+            begin_term = node.replica.leader_tracker.begin_term
 
             def begin() -> None:
                 settled_at.append(loop.time())
                 begin_term()
 
-            node.replica.leading.begin_term = begin  # type: ignore[method-assign]
+            node.replica.leader_tracker.begin_term = begin  # type: ignore[method-assign]
 
         cell.attach = attach
         cell.start()

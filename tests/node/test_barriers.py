@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from loggos.base.ids import Index, Slot
-from loggos.node.barriers import Barriers
+from loggos.node.barriers import BarrierQueue
 
 TIMEOUT_S = 5.0
 
@@ -15,7 +15,7 @@ TIMEOUT_S = 5.0
 class BarrierModel(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.barriers = Barriers(TIMEOUT_S)
+        self.barriers = BarrierQueue(TIMEOUT_S)
         self.now = 0.0
         self.applied = 0
         self.answers: dict[int, Index | None] = {}
@@ -64,7 +64,7 @@ class BarrierModel(RuleBasedStateMachine):
     @rule(slots=st.integers(0, 2))
     def apply(self, slots: int) -> None:
         self.applied += slots
-        self.barriers.met(Slot(self.applied), Index(self.applied * 10))
+        self.barriers.complete_applied(Slot(self.applied), Index(self.applied * 10))
         for caller, slot in self.slots.items():
             assert caller in self.answers or slot > self.applied
 
@@ -89,7 +89,7 @@ TestBarrierModel.settings = settings(stateful_step_count=30)
 
 def test_each_stage_ends_at_its_deadline() -> None:
     for stage in range(3):
-        barriers, answers = Barriers(TIMEOUT_S), list[Index | None]()
+        barriers, answers = BarrierQueue(TIMEOUT_S), list[Index | None]()
         barriers.add(answers.append, 1.0)
         if stage > 0:
             context = barriers.start()
@@ -101,13 +101,13 @@ def test_each_stage_ends_at_its_deadline() -> None:
         assert answers == [None]
         if stage > 0:
             barriers.granted(context, Slot(0))
-        barriers.met(Slot(9), Index(9))
+        barriers.complete_applied(Slot(9), Index(9))
         assert answers == [None]
 
 
 def test_a_refused_round_keeps_its_deadline() -> None:
     """Refusals one after another do not let a caller wait for ever."""
-    barriers, answers, now = Barriers(TIMEOUT_S), list[Index | None](), 1.0
+    barriers, answers, now = BarrierQueue(TIMEOUT_S), list[Index | None](), 1.0
     barriers.add(answers.append, now)
     while not answers:
         if barriers.has_waiting:

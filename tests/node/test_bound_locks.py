@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
-from loggos.base.events import Event, Kind, LockBound, LockGone
+from loggos.base.events import Event, EventType, LockBound, LockReleased
 from loggos.base.ids import Index, NodeId, SessionId
-from loggos.base.ports import Urgency
-from loggos.coordination.binding import Codes
+from loggos.base.ports import Priority
+from loggos.coordination.binding import ResultCodesCodec
 from loggos.coordination.commands import MACHINE_ID, encode_attach, encode_bind, encode_requests
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.codec import encode_request
-from loggos.node.remote.mirror import Followed, MachineMirror
+from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from tests.coordination.kit import create, delete, set_data
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, OutcomeJson, SteppingLog, Watcher, in_simulation, until
 
@@ -21,13 +21,13 @@ class Producers(Ledger):
     """Who holds which lock, by what it hears."""
 
     MAKES = ()
-    HEARS: Collection[Kind] = (LockBound, LockGone)
+    HEARS: Collection[EventType] = (LockBound, LockReleased)
 
-    def hear(self, index: Index, stamps: Any, event: Event) -> bool:
+    def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
         if isinstance(event, LockBound):
             self.totals[event.holder.decode()] = event.czxid
             return True
-        assert isinstance(event, LockGone)
+        assert isinstance(event, LockReleased)
         held = [name for name, token in self.totals.items() if token == event.czxid]
         for name in held:
             del self.totals[name]
@@ -59,8 +59,8 @@ class Clients:
         (self.session,) = self.tree.sessions
 
     @property
-    def tree(self) -> CoordinationMachine:
-        machine: CoordinationMachine = self.cell.nodes[1].machines[0]
+    def tree(self) -> CoordinationStateMachine:
+        machine: CoordinationStateMachine = self.cell.nodes[1].machines[0]
         return machine
 
     async def run(self, request: tuple[int, bytes]) -> None:
@@ -72,8 +72,8 @@ class Clients:
 
 
 async def start(cell: Cell) -> CellNode:
-    cell.machines = lambda number: [CoordinationMachine(), Producers()]
-    cell.serves, cell.codecs = [MACHINE_ID, LEDGER], {MACHINE_ID: Codes()}
+    cell.machines = lambda number: [CoordinationStateMachine(), Producers()]
+    cell.serves, cell.codecs = [MACHINE_ID, LEDGER], {MACHINE_ID: ResultCodesCodec()}
     cell.start()
     return await cell.until_led()
 
@@ -81,7 +81,7 @@ async def start(cell: Cell) -> CellNode:
 def follow(node: CellNode, producers: Producers) -> SteppingLog:
     """Of the process, before it starts."""
     assert node.world is not None
-    machines = {LEDGER: Followed(OutcomeJson(), MachineMirror(producers)), MACHINE_ID: Followed(Codes(), None)}
+    machines = {LEDGER: FollowedMachine(OutcomeJson(), StateMachineMirror(producers)), MACHINE_ID: FollowedMachine(ResultCodesCodec(), None)}
     silent = lambda event, **fields: None
     options: dict[str, Any] = {"cell": "kit", "node": NodeId(1), "name": "data"}
     return SteppingLog(node.world, "log.sock", machines, log=silent, fatal=node.fatal.append, **options)
@@ -102,8 +102,8 @@ def test_a_process_binds_to_a_lock_and_hears_that_it_is_gone() -> None:
 
         async def begin() -> tuple[SteppingLog, Watcher]:
             log, binding = follow(node, producers), Binding()
-            log.follow(MACHINE_ID, binding)
-            log.follow(LEDGER, Service())
+            log.subscribe(MACHINE_ID, binding)
+            log.subscribe(LEDGER, Service())
             await log.start()
             return log, binding
 
@@ -115,7 +115,7 @@ def test_a_process_binds_to_a_lock_and_hears_that_it_is_gone() -> None:
         assert binding.codes == [[0], [-101]] and producers.totals == {f"producer {token}": token}
         await clients.run(delete(b"/lock"))
         await until(lambda: not producers.totals)
-        assert [event for _, event in told] == [LockBound(b"/lock", token, b"producer %d" % token), LockGone(b"/lock", token)]
+        assert [event for _, event in told] == [LockBound(b"/lock", token, b"producer %d" % token), LockReleased(b"/lock", token)]
         assert binding.codes == [[0], [-101]], "what others did is no news for it"
         assert node.machines[1].totals == {} and log.index == node.replica.index and not node.fatal
 
@@ -133,13 +133,13 @@ def test_only_what_processes_ask_of_coordination_itself_takes_its_short_way_from
 
         await cell.site.on(1, begin)
         assert node.server is not None
-        (connection,) = node.server.following.values()
-        has_short_way = lambda: node.replica.registry.plain_way(MACHINE_ID) is not None
-        connection.has_proposed(LEDGER, Urgency.OFFSETS, 10)
+        (connection,) = node.server.subscribers.values()
+        has_short_way = lambda: node.replica.registry.fast_path(MACHINE_ID) is not None
+        connection.record_proposal(LEDGER, Priority.OFFSETS, 10)
         assert has_short_way()
-        connection.has_proposed(MACHINE_ID, Urgency.METADATA, 10)
+        connection.record_proposal(MACHINE_ID, Priority.METADATA, 10)
         assert not has_short_way()
-        connection.has_outcome(MACHINE_ID, Urgency.METADATA, 10)
+        connection.record_outcome(MACHINE_ID, Priority.METADATA, 10)
         assert has_short_way()
 
     in_simulation(scenario, voters=1)

@@ -8,7 +8,7 @@ from loggos.base.ids import Incarnation, NodeId, Slot
 from loggos.base.limits import SNAPSHOT_TRANSFER_STALL_MS, SNAPSHOT_YIELD_MS
 from loggos.node.snapshots.meta import SnapshotMeta
 from loggos.node.tail import ENTRY_OVERHEAD_BYTES, LogTail
-from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, Type, frame
+from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, FrameType, frame
 from tests.node.kit import Cell, CellNode, Ledger, SimSite, in_simulation, until
 
 VALUE = b"." * 500
@@ -131,7 +131,7 @@ def begin(slot: int) -> bytes:
     return SLOT.pack(slot) + SnapshotMeta(slot, 1, 1, "AQMAAQAAAAAAAAABAAAAAAAAAAE=").encode()
 
 
-async def fed(cell: Cell, node: CellNode, sender: int, kind: Type, body: bytes) -> None:
+async def fed(cell: Cell, node: CellNode, sender: int, kind: FrameType, body: bytes) -> None:
     await cell.site.on(node.number, lambda: node.replica.peer_frame(NodeId(sender), Incarnation(1), kind, body))
 
 
@@ -140,25 +140,25 @@ def test_a_transfer_without_chunks_is_given_up_and_gives_way_to_the_leaders() ->
         cell.start()
         leader = await cell.until_led()
         receiver, other = [node for node in cell.nodes.values() if node is not leader]
-        door = receiver.replica.keeper.receiver
-        await fed(cell, receiver, other.number, Type.SNAPSHOT_BEGIN, begin(900))
+        door = receiver.replica.snapshots.receiver
+        await fed(cell, receiver, other.number, FrameType.SNAPSHOT_BEGIN, begin(900))
         await asyncio.sleep(SNAPSHOT_YIELD_MS / 2000)
-        await fed(cell, receiver, leader.number, Type.SNAPSHOT_BEGIN, begin(901))
-        assert door.arrival is not None and door.arrival.sender == other.number, "it is under way"
-        await fed(cell, receiver, other.number, Type.SNAPSHOT_CHUNK, CHUNK.pack(900, 0) + b"x")
+        await fed(cell, receiver, leader.number, FrameType.SNAPSHOT_BEGIN, begin(901))
+        assert door.incoming is not None and door.incoming.sender == other.number, "it is under way"
+        await fed(cell, receiver, other.number, FrameType.SNAPSHOT_CHUNK, CHUNK.pack(900, 0) + b"x")
         await asyncio.sleep(SNAPSHOT_YIELD_MS * 0.9 / 1000)
-        await fed(cell, receiver, leader.number, Type.SNAPSHOT_BEGIN, begin(901))
-        assert door.arrival.sender == other.number, "a chunk came a moment ago"
+        await fed(cell, receiver, leader.number, FrameType.SNAPSHOT_BEGIN, begin(901))
+        assert door.incoming.sender == other.number, "a chunk came a moment ago"
         await asyncio.sleep(SNAPSHOT_YIELD_MS * 0.2 / 1000)
-        await fed(cell, receiver, leader.number, Type.SNAPSHOT_BEGIN, begin(901))
-        assert door.arrival is not None and door.arrival.sender == leader.number
+        await fed(cell, receiver, leader.number, FrameType.SNAPSHOT_BEGIN, begin(901))
+        assert door.incoming is not None and door.incoming.sender == leader.number
         await asyncio.sleep(SNAPSHOT_YIELD_MS * 2 / 1000)
-        await fed(cell, receiver, other.number, Type.SNAPSHOT_BEGIN, begin(902))
-        assert door.arrival.sender == leader.number, "only the leader's takes another's place"
+        await fed(cell, receiver, other.number, FrameType.SNAPSHOT_BEGIN, begin(902))
+        assert door.incoming.sender == leader.number, "only the leader's takes another's place"
         await asyncio.sleep((SNAPSHOT_TRANSFER_STALL_MS - 2 * SNAPSHOT_YIELD_MS) / 1000 + 0.1)
-        assert door.arrival is None and receiver.logged("snapshot not received")
-        await fed(cell, receiver, other.number, Type.SNAPSHOT_BEGIN, begin(903))
-        assert door.arrival is not None and door.arrival.sender == other.number
+        assert door.incoming is None and receiver.logged("snapshot not received")
+        await fed(cell, receiver, other.number, FrameType.SNAPSHOT_BEGIN, begin(903))
+        assert door.incoming is not None and door.incoming.sender == other.number
         assert not receiver.fatal
 
     in_simulation(scenario)
@@ -170,11 +170,11 @@ def test_a_snapshot_of_what_is_known_already_and_a_second_sender_are_refused_at_
         leader = await cell.until_led()
         receiver, other = [node for node in cell.nodes.values() if node is not leader]
         told: list[tuple[int, ...]] = []
-        other.replica._handlers[Type.SNAPSHOT_ACK] = lambda node, life, body: told.append(CHUNK.unpack(body))
-        await fed(cell, receiver, other.number, Type.SNAPSHOT_BEGIN, begin(1))
-        assert receiver.replica.keeper.receiver.arrival is None
-        await fed(cell, receiver, leader.number, Type.SNAPSHOT_BEGIN, begin(900))
-        await fed(cell, receiver, other.number, Type.SNAPSHOT_BEGIN, begin(901))
+        other.replica._handlers[FrameType.SNAPSHOT_ACK] = lambda node, life, body: told.append(CHUNK.unpack(body))
+        await fed(cell, receiver, other.number, FrameType.SNAPSHOT_BEGIN, begin(1))
+        assert receiver.replica.snapshots.receiver.incoming is None
+        await fed(cell, receiver, leader.number, FrameType.SNAPSHOT_BEGIN, begin(900))
+        await fed(cell, receiver, other.number, FrameType.SNAPSHOT_BEGIN, begin(901))
         await until(lambda: len(told) == 2)
         assert told == [(1, SNAPSHOT_REFUSED), (901, SNAPSHOT_REFUSED)]
 
@@ -193,7 +193,7 @@ def test_a_peer_that_takes_nothing_is_not_waited_for_for_ever() -> None:
         async def fill() -> float:
             loop = asyncio.get_running_loop()
             for _ in range(40):
-                leader.replica.mesh.post(link.node, frame(Type.NOTE, b"\xff", bytes(100_000)))
+                leader.replica.mesh.post(link.node, frame(FrameType.PEER_MESSAGE, b"\xff", bytes(100_000)))
                 link.flush()
             began = loop.time()
             assert not await link.drained()

@@ -13,8 +13,8 @@ import pytest
 
 from loggos.base.errors import ConfigError
 from loggos.node import config
-from loggos.node.config import Coordination, NodeConfig, Ports, check, from_dict, is_loopback, load, may_be_reached, parse_address
-from loggos.node.members.machine import Place
+from loggos.node.config import CoordinationConfig, NodeConfig, Ports, check, from_dict, is_loopback, load, may_be_reached, parse_address
+from loggos.node.members.machine import Location
 
 SUPER = "super:" + base64.b64encode(hashlib.sha1(b"super:secret").digest()).decode()
 GOOD = {"id": 1, "data": "/d", "voters": {"1": "127.0.0.1:2185", "2": "127.0.0.1:2195"}}
@@ -70,7 +70,7 @@ def test_everything_can_be_written(tmp_path: Path) -> None:
         cell="c",
         host="::1",
         ports=Ports(1, 2, 3),
-        coordination=Coordination(500, SUPER, 60, 700),
+        coordination=CoordinationConfig(500, SUPER, 60, 700),
         learners={"3": "[::1]:3"},
     )
     assert made.peer_addresses() == {1: ("127.0.0.1", 1), 3: ("::1", 3)}
@@ -185,7 +185,7 @@ def test_a_data_service_has_a_section_of_its_own_where_the_release_knows_it() ->
     sections = {"trial": Trial}
     assert from_dict(changed(trial={"port": 1}), sections=sections).services == {"trial": {"port": 1}}
     assert from_dict(changed(), sections=sections).services == {}
-    assert from_dict(changed(place={"rack": "r1"}), sections=sections).place == Place(rack="r1")
+    assert from_dict(changed(place={"rack": "r1"}), sections=sections).place == Location(rack="r1")
     for wrong, message in (
         (changed(trial={"prot": 1}), r"unknown key trial\.prot: did you mean trial\.port\?"),
         (changed(trial={"port": "x"}), r"Expected `int`, got `str` - at `\$\[\.\.\.\]\.port`"),

@@ -10,12 +10,12 @@ import pytest
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import Index, NodeId, Stamps
 from loggos.base.limits import CONTROLLER_COMMANDS_MAX, CONTROLLER_RETRY_MS
-from loggos.base.machine import Command, Refused, TableMachine
-from loggos.base.ports import World
+from loggos.base.machine import Command, CommandRejectedError, TableStateMachine
+from loggos.base.ports import Environment
 from loggos.base.table import Record, Table
 from loggos.node.controller import Changed, Controller
-from loggos.node.followers import Listening
-from loggos.sim.world import SimWorld
+from loggos.node.followers import BaseLogListener
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, in_simulation, until
 
 WORK = 9
@@ -38,7 +38,7 @@ class Finish(Command, frozen=True, tag=2):
     number: int
 
 
-class Work(TableMachine):
+class Work(TableStateMachine):
     ID = WORK
 
     def __init__(self) -> None:
@@ -48,14 +48,14 @@ class Work(TableMachine):
 
     def _add(self, command: Add, index: Index, stamps: Stamps) -> int:
         for number in range(command.first, command.first + command.count):
-            self.tasks.put(Task(number, stamps.cell_ms + command.in_ms))
+            self.tasks.put(Task(number, stamps.cluster_ms + command.in_ms))
         return 0
 
     def _finish(self, command: Finish, index: Index, stamps: Stamps) -> int:
         task = self.tasks[command.number]
         if task.is_done:
             self.refused += 1
-            raise Refused("it is done")
+            raise CommandRejectedError("it is done")
         self.tasks.put(Task(task.number, task.due_ms, is_done=True))
         return 0
 
@@ -121,13 +121,13 @@ def test_what_a_lost_node_led_is_decided_in_as_many_rounds_as_it_takes_one_right
     in_simulation(scenario)
 
 
-class Flood(Listening):
+class Flood(BaseLogListener):
     """A service that always has more to write than the log takes, where the cell leads."""
 
     def __init__(self, node: CellNode) -> None:
         self.node, self.refusals = node, 0
         node.replica.outbox.limit(2_000)
-        node.replica.follow(LEDGER, self)
+        node.replica.subscribe(LEDGER, self)
 
     def batch_done(self, index: Index) -> None:
         try:
@@ -173,9 +173,9 @@ class Deaf:
 
 def test_what_was_lost_is_decided_again() -> None:
     """By a node that lost its lead and has it again, say."""
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
 
-        async def node(ports: World) -> None:
+        async def node(ports: Environment) -> None:
             log, command = Deaf(), Finish(7)
             controller = Controller(ports, log, WORK, [Work().tasks], lambda changed, cell_ms: ([command], None))  # type: ignore[arg-type]
             controller.leader_changed(NodeId(1), True)

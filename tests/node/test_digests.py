@@ -8,17 +8,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.ids import NodeId, Slot
-from loggos.node.digests import SLOTS_KEPT, Digests, Verdict
+from loggos.node.digests import SLOTS_KEPT, DigestVotes, Verdict
 
 VOTERS = (NodeId(1), NodeId(2), NodeId(3))
 
 
 def final(me: int, votes: dict[int, int], order: tuple[int, ...]) -> Verdict:
     """What node `me` concludes once it has heard everybody in `order`."""
-    digests = Digests(NodeId(me), VOTERS)
+    digests = DigestVotes(NodeId(me), VOTERS)
     verdict = Verdict.UNDECIDED
     for node in order:
-        heard = digests.hear(Slot(64), NodeId(node), votes[node])
+        heard = digests.record(Slot(64), NodeId(node), votes[node])
         if heard is not Verdict.UNDECIDED:
             verdict = heard
     return verdict
@@ -33,55 +33,55 @@ def test_three_nodes_whatever_the_order() -> None:
 
 
 def test_a_quorum_is_enough_and_less_is_not() -> None:
-    digests = Digests(NodeId(1), VOTERS)
-    assert digests.hear(Slot(64), NodeId(1), 7) is Verdict.UNDECIDED
-    assert digests.hear(Slot(64), NodeId(2), 7) is Verdict.AGREED
+    digests = DigestVotes(NodeId(1), VOTERS)
+    assert digests.record(Slot(64), NodeId(1), 7) is Verdict.UNDECIDED
+    assert digests.record(Slot(64), NodeId(2), 7) is Verdict.AGREED
     assert digests.agreed_slot == 64
-    assert digests.hear(Slot(128), NodeId(1), 7) is Verdict.UNDECIDED
-    assert digests.hear(Slot(128), NodeId(2), 8) is Verdict.UNDECIDED, "one against one decides nothing"
-    assert digests.hear(Slot(128), NodeId(3), 8) is Verdict.WE_DIFFER
+    assert digests.record(Slot(128), NodeId(1), 7) is Verdict.UNDECIDED
+    assert digests.record(Slot(128), NodeId(2), 8) is Verdict.UNDECIDED, "one against one decides nothing"
+    assert digests.record(Slot(128), NodeId(3), 8) is Verdict.WE_DIFFER
 
 
 def test_nothing_is_concluded_before_this_node_has_spoken() -> None:
-    digests = Digests(NodeId(1), VOTERS)
-    assert digests.hear(Slot(64), NodeId(2), 8) is Verdict.UNDECIDED
-    assert digests.hear(Slot(64), NodeId(3), 8) is Verdict.UNDECIDED
-    assert digests.hear(Slot(64), NodeId(1), 7) is Verdict.WE_DIFFER
+    digests = DigestVotes(NodeId(1), VOTERS)
+    assert digests.record(Slot(64), NodeId(2), 8) is Verdict.UNDECIDED
+    assert digests.record(Slot(64), NodeId(3), 8) is Verdict.UNDECIDED
+    assert digests.record(Slot(64), NodeId(1), 7) is Verdict.WE_DIFFER
 
 
 def test_a_node_votes_once_per_slot() -> None:
-    digests = Digests(NodeId(1), VOTERS)
-    digests.hear(Slot(64), NodeId(1), 7)
+    digests = DigestVotes(NodeId(1), VOTERS)
+    digests.record(Slot(64), NodeId(1), 7)
     for _ in range(3):
-        assert digests.hear(Slot(64), NodeId(2), 8) is Verdict.UNDECIDED
+        assert digests.record(Slot(64), NodeId(2), 8) is Verdict.UNDECIDED
 
 
 def test_a_learner_does_not_make_a_majority() -> None:
     """Node 4 follows without voting: what it says must not outvote a voter, nor make three voices of two."""
-    digests = Digests(NodeId(1), VOTERS)
-    digests.hear(Slot(64), NodeId(1), 7)
-    assert digests.hear(Slot(64), NodeId(4), 8) is Verdict.UNDECIDED
-    assert digests.hear(Slot(64), NodeId(2), 8) is Verdict.UNDECIDED
-    assert digests.hear(Slot(64), NodeId(3), 7) is Verdict.AGREED
+    digests = DigestVotes(NodeId(1), VOTERS)
+    digests.record(Slot(64), NodeId(1), 7)
+    assert digests.record(Slot(64), NodeId(4), 8) is Verdict.UNDECIDED
+    assert digests.record(Slot(64), NodeId(2), 8) is Verdict.UNDECIDED
+    assert digests.record(Slot(64), NodeId(3), 7) is Verdict.AGREED
 
 
 def test_a_learner_that_differs_from_the_voters_stops() -> None:
-    digests = Digests(NodeId(4), VOTERS)
-    digests.hear(Slot(64), NodeId(4), 8)
-    assert digests.hear(Slot(64), NodeId(1), 7) is Verdict.UNDECIDED
-    assert digests.hear(Slot(64), NodeId(2), 7) is Verdict.WE_DIFFER
+    digests = DigestVotes(NodeId(4), VOTERS)
+    digests.record(Slot(64), NodeId(4), 8)
+    assert digests.record(Slot(64), NodeId(1), 7) is Verdict.UNDECIDED
+    assert digests.record(Slot(64), NodeId(2), 7) is Verdict.WE_DIFFER
 
 
 def test_a_learner_does_not_count_itself() -> None:
-    digests = Digests(NodeId(4), VOTERS)
-    digests.hear(Slot(64), NodeId(4), 7)
-    assert digests.hear(Slot(64), NodeId(1), 7) is Verdict.UNDECIDED
-    assert digests.hear(Slot(64), NodeId(2), 7) is Verdict.AGREED
+    digests = DigestVotes(NodeId(4), VOTERS)
+    digests.record(Slot(64), NodeId(4), 7)
+    assert digests.record(Slot(64), NodeId(1), 7) is Verdict.UNDECIDED
+    assert digests.record(Slot(64), NodeId(2), 7) is Verdict.AGREED
 
 
 @given(st.lists(st.tuples(st.integers(1, 10_000), st.sampled_from([2, 3]), st.integers(0, 3)), max_size=300))
 def test_memory_is_bounded(heard: list[tuple[int, int, int]]) -> None:
-    digests = Digests(NodeId(1), VOTERS)
+    digests = DigestVotes(NodeId(1), VOTERS)
     for slot, node, digest in heard:
-        digests.hear(Slot(slot), NodeId(node), digest)
-        assert len(digests._heard) <= SLOTS_KEPT
+        digests.record(Slot(slot), NodeId(node), digest)
+        assert len(digests._votes) <= SLOTS_KEPT

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from loggos.base.ports import ProtocolFactory, World
+from loggos.base.ports import ProtocolFactory, Environment
 from loggos.sim.transport import SimTransport
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import Cell, CellNode, SimSite, until
 
 LIMIT_S = 60.0  # of virtual time: by then a cell whose connections broke once has long been led
@@ -54,27 +54,27 @@ class SteppedNetwork:
         return transport, protocol.inner
 
 
-def break_near(world: SimWorld, end: SimTransport) -> None:
+def break_near(world: SimEnvironment, end: SimTransport) -> None:
     """This end breaks, the other hears nothing."""
     end.out.cut_off()
     end.fail(ConnectionResetError("one side only"))
 
 
-def break_far(world: SimWorld, end: SimTransport) -> None:
+def break_far(world: SimEnvironment, end: SimTransport) -> None:
     break_near(world, end.out.target)
 
 
-def break_both(world: SimWorld, end: SimTransport) -> None:
+def break_both(world: SimEnvironment, end: SimTransport) -> None:
     end.out.send_reset()
     end.fail(ConnectionResetError("reset"))
 
 
-def cut(world: SimWorld, end: SimTransport) -> None:
+def cut(world: SimEnvironment, end: SimTransport) -> None:
     """Nothing passes between the two machines for a while."""
     link = end.out.link
     for source, target in ((link.source, link.target), (link.target, link.source)):
         world.network.cut(source, target)
-        world.loop.call_later(CUT_S, world.network.mend, source, target)
+        world.loop.call_later(CUT_S, world.network.restore_link, source, target)
 
 
 WAYS = {"near": break_near, "far": break_far, "both": break_both, "cut": cut}
@@ -83,12 +83,12 @@ WAYS = {"near": break_near, "far": break_far, "both": break_both, "cut": cut}
 class BreakingSite(SimSite):
     """What happens to the connections of some steps: `faults` by the step's number."""
 
-    def __init__(self, world: SimWorld, nodes: int, faults: dict[int, str]) -> None:
+    def __init__(self, world: SimEnvironment, nodes: int, faults: dict[int, str]) -> None:
         super().__init__(world, nodes)
         self.faults, self.steps = dict(faults), 0
 
-    def begin(self, node: CellNode, main: Callable[[World], Coroutine[Any, Any, None]]) -> None:
-        async def stepped(world: World) -> None:
+    def begin(self, node: CellNode, main: Callable[[Environment], Coroutine[Any, Any, None]]) -> None:
+        async def stepped(world: Environment) -> None:
             world.network = SteppedNetwork(world.network, self._stepped)  # type: ignore[assignment]
             await main(world)
 
@@ -112,7 +112,7 @@ async def led(cell: Cell) -> bool:
 
 def first_start(seed: int, voters: int, faults: dict[int, str]) -> tuple[bool, int]:
     """Start a cell: is it led in time, and after how many steps?"""
-    with SimWorld(seed) as world:
+    with SimEnvironment(seed) as world:
         site = BreakingSite(world, voters, faults)
         cell = Cell(site, voters)
 
@@ -125,7 +125,7 @@ def first_start(seed: int, voters: int, faults: dict[int, str]) -> tuple[bool, i
 
 def return_of_a_wiped_node(seed: int, faults: dict[int, str]) -> tuple[bool, int]:
     """The same of a cell of three, one of which comes back with an empty directory; the others may start at the same time."""
-    with SimWorld(seed) as world:
+    with SimEnvironment(seed) as world:
         site = BreakingSite(world, 3, {})
         cell = Cell(site)
 

@@ -11,7 +11,7 @@ import pytest
 from loggos.base.events import Event
 from loggos.base.ids import Index
 from loggos.base.steps import Steps
-from loggos.node.remote.codec import PLACE, Type
+from loggos.node.remote.codec import POSITION, RemoteFrameType
 from loggos.node.remote.server import LogServer
 from tests.node.kit import (
     ECHO,
@@ -86,7 +86,7 @@ def test_the_copies_of_one_process_stand_at_one_index() -> None:
             for machine in (LEDGER, ECHO):
                 log.propose(machine, b"a=1")
 
-        log.follow(ECHO, Beside(log))
+        log.subscribe(ECHO, Beside(log))
         began = int(log.index)
         for _ in range(20):
             await cell.site.on(1, propose_both)
@@ -109,13 +109,13 @@ def test_a_barrier_is_met_once_the_processs_own_copy_has_come_as_far() -> None:
         node = cell.nodes[1]
         log, copy, _ = await connect(node)
         server = server_of(node)
-        (connection,) = server.following.values()
+        (connection,) = server.subscribers.values()
         server.closed(connection)  # it hears nothing until its state comes, as after a snapshot was installed
         await cell.propose(1, b"a=1")
         await until(lambda: node.replica.index == 1)
         answers: list[tuple[Index | None, dict[str, int]]] = []
         await cell.site.on(1, lambda: log.read_barrier(lambda index: answers.append((index, dict(copy.totals)))))
-        await until(lambda: not log._asked and not log._barriers.has_waiting)
+        await until(lambda: not log._barriers_in_flight and not log._barriers.has_waiting)
         assert not answers and log.index == 0, "the cell's answer is here, the state is not"
         await cell.site.on(1, lambda: server.sync(connection))
         await until(lambda: answers)
@@ -148,10 +148,10 @@ def test_a_process_that_has_seen_more_than_its_cell_waits_until_that_has_caught_
         await until(lambda: cell.nodes[1].replica.index == 3)
         await asyncio.sleep(1)
         registry = cell.nodes[1].replica.registry
-        assert said(Type.END) not in raw.received
+        assert said(RemoteFrameType.END) not in raw.received
         await cell.propose(1, b"a=1")
-        await until(lambda: said(Type.END) in raw.received)
-        assert said(Type.BEGIN, PLACE.pack(4, *registry.stamps)) in raw.received
+        await until(lambda: said(RemoteFrameType.END) in raw.received)
+        assert said(RemoteFrameType.BEGIN, POSITION.pack(4, *registry.stamps)) in raw.received
 
     in_simulation(scenario, voters=1)
 
@@ -189,8 +189,8 @@ class Counting(Ledger):
             self.slices[self.turns.now()] += 1
             yield piece + b" " * 10_000
 
-    def restoring(self, chunks: Iterable[bytes]) -> Steps:
-        steps = super().restoring(chunks)
+    def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
+        steps = super().restore_steps(chunks)
         while True:
             try:
                 next(steps)
@@ -217,7 +217,7 @@ def test_state_leaves_in_as_many_slices_a_turn_as_may_and_is_restored_in_steps_b
         await until(lambda: node.ledger.totals)
         _, copy, watcher = await connect(node, Counting())
         server = server_of(node)
-        (connection,) = server.following.values()
+        (connection,) = server.subscribers.values()
         server.closed(connection)
         await cell.propose(1, b";".join(b"%d=1" % number for number in range(500)))
         await until(lambda: len(node.ledger.totals) == 501)

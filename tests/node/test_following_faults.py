@@ -64,8 +64,8 @@ async def disturb(cell: Cell, draw: Random) -> None:
     assert server is not None
     what = draw.randrange(4)
     if what == 0:
-        for connection in list(server.following.values()):
-            await cell.site.on(node.number, lambda at=connection: at.cut_off("a test"))
+        for connection in list(server.subscribers.values()):
+            await cell.site.on(node.number, lambda at=connection: at.disconnect("a test"))
     elif what == 1:
         for _ in range(draw.randrange(1, 5)):  # again while the one before is on its way, and the log goes on
             await cell.site.on(node.number, server.restored)
@@ -73,7 +73,7 @@ async def disturb(cell: Cell, draw: Random) -> None:
                 await cell.propose(node.number, b"%d=1" % draw.randrange(300))
                 await asyncio.sleep(draw.choice((0, 0.0001, 0.0005)))
     elif what == 2:
-        await cell.site.on(node.number, node.replica.keeper.maker.begin)
+        await cell.site.on(node.number, node.replica.snapshots.creator.begin)
     else:
         await cell.site.on(node.number, lambda: node.replica.resign("a test"))
 
@@ -87,13 +87,13 @@ def test_copies_are_what_the_cell_had_whatever_happens(seed: int) -> None:
         ledger, echo = Ledger(), Echo()
         log, _ = await connect_all(node, ledger, echo, kind=SlowLog)
         checking = Checking(cells, log, ledger, echo)
-        log.follow(LEDGER, checking)
+        log.subscribe(LEDGER, checking)
         return log, checking
 
     async def scenario(cell: Cell) -> None:
         cell.machines = lambda number: [Ledger(), Echo()]
         cell.serves = [LEDGER, ECHO]
-        cell.attach = lambda node: node.replica.follow(LEDGER, Checking(cells, node.replica, node.machines[0], node.machines[1]))
+        cell.attach = lambda node: node.replica.subscribe(LEDGER, Checking(cells, node.replica, node.machines[0], node.machines[1]))
         cell.start()
         await cell.until_led()
         following = [await follow(node) for node in cell.nodes.values()]

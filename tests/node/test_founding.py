@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from loggos.consensus.types import Role
-from loggos.node.wire import Standing
-from loggos.sim.world import SimWorld
+from loggos.node.wire import BootstrapState
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import Cell, CellNode, OlderJournal, SimSite, in_simulation, until
 from tests.node.test_member import (
     CountingDisk,
@@ -48,7 +48,7 @@ def test_a_wiped_node_among_strangers_finds_its_own_cell_and_hears_no_other(seed
         refusals = [fields for fields in cell.nodes[1].logged("peer refused") if "another cell" in fields["why"]]
         assert len(refusals) == 1, "the stranger dials again and again, and is told of once"
 
-    with SimWorld(seed) as world:
+    with SimEnvironment(seed) as world:
         world.run(scenario(Cell(SimSite(world, 5), voters=5)), 300)
 
 
@@ -65,7 +65,7 @@ def test_nobody_begins_a_cell_over_a_node_that_lost_its_identity(how: str) -> No
         if how == "a bit":
             identity_file(host_of(cell, 3)).data[20] ^= 1
         else:
-            host_of(cell, 3).platter.root.entries.pop("identity.json")
+            host_of(cell, 3).device.root.entries.pop("identity.json")
         cell.start()
         await asyncio.sleep(20)
         assert not any(node.runs for node in cell.nodes.values())
@@ -73,7 +73,7 @@ def test_nobody_begins_a_cell_over_a_node_that_lost_its_identity(how: str) -> No
         why = "no majority of the 3 voters names one cell: none does"
         assert cell.nodes[3].logged("first start waits for voters")[-1] == {"missing": [], "why": why, "mend": MEND}
         member = cell.nodes[3].member
-        assert member is not None and member.mesh.hello.standing == Standing.LOST
+        assert member is not None and member.mesh.hello.standing == BootstrapState.LOST
 
     in_simulation(scenario)
 
@@ -124,7 +124,7 @@ def test_a_crash_at_any_step_of_setting_aside_keeps_the_old_journal_out() -> Non
     """Nobody knows whose it is; the new life begins from nothing, however often the old one's files were moved."""
     crashes = 0
     for last in range(1, 26):
-        with SimWorld(last) as world:
+        with SimEnvironment(last) as world:
             site = CrashingSite(world, 3)
             cell = Cell(site)
             cell.parts = replace(cell.parts, journal=OlderJournal)
@@ -150,8 +150,8 @@ def test_a_crash_at_any_step_of_setting_aside_keeps_the_old_journal_out() -> Non
                 await all_vote(cell)
                 node = cell.nodes[2]
                 assert incarnation(node) > 1
-                aside = [name for name in host.platter.root.entries if name.startswith("damaged-")]
-                kept = [host.platter.directory(f"{name}/journal") for name in aside]
+                aside = [name for name in host.device.root.entries if name.startswith("damaged-")]
+                kept = [host.device.directory(f"{name}/journal") for name in aside]
                 assert sum(len(found.entries) for found in kept if found is not None) >= 2, "all that it held lies there"
                 assert not site_of(cell).world.failures
                 return crashed

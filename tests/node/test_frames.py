@@ -7,33 +7,33 @@ import random
 import pytest
 
 from loggos.base.errors import PeerError
-from loggos.base.limits import PEER_FRAME_BYTES_MAX, REPLICA_LANDING_BYTES
-from loggos.node.frames import Frames
+from loggos.base.limits import PEER_FRAME_BYTES_MAX, REPLICA_READ_BUFFER_BYTES
+from loggos.node.frames import BulkFrameReader
 from loggos.node.wire import HEAD, frame
-from loggos.streams.replicas.wire import Type
+from loggos.streams.replicas.wire import ReplicaFrame
 
 
 class Reader:
     def __init__(self) -> None:
-        self.came: list[tuple[Type, memoryview]] = []
-        self.frames = Frames(lambda kind, body: self.came.append((kind, body)), Type)
+        self.came: list[tuple[ReplicaFrame, memoryview]] = []
+        self.frames = BulkFrameReader(lambda kind, body: self.came.append((kind, body)), ReplicaFrame)
 
     def read(self, data: bytes, size_max: int = 1 << 30) -> None:
         """As a socket fills what it is given."""
         while data:
-            place = self.frames.place()
+            place = self.frames.get_buffer()
             size = min(len(place), len(data), size_max)
             assert size > 0
             place[:size] = data[:size]
-            self.frames.filled(size)
+            self.frames.buffer_updated(size)
             data = data[size:]
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_frames_come_whole_in_any_pieces_and_keep_their_memory(seed: int) -> None:
     draw = random.Random(seed)
-    sizes = [draw.choice((0, 1, 8, 100, REPLICA_LANDING_BYTES - 9, 3 * REPLICA_LANDING_BYTES + 1)) for _ in range(20)]
-    sent = [(draw.choice(list(Type)), draw.randbytes(size)) for size in sizes]
+    sizes = [draw.choice((0, 1, 8, 100, REPLICA_READ_BUFFER_BYTES - 9, 3 * REPLICA_READ_BUFFER_BYTES + 1)) for _ in range(20)]
+    sent = [(draw.choice(list(ReplicaFrame)), draw.randbytes(size)) for size in sizes]
     stream, reader = b"".join([part for kind, body in sent for part in frame(kind, body)]), Reader()
     while stream:
         size = draw.choice((1, 3, 9, 1_000, 100_000))

@@ -5,20 +5,20 @@ from __future__ import annotations
 
 import asyncio
 
-from loggos.base.limits import EARLY_SLOT_BYTES, EARLY_SLOT_MS, GATHER_MS
+from loggos.base.limits import EARLY_SLOT_BYTES, EARLY_SLOT_MS, GROUP_COMMIT_WAIT_MS
 from tests.node.kit import Cell, CellNode, SimSite, in_simulation, until
 
 
 def hang_all_disks(cell: Cell) -> None:
     assert isinstance(cell.site, SimSite)
     for host in cell.site.hosts.values():
-        host.platter.hang()
+        host.device.hang()
 
 
 def heal_all_disks(cell: Cell) -> None:
     assert isinstance(cell.site, SimSite)
     for host in cell.site.hosts.values():
-        host.platter.unhang()
+        host.device.unhang()
 
 
 async def with_one_in_flight(cell: Cell) -> CellNode:
@@ -81,7 +81,7 @@ async def behind_a_slot_of_four(cell: Cell) -> CellNode:
     await asyncio.sleep(1)
     await cell.propose(leader.number, b"a=1", b"a=1", b"a=1", b"a=1")
     while leader.ledger.totals.get("a") != 4:  # noqa: ASYNC110 - finer than `until`
-        await asyncio.sleep(GATHER_MS / 100_000)
+        await asyncio.sleep(GROUP_COMMIT_WAIT_MS / 100_000)
     return leader
 
 
@@ -89,7 +89,7 @@ def test_when_a_slot_is_chosen_its_writers_are_awaited_but_not_for_long() -> Non
     async def scenario(cell: Cell) -> None:
         leader = await behind_a_slot_of_four(cell)
         await cell.propose(leader.number, b"b=1", b"b=1")
-        await asyncio.sleep(GATHER_MS / 4_000)
+        await asyncio.sleep(GROUP_COMMIT_WAIT_MS / 4_000)
         assert leader.replica.outbox.queue_runs == 2 and not leader.replica.engine.in_flight()
         await cell.propose(leader.number, b"b=1")
         await asyncio.sleep(0)
@@ -106,8 +106,8 @@ def test_who_does_not_come_back_is_not_awaited_for_long() -> None:
         await cell.propose(leader.number, b"b=1")
         assert leader.replica.outbox.queue_runs == 1 and not leader.replica.engine.in_flight()
         while not leader.replica.engine.in_flight():  # noqa: ASYNC110 - finer than `until`
-            await asyncio.sleep(GATHER_MS / 100_000)
-        assert asyncio.get_running_loop().time() - began < 1.5 * GATHER_MS / 1000
+            await asyncio.sleep(GROUP_COMMIT_WAIT_MS / 100_000)
+        assert asyncio.get_running_loop().time() - began < 1.5 * GROUP_COMMIT_WAIT_MS / 1000
         await until(lambda: leader.ledger.totals.get("b") == 1)
 
     in_simulation(scenario)
@@ -123,7 +123,7 @@ def test_a_lone_writer_does_not_wait() -> None:
             await asyncio.sleep(0)
             assert leader.replica.engine.in_flight() == 1
             while leader.ledger.totals.get("a") != number + 1:  # noqa: ASYNC110 - finer than `until`
-                await asyncio.sleep(GATHER_MS / 100_000)
+                await asyncio.sleep(GROUP_COMMIT_WAIT_MS / 100_000)
 
     in_simulation(scenario)
 
@@ -140,7 +140,7 @@ def test_after_waits_in_vain_fewer_slots_wait() -> None:
             await until(lambda number=number: leader.ledger.totals.get("b") == 5 * number + 1)  # type: ignore[misc]
             await cell.propose(leader.number, b"b=1", b"b=1", b"b=1", b"b=1")
             while leader.ledger.totals.get("b") != 5 * number + 5:  # noqa: ASYNC110 - finer than `until`
-                await asyncio.sleep(GATHER_MS / 100_000)
+                await asyncio.sleep(GROUP_COMMIT_WAIT_MS / 100_000)
         assert waits[0] and 2 <= sum(waits) <= 4, waits
 
     in_simulation(scenario)

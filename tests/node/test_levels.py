@@ -15,10 +15,10 @@ from loggos.base.errors import ConfigError
 from loggos.base.ids import Index, NodeId, Slot, Stamps
 from loggos.consensus.types import Entry
 from loggos.node.batch import decode_stamps, encode_batch, encode_run
-from loggos.node.levels import NEWEST_LEVEL, NO_LEVEL, NO_LEVELS, CellLevels, refuse_unknown_level
-from loggos.node.registry import Registry
+from loggos.node.levels import NEWEST_LEVEL, NO_LEVEL, NO_LEVELS, ClusterLevels, check_level_known
+from loggos.node.registry import StateMachineRegistry
 from loggos.node.replica import Replica
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, Outcome, SimSite, ThisRegistry, connect, in_simulation, until
 from tests.node.test_member import host_of
 
@@ -26,13 +26,13 @@ NEXT = NEWEST_LEVEL + 1
 ALL = (1, 2, 3)
 
 
-class NextRegistry(Registry):
+class NextRegistry(StateMachineRegistry):
     """Of the release after this one."""
 
     levels = range(NEWEST_LEVEL, NEXT + 1)
 
 
-class LastRegistry(Registry):
+class LastRegistry(StateMachineRegistry):
     """Of one that has forgotten today's rules."""
 
     levels = range(NEXT, NEXT + 1)
@@ -61,7 +61,7 @@ class BrokenLedger(NextLedger):
 LEDGERS = {ThisRegistry: Ledger, NextRegistry: NextLedger, LastRegistry: NextLedger}
 
 
-def run_release(cell: Cell, registry: type[Registry], *numbers: int) -> None:
+def run_release(cell: Cell, registry: type[StateMachineRegistry], *numbers: int) -> None:
     """These nodes are of that release when they start next."""
     for number in numbers:
         cell.parts_of[number] = replace(cell.parts, registry=registry)
@@ -294,10 +294,10 @@ def test_an_older_release_does_not_install_a_newer_snapshot() -> None:
         host.wipe()
         run_release(cell, ThisRegistry, 3)
         cell.start(3)
-        await until(lambda: host.world.failures)
-        error = host.world.failures[0].error
+        await until(lambda: host.env.failures)
+        error = host.env.failures[0].error
         assert isinstance(error, ConfigError) and "the snapshot of slot" in str(error) and totals(cell.nodes[3]) == {}
-        host.world.failures.clear()
+        host.env.failures.clear()
         run_release(cell, NextRegistry, 3)
         cell.nodes[3].log.clear()
         await cell.stop(3)
@@ -309,7 +309,7 @@ def test_an_older_release_does_not_install_a_newer_snapshot() -> None:
         await write(cell, "end")
         assert all(totals(node) == totals(cell.nodes[1]) for node in cell.nodes.values())
 
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         world.on_failure = lambda task, error: None
         world.run(scenario(Cell(SimSite(world, 3))), 300)
 
@@ -448,7 +448,7 @@ def batch(level: int, *commands: bytes) -> bytes:
     return encode_batch(Stamps(1, 1, level), [encode_run(LEDGER, NodeId(1), 0, command) for command in commands])
 
 
-def made(registry: type[Registry], ledger: Ledger | None = None) -> Registry:
+def made(registry: type[StateMachineRegistry], ledger: Ledger | None = None) -> StateMachineRegistry:
     return registry([ledger or LEDGERS[registry]()], lambda origin, epoch: False)
 
 
@@ -466,7 +466,7 @@ def test_a_snapshot_carries_the_level() -> None:
 
 
 @pytest.mark.parametrize("registry", [NextRegistry, LastRegistry])
-def test_what_was_stamped_lower_comes_under_the_rules_in_force(registry: type[Registry]) -> None:
+def test_what_was_stamped_lower_comes_under_the_rules_in_force(registry: type[StateMachineRegistry]) -> None:
     it = made(registry)
     for slot, stamped in ((1, NEXT), (2, NEWEST_LEVEL), (3, NEXT)):
         it.apply(Slot(slot), batch(stamped, b"a=1"))
@@ -512,7 +512,7 @@ def test_the_next_level_is_one_that_all_know_or_the_one_in_force(
     known: range, heard: list[tuple[int, range | None]], asked: int
 ) -> None:
     others: dict[NodeId, range] = {NodeId(node): NO_LEVELS for node in ALL}
-    levels = CellLevels(known, others)
+    levels = ClusterLevels(known, others)
     in_force = asked if asked in known else NO_LEVEL
     for number, levels_of in heard:
         node = NodeId(number)
@@ -520,7 +520,7 @@ def test_the_next_level_is_one_that_all_know_or_the_one_in_force(
         if levels_of is None:
             levels.lost(node)
         else:
-            levels.heard(node, levels_of)
+            levels.update(node, levels_of)
     found, oldest = levels.next(in_force), in_force or known[0]
     everybody = (known, *others.values())
     assert found >= oldest and levels.next(in_force) == found
@@ -531,10 +531,10 @@ def test_the_next_level_is_one_that_all_know_or_the_one_in_force(
 
 
 def test_a_cell_of_one_knows_what_it_knows() -> None:
-    assert CellLevels(range(3, 6), []).next(NO_LEVEL) == CellLevels(range(3, 6), []).next(3) == 5
+    assert ClusterLevels(range(3, 6), []).next(NO_LEVEL) == ClusterLevels(range(3, 6), []).next(3) == 5
 
 
 @pytest.mark.parametrize(("level", "knows"), [(4, "1 to 3"), (0, "1 to 3")])
 def test_the_refusal_names_what_it_is_about(level: int, knows: str) -> None:
     with pytest.raises(ConfigError, match=f"the entry in slot 7 is of feature level {level}, this release knows {knows}: run"):
-        refuse_unknown_level(level, range(1, 4), "the entry in slot 7")
+        check_level_known(level, range(1, 4), "the entry in slot 7")

@@ -12,7 +12,7 @@ import pytest
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import Index, NodeId
-from loggos.base.ports import Log, Urgency
+from loggos.base.ports import Log, Priority
 from tests.node.kit import LEDGER, Cell, CellNode, Watcher, connect, in_simulation, on_host, until
 
 
@@ -44,7 +44,7 @@ class Near:
     def prepare(self, cell: Cell) -> None:
         def attach(node: CellNode) -> None:
             watchers[node.number] = Watcher(node.replica)
-            node.replica.follow(LEDGER, watchers[node.number])
+            node.replica.subscribe(LEDGER, watchers[node.number])
 
         self.watchers: dict[int, Watcher] = {}
         watchers = self.watchers
@@ -176,9 +176,9 @@ def test_barriers_of_one_turn_are_all_answered(run: Run) -> None:
 def test_notes_reach_the_twin(run: Run) -> None:
     async def scenario(cell: Cell, services: list[Service]) -> None:
         one, two, _ = services
-        await one.on(lambda: one.log.tell(NodeId(2), LEDGER, b"to two"))
-        await one.on(lambda: one.log.tell(NodeId(1), LEDGER, b"to myself"))
-        await one.on(lambda: one.log.tell(NodeId(9), LEDGER, b"to nobody"))
+        await one.on(lambda: one.log.send_to_peer(NodeId(2), LEDGER, b"to two"))
+        await one.on(lambda: one.log.send_to_peer(NodeId(1), LEDGER, b"to myself"))
+        await one.on(lambda: one.log.send_to_peer(NodeId(9), LEDGER, b"to nobody"))
         await until(lambda: two.watcher.of("peer_note") and one.watcher.of("peer_note"))
         assert two.watcher.of("peer_note") == [("peer_note", 1, b"to two")]
         assert one.watcher.of("peer_note") == [("peer_note", 1, b"to myself")]
@@ -192,10 +192,10 @@ def test_the_cells_clock_moves_and_is_the_entries(run: Run) -> None:
         await following.propose(b"a=1")
         await until(lambda: all(s.ledger.applied for s in services))
         stamped = following.ledger.last_cell_ms
-        assert following.log.cell_ms == stamped, "what was last applied"
-        await until(lambda: leading.log.cell_ms > stamped + 20)
-        assert following.log.cell_ms == stamped
-        told = leading.log.cell_ms
+        assert following.log.cluster_ms == stamped, "what was last applied"
+        await until(lambda: leading.log.cluster_ms > stamped + 20)
+        assert following.log.cluster_ms == stamped
+        told = leading.log.cluster_ms
         await following.propose(b"a=1")
         await until(lambda: len(leading.ledger.applied) == 2)
         assert leading.ledger.last_cell_ms >= told
@@ -243,8 +243,8 @@ def test_who_was_refused_is_told_when_there_is_room(run: Run) -> None:
             with pytest.raises(OverloadedError):
                 for _ in range(100):
                     service.log.propose(LEDGER, b"a=1" + b"." * 1_000_000)
-            service.log.propose(LEDGER, b"urgent=1", urgency=Urgency.MEMBERS)
-            service.log.when_room(lambda: told.append(1))
+            service.log.propose(LEDGER, b"urgent=1", priority=Priority.MEMBERS)
+            service.log.when_writable(lambda: told.append(1))
 
         await service.on(fill)
         assert not told
@@ -262,9 +262,9 @@ def test_a_command_that_comes_after_its_end_does_nothing_and_its_service_hears_o
 
         def propose() -> None:
             service.log.propose(LEDGER, b"late=1", until_ms=1)
-            service.log.propose(LEDGER, b"timely=1", until_ms=service.log.cell_ms + 600_000)
+            service.log.propose(LEDGER, b"timely=1", until_ms=service.log.cluster_ms + 600_000)
 
-        while service.log.cell_ms <= 1:  # it begins with the cell's first leader, and is told with each batch
+        while service.log.cluster_ms <= 1:  # it begins with the cell's first leader, and is told with each batch
             await service.propose(b"clock=0")
             await asyncio.sleep(0.01)
         await service.on(propose)
@@ -343,7 +343,7 @@ def test_a_node_that_was_away_for_long_is_restored(run: Run) -> None:
 
     def _near(cell: Cell) -> Near:
         near = Near.__new__(Near)
-        near.watchers = {node.number: node.replica.registry.followers[LEDGER] for node in cell.running()}  # type: ignore[misc]
+        near.watchers = {node.number: node.replica.registry.listeners[LEDGER] for node in cell.running()}  # type: ignore[misc]
         return near
 
     run(scenario)

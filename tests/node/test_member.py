@@ -12,10 +12,10 @@ import pytest
 from crc32c import crc32c
 
 from loggos.base.errors import ConfigError, DamageError
-from loggos.base.ports import Buffer, World
+from loggos.base.ports import Buffer, Environment
 from loggos.consensus.types import Role
 from loggos.sim.inodes import FileNode
-from loggos.sim.world import SimHost, SimWorld
+from loggos.sim.world import SimHost, SimEnvironment
 from tests.node.kit import Cell, CellNode, OlderJournal, SimSite, in_simulation, until
 
 
@@ -65,7 +65,7 @@ def test_a_voter_that_is_late_is_waited_for() -> None:
         assert not any(node.runs for node in cell.nodes.values()), "nobody begins before all are there"
         waits = cell.nodes[1].logged("first start waits for voters")
         assert waits and waits[-1] == {"missing": [3]}
-        assert host_of(cell, 1).platter.directory("journal") is None
+        assert host_of(cell, 1).device.directory("journal") is None
         cell.start(3)
         await writes(cell)
         assert [incarnation(node) for node in cell.nodes.values()] == [1, 1, 1]
@@ -146,18 +146,18 @@ class CountingFile:
 class DyingSite(SimSite):
     """Node 2 dies at its `last`-th disk operation."""
 
-    def __init__(self, world: SimWorld, nodes: int, last: int, power_cut: bool) -> None:
+    def __init__(self, world: SimEnvironment, nodes: int, last: int, power_cut: bool) -> None:
         super().__init__(world, nodes)
         self.left, self.power_cut, self.died = last, power_cut, False
         self.cell: Cell | None = None
         self.promised = 0  # durably, when it died
 
-    def begin(self, node: CellNode, main: Callable[[World], Coroutine[Any, Any, None]]) -> None:
+    def begin(self, node: CellNode, main: Callable[[Environment], Coroutine[Any, Any, None]]) -> None:
         if node.number != 2 or self.died:
             super().begin(node, main)
             return
 
-        async def counted(world: World) -> None:
+        async def counted(world: Environment) -> None:
             world.disk = CountingDisk(world.disk, self._changed)  # type: ignore[assignment]
             await main(world)
 
@@ -186,7 +186,7 @@ def test_a_crash_at_any_step_of_birth_gives_one_founding_life_and_a_living_cell(
     promised = 0
     outcomes: dict[str, int] = {}
     for last in range(1, 46):
-        with SimWorld(last) as world:
+        with SimEnvironment(last) as world:
             site = DyingSite(world, 3, last, power_cut)
             cell = Cell(site)
             site.cell = cell
@@ -234,7 +234,7 @@ def founding(node: CellNode) -> int:
 
 
 def identity_file(host: SimHost) -> FileNode:
-    found = host.platter.root.entries["identity.json"]
+    found = host.device.root.entries["identity.json"]
     assert isinstance(found, FileNode)
     return found
 
@@ -248,9 +248,9 @@ def of_another_cell(host: SimHost) -> None:
 
 
 def contents(host: SimHost) -> set[tuple[str, str, bytes]]:
-    found = {("", name, bytes(node.data)) for name, node in host.platter.root.entries.items() if isinstance(node, FileNode)}
+    found = {("", name, bytes(node.data)) for name, node in host.device.root.entries.items() if isinstance(node, FileNode)}
     for directory in ("journal", "snapshots"):
-        below = host.platter.directory(directory)
+        below = host.device.directory(directory)
         found |= {(directory, name, bytes(node.data)) for name, node in (below.entries if below else {}).items()}  # type: ignore[union-attr]
     return found
 
@@ -274,9 +274,9 @@ def test_a_voter_that_lost_its_data_comes_back_as_a_lost_voter(lost: str) -> Non
         if lost == "everything":
             host.wipe()
         elif lost == "the journal":
-            host.platter.root.entries.pop("journal")
+            host.device.root.entries.pop("journal")
         elif lost == "the identity":
-            host.platter.root.entries.pop("identity.json")
+            host.device.root.entries.pop("identity.json")
         else:
             identity_file(host).data[20] ^= 1
         before = founding(cell.nodes[number % 3 + 1])
@@ -298,7 +298,7 @@ def test_a_voter_that_lost_its_data_comes_back_as_a_lost_voter(lost: str) -> Non
 
 
 def first_segment_stands(cell: Cell, number: int) -> bool:
-    directory = host_of(cell, number).platter.directory("journal")
+    directory = host_of(cell, number).device.directory("journal")
     return directory is not None and "0000000000000001.log" in directory.entries
 
 
@@ -321,7 +321,7 @@ def test_a_node_without_its_identity_goes_on_by_the_copy_in_its_journal(voters: 
             await cell.stop()
             for number in cell.nodes:
                 if lost == "missing":
-                    host_of(cell, number).platter.root.entries.pop("identity.json")
+                    host_of(cell, number).device.root.entries.pop("identity.json")
                 elif lost == "a bit":
                     identity_file(host_of(cell, number)).data[20] ^= 1
                 else:
@@ -341,7 +341,7 @@ def test_the_only_voter_refuses_to_start_without_its_identity() -> None:
         await began(cell)
         host = host_of(cell, 1)
         await cell.stop(1)
-        host.platter.root.entries.pop("identity.json")
+        host.device.root.entries.pop("identity.json")
         before = contents(host)
         cell.start(1)
         assert "missing beside journal/" in await failure(cell) and contents(host) == before
@@ -414,7 +414,7 @@ def test_a_lost_voter_alone_with_one_other_decides_nothing() -> None:
 
 def damage_journal(host: SimHost) -> None:
     """In the middle of what was written, with whole batches after it."""
-    directory = host.platter.directory("journal")
+    directory = host.device.directory("journal")
     assert directory is not None
     name = sorted(directory.entries)[0]
     data = directory.entries[name].data  # type: ignore[union-attr]
@@ -435,7 +435,7 @@ def test_a_damaged_journal_is_set_aside_and_its_voter_rejoins() -> None:
         node = cell.nodes[number]
         aside = node.logged("damaged data set aside")
         assert len(aside) == 1 and incarnation(node) > 1
-        assert host_of(cell, number).platter.directory(str(aside[0]["to"]).strip("/")) is not None, "nothing is deleted"
+        assert host_of(cell, number).device.directory(str(aside[0]["to"]).strip("/")) is not None, "nothing is deleted"
 
     in_simulation(scenario)
 
@@ -448,15 +448,15 @@ def test_the_only_voter_refuses_to_start_on_damage_and_overwrites_nothing() -> N
         host = host_of(cell, 1)
         await cell.stop(1)
         damage_journal(host)
-        before = {name: bytes(node.data) for name, node in host.platter.directory("journal").entries.items()}  # type: ignore[union-attr]
+        before = {name: bytes(node.data) for name, node in host.device.directory("journal").entries.items()}  # type: ignore[union-attr]
         failures = len(site_of(cell).world.failures)
         cell.start(1)
         await until(lambda: len(site_of(cell).world.failures) > failures)
         error = site_of(cell).world.failures[-1].error
         assert isinstance(error, DamageError) and "damaged at byte" in str(error)
-        after = {name: bytes(node.data) for name, node in host.platter.directory("journal").entries.items()}  # type: ignore[union-attr]
+        after = {name: bytes(node.data) for name, node in host.device.directory("journal").entries.items()}  # type: ignore[union-attr]
         assert {name: after[name] for name in before} == before
-        assert not [name for name in host.platter.root.entries if name.startswith("damaged")]
+        assert not [name for name in host.device.root.entries if name.startswith("damaged")]
 
     in_simulation(scenario, voters=1)
 

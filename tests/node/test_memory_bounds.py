@@ -18,16 +18,16 @@ from loggos.consensus.types import (
     Fetch,
     HardState,
     Heartbeat,
-    Kind,
+    EntryKind,
     Learn,
     Membership,
     Message,
     Outgoing,
     Ready,
-    Restored,
+    RestoredState,
     Voter,
 )
-from loggos.node.persister import Persister, Waiting
+from loggos.node.persister import Persister, PendingReady
 from loggos.node.replica import Replica
 from loggos.storage.journal import Journal
 from tests.node.kit import Cell, SimSite, in_simulation, until
@@ -39,7 +39,7 @@ STATE = HardState(BALLOT, Slot(0))
 
 
 def entry(slot: int, size_bytes: int = 800) -> Entry:
-    return Entry(Slot(slot), BALLOT, BALLOT, Kind.DATA, bytes(size_bytes))
+    return Entry(Slot(slot), BALLOT, BALLOT, EntryKind.DATA, bytes(size_bytes))
 
 
 # --- the persister alone -------------------------------------------------------------------------------------------------
@@ -83,7 +83,7 @@ class Owner:
         self.pressed: list[bool] = []
         self.done: list[int] = []  # how many were released each time it was told
 
-    def ready_durable(self, ready: Waiting) -> None:
+    def ready_durable(self, ready: PendingReady) -> None:
         self.released.append(ready.number)
         self.said += ready.messages_after
 
@@ -92,7 +92,7 @@ class Owner:
 
     def disk_full(self, error: OutOfSpaceError) -> None: ...
 
-    def disk_pressed(self, on: bool) -> None:
+    def on_backpressure(self, on: bool) -> None:
         self.pressed.append(on)
 
     def fatal(self, error: BaseException) -> None:
@@ -120,13 +120,13 @@ class Bench:
         hard_state = STATE if entries else None
         ready = Ready(self.number, hard_state, entries, bool(entries), messages_after=after, committed=committed)
         self.persister.add(ready)
-        return self.persister.pump()
+        return self.persister.start_next_batch()
 
 
 def test_pump_says_whether_something_was_released_and_leaves_telling_to_its_caller() -> None:
     async def main() -> None:
         bench = Bench(batch_bytes_max=3_000, pending_bytes_max=1 << 20)
-        assert not bench.persister.pump(), "there is nothing"
+        assert not bench.persister.start_next_batch(), "there is nothing"
         assert bench.add(say=Fetch(Slot(1))) and bench.owner.released == [1]
         assert not bench.add(entry(1)), "it is written now"
         assert not bench.add(say=Fetch(Slot(2))), "it waits behind the write"
@@ -222,7 +222,7 @@ def test_readys_without_anything_to_write_do_not_pile_up_behind_a_disk_that_does
 
 
 def follower() -> Paxos:
-    engine = Paxos(NodeId(1), Restored(HardState(Ballot(0), Slot(0)), Slot(0), MEMBERS), now_ms=0, random=lambda bound: 0)
+    engine = Paxos(NodeId(1), RestoredState(HardState(Ballot(0), Slot(0)), Slot(0), MEMBERS), now_ms=0, random=lambda bound: 0)
     settle(engine)
     return engine
 
@@ -244,7 +244,7 @@ def test_under_pressure_nothing_new_is_accepted_and_nothing_false_is_said() -> N
     engine = follower()
     engine.step(NodeId(2), LIFE, Accept(BALLOT, (entry(1), entry(2)), Slot(0)))
     assert settle(engine)[0] == [1, 2]
-    engine.pressure(True)
+    engine.set_backpressure(True)
     engine.step(NodeId(2), LIFE, Accept(BALLOT, (entry(2), entry(3)), Slot(0)))
     slots, said = settle(engine)
     assert slots == [] and [message for message in said if isinstance(message, Accepted)] == [
@@ -256,7 +256,7 @@ def test_under_pressure_nothing_new_is_accepted_and_nothing_false_is_said() -> N
     engine.step(NodeId(2), LIFE, Learn((entry(3), entry(4)), Slot(5)))
     slots, said = settle(engine)
     assert slots == [] and not [message for message in said if isinstance(message, Fetch)] and engine.log.chosen == 2
-    engine.pressure(False)
+    engine.set_backpressure(False)
     engine.step(NodeId(2), LIFE, Heartbeat(BALLOT, Slot(5), 0))
     assert Fetch(Slot(3)) in settle(engine)[1]
     engine.step(NodeId(2), LIFE, Learn((entry(3), entry(4)), Slot(4)))
@@ -268,7 +268,7 @@ def test_under_pressure_nothing_new_is_accepted_and_nothing_false_is_said() -> N
 
 class SmallReplica(Replica):
     def make_persister(self, journal: Journal) -> Persister:
-        return Persister(journal, self, self.world.clock, pending_bytes_max=100_000)
+        return Persister(journal, self, self.env.clock, pending_bytes_max=100_000)
 
 
 def held_bytes(replica: Any) -> int:
@@ -285,7 +285,7 @@ def test_a_follower_with_a_full_disk_holds_a_bounded_part_of_what_others_write_a
         cell.start()
         leader = await cell.until_led()
         full = next(node for node in cell.nodes.values() if node is not leader)
-        site.hosts[full.number].platter.faults.quota_bytes = 0
+        site.hosts[full.number].device.faults.quota_bytes = 0
         largest = 0
         for number in range(400):
             await cell.propose(leader.number, b"%d=1" % (number % 50) + b"." * 5_000)
@@ -294,7 +294,7 @@ def test_a_follower_with_a_full_disk_holds_a_bounded_part_of_what_others_write_a
             assert len(full.replica.persister._pending) < 300
         assert 90_000 < largest < 130_000, largest
         assert leader.replica.index >= 400 and full.runs and full.logged("waits for the disk")
-        site.hosts[full.number].platter.faults.calm()
+        site.hosts[full.number].device.faults.reset()
         await cell.until_equal()
         await until(lambda: full.logged("takes entries again"))
 
@@ -307,14 +307,14 @@ def test_a_follower_with_a_full_disk_holds_a_bounded_part_of_what_others_write_a
 def leave(cell: Cell, number: int, free_bytes: int) -> None:
     """So much room on one node's disk."""
     assert isinstance(cell.site, SimSite)
-    platter = cell.site.hosts[number].platter
+    platter = cell.site.hosts[number].device
     platter.faults.quota_bytes -= platter.free_bytes() - free_bytes
 
 
 def calm(cell: Cell) -> None:
     assert isinstance(cell.site, SimSite)
     for host in cell.site.hosts.values():
-        host.platter.faults.calm()
+        host.device.faults.reset()
 
 
 def test_a_leader_below_the_reserve_makes_way_for_one_with_room() -> None:
@@ -344,7 +344,7 @@ def test_the_only_voter_with_room_soon_leads_and_goes_on() -> None:
         await until(lambda: cell.leader is not None and cell.leader.number == last, limit_s=5)
         ballot = cell.nodes[last].replica.status.ballot
         await asyncio.sleep(2 * DISK_LOW_RESIGN_MS / 1000)
-        assert cell.nodes[last].replica.status.ballot == ballot and not leader.replica.refuses_writes
+        assert cell.nodes[last].replica.status.ballot == ballot and not leader.replica.write_rejection_reason
 
     in_simulation(scenario)
 
@@ -364,7 +364,7 @@ def test_without_room_anywhere_all_nodes_refuse_writes_until_there_is_and_snapsh
         await until(lambda: all(node.replica.space.is_low for node in cell.nodes.values()))
         await until(lambda: all(node.logged("snapshot") for node in cell.nodes.values()))
         leader = await cell.until_led()
-        await until(lambda: all("free space" in node.replica.refuses_writes for node in cell.nodes.values()))
+        await until(lambda: all("free space" in node.replica.write_rejection_reason for node in cell.nodes.values()))
         ballot = leader.replica.status.ballot
         await asyncio.sleep(2 * DISK_LOW_RESIGN_MS / 1000)
         assert leader.replica.status.ballot == ballot, "nobody could do better"
@@ -372,7 +372,7 @@ def test_without_room_anywhere_all_nodes_refuse_writes_until_there_is_and_snapsh
             await cell.propose(node.number, b"own=1")
         await until(lambda: all(node.ledger.totals.get("own") == 3 for node in cell.nodes.values()))
         leave(cell, leader.number, DISK_RESERVE_BYTES)
-        await until(lambda: not any(node.replica.refuses_writes for node in cell.nodes.values()))
+        await until(lambda: not any(node.replica.write_rejection_reason for node in cell.nodes.values()))
         calm(cell)
         await until(lambda: all(not node.replica.space.is_low for node in cell.nodes.values()))
         await cell.propose((await cell.until_led()).number, b"again=1")
@@ -395,7 +395,7 @@ def test_a_full_cell_lives_on_the_room_that_its_snapshots_free() -> None:
             await until(lambda before=before: leader.replica.index > before)  # type: ignore[misc]
         assert leader.ledger.totals == {"a": 600}
         assert isinstance(cell.site, SimSite)
-        journal = cell.site.hosts[leader.number].platter.directory("journal")
+        journal = cell.site.hosts[leader.number].device.directory("journal")
         assert journal is not None and min(journal.entries) > f"{2:016x}.log", "the first segments are gone"
 
     in_simulation(scenario)
@@ -409,8 +409,8 @@ def test_the_only_voter_keeps_its_lead_below_the_reserve() -> None:
         await until(lambda: leader.replica.space.is_low)
         ballot = leader.replica.status.ballot
         await asyncio.sleep(2 * DISK_LOW_RESIGN_MS / 1000)
-        assert leader.replica.status.ballot == ballot and "free space" in leader.replica.refuses_writes
+        assert leader.replica.status.ballot == ballot and "free space" in leader.replica.write_rejection_reason
         calm(cell)
-        await until(lambda: not leader.replica.refuses_writes)
+        await until(lambda: not leader.replica.write_rejection_reason)
 
     in_simulation(scenario, voters=1)

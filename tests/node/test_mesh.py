@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from loggos.base.ids import NodeId
-from loggos.base.limits import PEER_HELLO_BYTES_MAX, PEER_HELLO_DEADLINE_MS, PEER_NEWCOMERS_MAX
-from loggos.node.wire import PROTOCOL, Hello, Standing, Type, encode_hello, frame
+from loggos.base.limits import PEER_HELLO_BYTES_MAX, PEER_HELLO_DEADLINE_MS, PEER_HANDSHAKES_MAX
+from loggos.node.wire import PROTOCOL, Hello, BootstrapState, FrameType, encode_hello, frame
 from tests.node.kit import PEER_PORT, Cell, SimSite, in_simulation, until
 
-GOOD = Hello(PROTOCOL, "kit", 2, 77, Standing.ESTABLISHED, [1, 2, 3], 0)
+GOOD = Hello(PROTOCOL, "kit", 2, 77, BootstrapState.ESTABLISHED, [1, 2, 3], 0)
 
 
 class Raw(asyncio.Protocol):
@@ -25,27 +25,27 @@ class Raw(asyncio.Protocol):
         self.lost_at = asyncio.get_running_loop().time()
 
 
-def said(kind: Type, body: bytes) -> bytes:
+def said(kind: FrameType, body: bytes) -> bytes:
     return b"".join(bytes(part) for part in frame(kind, body))
 
 
 BAD: dict[str, tuple[bytes, str]] = {
     "garbage": (b"GET / HTTP/1.1\r\n\r\n", "peer frame"),
-    "no hello": (said(Type.MESSAGE, b"x"), "does not begin with a hello"),
-    "half a hello": (said(Type.HELLO, b"{"), "hello that cannot be read"),
-    "another version": (said(Type.HELLO, encode_hello(msgspec.structs.replace(GOOD, protocol=9))), "peer protocol 9"),
-    "another cell": (said(Type.HELLO, encode_hello(msgspec.structs.replace(GOOD, cell="other"))), "of cell 'other'"),
-    "a stranger": (said(Type.HELLO, encode_hello(msgspec.structs.replace(GOOD, node=9))), "node 9 is not in"),
-    "myself": (said(Type.HELLO, encode_hello(msgspec.structs.replace(GOOD, node=1))), "node 1 is not in"),
-    "other voters": (said(Type.HELLO, encode_hello(msgspec.structs.replace(GOOD, voters=[1, 2]))), "configure all nodes alike"),
+    "no hello": (said(FrameType.MESSAGE, b"x"), "does not begin with a hello"),
+    "half a hello": (said(FrameType.HELLO, b"{"), "hello that cannot be read"),
+    "another version": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, protocol=9))), "peer protocol 9"),
+    "another cell": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, cell="other"))), "of cell 'other'"),
+    "a stranger": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, node=9))), "node 9 is not in"),
+    "myself": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, node=1))), "node 1 is not in"),
+    "other voters": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, voters=[1, 2]))), "configure all nodes alike"),
     "another cell of the same name": (
-        said(Type.HELLO, encode_hello(msgspec.structs.replace(GOOD, founding=99))),
+        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, founding=99))),
         "of another cell with the name 'kit'",
     ),
-    "an unknown standing": (said(Type.HELLO, encode_hello(msgspec.structs.replace(GOOD, standing=7))), "unknown standing"),
-    "a message that is none": (said(Type.HELLO, encode_hello(GOOD)) + said(Type.MESSAGE, b"\xff\xff"), ""),
+    "an unknown standing": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, standing=7))), "unknown standing"),
+    "a message that is none": (said(FrameType.HELLO, encode_hello(GOOD)) + said(FrameType.MESSAGE, b"\xff\xff"), ""),
     "no end of a hello": ((1 << 20).to_bytes(4) + bytes(PEER_HELLO_BYTES_MAX), "no hello in the first"),
-    "an empty message": (said(Type.HELLO, encode_hello(GOOD)) + said(Type.MESSAGE, b""), ""),
+    "an empty message": (said(FrameType.HELLO, encode_hello(GOOD)) + said(FrameType.MESSAGE, b""), ""),
 }
 
 
@@ -88,24 +88,24 @@ def test_connections_without_a_hello_are_few_and_end_soon() -> None:
         cell.start()
         await cell.until_led()
         await cell.stop(3)
-        node, raws = cell.nodes[1], [Raw() for _ in range(PEER_NEWCOMERS_MAX + 100)]
+        node, raws = cell.nodes[1], [Raw() for _ in range(PEER_HANDSHAKES_MAX + 100)]
         mesh = node.replica.mesh
 
         async def come(world: Any) -> None:
             for raw in raws:
                 await world.network.connect(site.hosts[1].address, PEER_PORT, lambda raw=raw: raw)
-                assert len(mesh.newcomers) <= PEER_NEWCOMERS_MAX
+                assert len(mesh.handshakes) <= PEER_HANDSHAKES_MAX
 
         loop = asyncio.get_running_loop()
         await stranger.start(come)
         came_at = loop.time()
         await until(lambda: sum(raw.lost for raw in raws) >= 100, 1)
-        assert [raw.lost for raw in raws] == [True] * 100 + [False] * PEER_NEWCOMERS_MAX, "the oldest make room, no others"
+        assert [raw.lost for raw in raws] == [True] * 100 + [False] * PEER_HANDSHAKES_MAX, "the oldest make room, no others"
         cell.start(3)
         await until(lambda: all(mesh.is_up(NodeId(number)) for number in (2, 3)), 1)
         await until(lambda: all(raw.lost for raw in raws), PEER_HELLO_DEADLINE_MS / 1000 + 1)
         assert min(raw.lost_at for raw in raws[101:]) > came_at + PEER_HELLO_DEADLINE_MS / 1000 - 1
-        assert not mesh.newcomers and len(mesh.inbound) == 2
+        assert not mesh.handshakes and len(mesh.inbound) == 2
         assert node.member is not None and node.member.metrics.counters["peer_connections_refused"] == len(raws)
         assert all(mesh.is_up(NodeId(number)) for number in (2, 3)), "a peer has no deadline"
 

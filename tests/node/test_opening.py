@@ -12,18 +12,18 @@ from loggos.base.errors import NotReadyError
 from loggos.base.ids import Incarnation, NodeId
 from loggos.node.batch import encode_run
 from loggos.node.levels import OLDEST_LEVEL
-from loggos.node.registry import Registry
-from loggos.node.wire import EPOCH, Type
+from loggos.node.registry import StateMachineRegistry
+from loggos.node.wire import EPOCH, FrameType
 from tests.node.kit import ECHO, LEDGER, Cell, CellNode, Echo, Ledger, Watcher, connect, connect_all, in_simulation, until
 
 
-class OldRegistry(Registry):
+class OldRegistry(StateMachineRegistry):
     """Of a release that knows no later machine."""
 
     levels = range(OLDEST_LEVEL, OLDEST_LEVEL + 1)
 
 
-class NewRegistry(Registry):
+class NewRegistry(StateMachineRegistry):
     levels = range(OLDEST_LEVEL, OLDEST_LEVEL + 2)
 
 
@@ -56,9 +56,9 @@ def test_an_early_command_is_refused_alone_and_the_machine_opens_when_all_nodes_
 
         def attach(node: CellNode) -> None:
             watchers[node.number] = Watcher(node.replica)
-            node.replica.follow(LEDGER, watchers[node.number])
+            node.replica.subscribe(LEDGER, watchers[node.number])
             if node.number == waiting:
-                node.replica.follow(ECHO, Watcher(node.replica))
+                node.replica.subscribe(ECHO, Watcher(node.replica))
 
         cell.attach = attach
         cell.start()
@@ -95,18 +95,18 @@ def test_a_leader_takes_what_a_follower_proposes_that_knows_first_that_the_machi
 
         def attach(node: CellNode) -> None:
             watchers[node.number] = Watcher(node.replica)
-            node.replica.follow(LEDGER, watchers[node.number])
+            node.replica.subscribe(LEDGER, watchers[node.number])
 
         cell.attach = attach
         cell.start()
         leader = await cell.until_led()
         other = cell.nodes[leader.number % 3 + 1]
-        assert ECHO in leader.replica.registry.shut
+        assert ECHO in leader.replica.registry.inactive
         epoch = other.replica.outbox.epoch
         forward = EPOCH.pack(epoch) + encode_run(ECHO, NodeId(other.number), epoch, b"a=1")
         await cell.site.on(
             leader.number,
-            lambda: leader.replica.peer_frame(NodeId(other.number), Incarnation(1), Type.FORWARD, forward),
+            lambda: leader.replica.peer_frame(NodeId(other.number), Incarnation(1), FrameType.FORWARD, forward),
         )
         await until(lambda: all(node.machines[1].totals == {"a": 1} for node in cell.running()))
         assert not any(watcher.of("interrupted") for watcher in watchers.values())

@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NodeId
-from loggos.base.ports import Urgency
+from loggos.base.ports import Priority
 from loggos.node.batch import EPOCHS, RUN_HEADER, encode_run
 from loggos.node.outbox import Outbox
 from tests.node.kit import commands_of
@@ -28,7 +28,7 @@ class OutboxModel(RuleBasedStateMachine):
         self.outbox = Outbox(ME, EPOCHS - 2, BYTES_MAX)
         self.names = 0
         self.waiting: list[bytes] = []  # own, taken and not sent, the most urgent first
-        self.urgencies: dict[bytes, Urgency] = {}
+        self.urgencies: dict[bytes, Priority] = {}
         self.sent: deque[bytes] = deque()  # own, sent and waited for
         self.with_the_log: deque[tuple[int, NodeId, int, bytes]] = deque()  # everything that may still be applied, in order
         self.ever_sent: dict[bytes, None] = {}
@@ -41,10 +41,10 @@ class OutboxModel(RuleBasedStateMachine):
     def own_bytes(self) -> int:
         return sum(len(c) + RUN_HEADER.size for c in (*self.waiting, *self.sent))
 
-    @rule(size=st.integers(0, 120), urgency=st.sampled_from(Urgency))
-    def put(self, size: int, urgency: Urgency) -> None:
+    @rule(size=st.integers(0, 120), urgency=st.sampled_from(Priority))
+    def put(self, size: int, urgency: Priority) -> None:
         command = self.name(size)
-        bound = {Urgency.MEMBERS: BYTES_MAX * 5 // 4, Urgency.METADATA: BYTES_MAX, Urgency.OFFSETS: BYTES_MAX // 2}[urgency]
+        bound = {Priority.MEMBERS: BYTES_MAX * 5 // 4, Priority.METADATA: BYTES_MAX, Priority.OFFSETS: BYTES_MAX // 2}[urgency]
         fits = not self.own_bytes() or self.own_bytes() + len(command) + RUN_HEADER.size <= bound
         if not fits:
             with pytest.raises(OverloadedError):
@@ -172,20 +172,20 @@ def test_who_waits_for_room_is_told_once_when_half_is_free_or_nothing_is_out() -
     told: list[str] = []
     for _ in range(10):
         outbox.put(7, b"x" * 92)
-    outbox.when_room(lambda: told.append("metadata"))
-    outbox.when_room(lambda: told.append("offsets"), Urgency.OFFSETS)
+    outbox.when_writable(lambda: told.append("metadata"))
+    outbox.when_writable(lambda: told.append("offsets"), Priority.OFFSETS)
     outbox.take(2000)
     for left in range(9, -1, -1):
-        outbox.tell_room()
+        outbox.notify_writable()
         assert told == ["metadata"] * (left < 5) + ["offsets"] * (left < 2)
         assert outbox.is_mine(ME, 0)
     outbox.put(7, b"x" * 992)
     outbox.take(2000)
-    outbox.when_room(lambda: told.append("again"))
-    outbox.tell_room()
+    outbox.when_writable(lambda: told.append("again"))
+    outbox.notify_writable()
     assert told == ["metadata", "offsets"]
     assert outbox.interrupt()
-    outbox.tell_room()
+    outbox.notify_writable()
     assert told == ["metadata", "offsets", "again"]
 
 

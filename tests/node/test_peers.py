@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from loggos.base.ids import Incarnation, NodeId
-from loggos.base.limits import PEER_ASK_MS, PEER_SUSPECT_MS, SNAPSHOT_TRANSFER_STALL_MS
-from loggos.base.ports import ProtocolFactory, World
-from loggos.node.peers import Link, Mesh
-from loggos.node.wire import PROTOCOL, FrameReader, Hello, Standing, Type, decode_hello, encode_hello, frame
-from loggos.sim.world import SimWorld
+from loggos.base.limits import PEER_HELLO_RETRY_MS, PEER_SUSPECT_MS, SNAPSHOT_TRANSFER_STALL_MS
+from loggos.base.ports import ProtocolFactory, Environment
+from loggos.node.peers import PeerLink, PeerMesh
+from loggos.node.wire import PROTOCOL, FrameReader, Hello, BootstrapState, FrameType, decode_hello, encode_hello, frame
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import PEER_PORT, Cell, CellNode, SimSite, in_simulation, until
 
 
@@ -31,7 +31,7 @@ async def settled(cell: Cell) -> tuple[CellNode, CellNode]:
     return leader, next(node for node in cell.running() if node is not leader)
 
 
-def link(node: CellNode, peer: CellNode) -> Link:
+def link(node: CellNode, peer: CellNode) -> PeerLink:
     assert node.member is not None
     return node.member.mesh.links[NodeId(peer.number)]
 
@@ -171,7 +171,7 @@ class Owner:
     def peer_hello(self, node: NodeId, hello: Hello) -> None:
         raise AssertionError("nobody dials it")
 
-    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: Type, body: bytes) -> None:
+    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
         raise AssertionError("nobody dials it")
 
     def peer_foreign(self, node: NodeId) -> None:
@@ -185,7 +185,7 @@ class GivenUp:
     """A network whose first connection is made, and given up in the same turn, without a word to its protocol: as uvloop does it
     when a deadline falls into that turn."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Environment) -> None:
         self._network = world.network
         self.attempts = 0
 
@@ -201,7 +201,7 @@ class GivenUp:
         raise TimeoutError
 
 
-HELLOS = {node: Hello(PROTOCOL, "kit", node, 7, Standing.ESTABLISHED, [1, 2], 0) for node in (1, 2)}
+HELLOS = {node: Hello(PROTOCOL, "kit", node, 7, BootstrapState.ESTABLISHED, [1, 2], 0) for node in (1, 2)}
 
 
 class Greeted(Owner):
@@ -218,32 +218,32 @@ class Silent(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._reader.feed(data)
 
-    def _hear(self, kind: Type, body: bytes) -> None:
-        assert kind is Type.HELLO
+    def _hear(self, kind: FrameType, body: bytes) -> None:
+        assert kind is FrameType.HELLO
         self.asked += decode_hello(body).asks
 
 
 def test_a_peer_is_asked_for_its_hello_until_it_says_it() -> None:
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         one, two, peer = world.host("one"), world.host("two"), Silent()
 
-        async def serve(ports: World) -> None:
+        async def serve(ports: Environment) -> None:
             await ports.network.listen("", PEER_PORT, lambda: peer)
 
-        async def ask(ports: World) -> None:
+        async def ask(ports: Environment) -> None:
             addresses = {NodeId(1): (one.address, PEER_PORT), NodeId(2): (two.address, PEER_PORT)}
-            await Mesh(ports, Greeted(), HELLOS[1], addresses, print, print).start("", PEER_PORT)
+            await PeerMesh(ports, Greeted(), HELLOS[1], addresses, print, print).start("", PEER_PORT)
 
-        async def answer(ports: World) -> None:
+        async def answer(ports: Environment) -> None:
             transport, _ = await ports.network.connect(one.address, PEER_PORT, asyncio.Protocol)
-            transport.writelines(frame(Type.HELLO, encode_hello(HELLOS[2])))
+            transport.writelines(frame(FrameType.HELLO, encode_hello(HELLOS[2])))
 
         async def scenario() -> None:
             await two.start(serve)
             await one.start(ask)
-            await until(lambda: peer.asked == 4, 5 * PEER_ASK_MS / 1000)
+            await until(lambda: peer.asked == 4, 5 * PEER_HELLO_RETRY_MS / 1000)
             await two.start(answer)
-            await asyncio.sleep(5 * PEER_ASK_MS / 1000)
+            await asyncio.sleep(5 * PEER_HELLO_RETRY_MS / 1000)
             assert peer.asked == 4
 
         world.run(scenario())
@@ -252,40 +252,40 @@ def test_a_peer_is_asked_for_its_hello_until_it_says_it() -> None:
 
 def test_where_young_connections_break_on_one_side_alone_the_other_dials_anew_at_once() -> None:
     """It is greeted on its dead connection, which nobody knows any more: so it hears of that, though it has nothing to send."""
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         hosts = {NodeId(number): world.host(f"n{number}") for number in (1, 2)}
         addresses = {number: (host.address, PEER_PORT) for number, host in hosts.items()}
-        meshes: dict[NodeId, Mesh] = {}
+        meshes: dict[NodeId, PeerMesh] = {}
 
         async def scenario() -> None:
             for number, host in hosts.items():
 
-                async def start(ports: World, number: NodeId = number) -> None:
-                    meshes[number] = Mesh(ports, Greeted(), HELLOS[number], addresses, print, print)
+                async def start(ports: Environment, number: NodeId = number) -> None:
+                    meshes[number] = PeerMesh(ports, Greeted(), HELLOS[number], addresses, print, print)
                     await meshes[number].start("", PEER_PORT)
 
                 await host.start(start)
             one, two = meshes[NodeId(1)], meshes[NodeId(2)]
             await until(lambda: one.is_up(NodeId(2)) and two.is_up(NodeId(1)), PEER_SUSPECT_MS / 1000 / 2)
             assert world.network.half_open("n1", "n2") == 2
-            await until(lambda: not one.is_up(NodeId(2)), PEER_ASK_MS / 1000 / 4)
-            await until(lambda: one.is_up(NodeId(2)) and two.is_up(NodeId(1)), PEER_ASK_MS / 1000 / 4)
+            await until(lambda: not one.is_up(NodeId(2)), PEER_HELLO_RETRY_MS / 1000 / 4)
+            await until(lambda: one.is_up(NodeId(2)) and two.is_up(NodeId(1)), PEER_HELLO_RETRY_MS / 1000 / 4)
 
         world.run(scenario())
         assert not world.failures
 
 
 def test_a_connection_given_up_as_it_was_made_is_not_used() -> None:
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         one, two, owner = world.host("one"), world.host("two"), Owner()
 
-        async def serve(ports: World) -> None:
+        async def serve(ports: Environment) -> None:
             await ports.network.listen("", PEER_PORT, asyncio.Protocol)
 
-        async def dial(ports: World) -> None:
+        async def dial(ports: Environment) -> None:
             network = ports.network = GivenUp(ports)
             addresses = {NodeId(1): (one.address, PEER_PORT), NodeId(2): (two.address, PEER_PORT)}
-            mesh = Mesh(ports, owner, HELLOS[1], addresses, print, print)
+            mesh = PeerMesh(ports, owner, HELLOS[1], addresses, print, print)
             await mesh.start("", PEER_PORT)
             link = mesh.links[NodeId(2)]
             await until(lambda: network.attempts == 2, 1)

@@ -10,9 +10,9 @@ import pytest
 
 from loggos.base.errors import OutOfSpaceError
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, HardState, Kind, Ready
-from loggos.node.persister import Persister, Waiting
-from loggos.sim.world import SimWorld
+from loggos.consensus.types import Entry, HardState, EntryKind, Ready
+from loggos.node.persister import Persister, PendingReady
+from loggos.sim.world import SimEnvironment
 from loggos.storage.journal import Journal
 from tests.node.kit import until
 
@@ -40,14 +40,14 @@ class Owner:
     def __init__(self) -> None:
         self.durable: list[int] = []
 
-    def ready_durable(self, ready: Waiting) -> None:
+    def ready_durable(self, ready: PendingReady) -> None:
         self.durable.append(ready.number)
 
     def durable_done(self) -> None: ...
 
     def disk_full(self, error: OutOfSpaceError) -> None: ...
 
-    def disk_pressed(self, on: bool) -> None: ...
+    def on_backpressure(self, on: bool) -> None: ...
 
     def fatal(self, error: BaseException) -> None:
         raise error
@@ -55,12 +55,12 @@ class Owner:
 
 def ready(number: int, promised: int | None, *slots: int, sync: bool = True) -> Ready:
     hard_state = None if promised is None else HardState(Ballot(promised), Slot(0))
-    entries = tuple(Entry(Slot(slot), Ballot(1), Ballot(1), Kind.DATA, b"x") for slot in slots)
+    entries = tuple(Entry(Slot(slot), Ballot(1), Ballot(1), EntryKind.DATA, b"x") for slot in slots)
     return Ready(number, hard_state, entries, sync)
 
 
 def run(scenario: Coroutine[Any, Any, None]) -> None:
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         world.run(scenario, 60.0)
 
 
@@ -80,7 +80,7 @@ async def behind_a_first(*waiting: Ready) -> tuple[HeldJournal, Owner, asyncio.T
     task = asyncio.ensure_future(persister.run())
     for each in (ready(1, 3, 1), *waiting):
         persister.add(each)
-        persister.pump()
+        persister.start_next_batch()
     assert len(journal.batches) == 1, "one batch is in flight"
     return journal, owner, task
 

@@ -9,18 +9,18 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from loggos.base.events import LockGone
+from loggos.base.events import LockReleased
 from loggos.base.ids import Index, NodeId, SessionId, Slot, Stamps
-from loggos.base.ports import Follower
+from loggos.base.ports import LogListener
 from loggos.coordination.commands import MACHINE_ID, Outcome, encode_attach, encode_requests
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import CoordinationService
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, encode_buffer
-from loggos.coordination.zookeeper.server import ZooKeeperDoor
+from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.batch import encode_batch, encode_run
 from loggos.node.levels import NEWEST_LEVEL
-from loggos.node.registry import PlainWay, Registry
+from loggos.node.registry import FastPath, StateMachineRegistry
 from tests.coordination.fake_log import FakeClock, FakeEntropy, FakeSpawner
 from tests.coordination.raw_client import OPEN, RawClient, settle
 from tests.node.kit import Echo
@@ -29,16 +29,16 @@ ME, OTHER = NodeId(1), NodeId(2)
 PATHS = [b"/a", b"/b", b"/none", b"/closed"]
 
 
-class GeneralRegistry(Registry):
-    def plain_way(self, machine_id: int) -> PlainWay | None:
+class GeneralRegistry(StateMachineRegistry):
+    def fast_path(self, machine_id: int) -> FastPath | None:
         return None
 
 
-class CountingRegistry(Registry):
+class CountingRegistry(StateMachineRegistry):
     plainly = 0
 
-    def plain_way(self, machine_id: int) -> PlainWay | None:
-        found = super().plain_way(machine_id)
+    def fast_path(self, machine_id: int) -> FastPath | None:
+        found = super().fast_path(machine_id)
         if found is None:
             return None
 
@@ -56,8 +56,8 @@ class RegistryLog:
     leader = ME
     cell_ms = 0
 
-    def __init__(self, registry: type[Registry]) -> None:
-        self.machine = CoordinationMachine()
+    def __init__(self, registry: type[StateMachineRegistry]) -> None:
+        self.machine = CoordinationStateMachine()
         self.registry = registry([self.machine], lambda origin, epoch: origin == ME)
         self.queue: list[bytes] = []
         self.barriers: list[Any] = []
@@ -72,8 +72,8 @@ class RegistryLog:
     def foreign(self, command: bytes) -> None:
         self.queue.append(encode_run(MACHINE_ID, OTHER, 0, command))
 
-    def follow(self, machine: int, follower: Follower) -> None:
-        self.registry.follow(machine, follower)
+    def follow(self, machine: int, follower: LogListener) -> None:
+        self.registry.subscribe(machine, follower)
 
     def tell(self, node: NodeId, machine: int, note: bytes) -> None: ...
 
@@ -95,16 +95,16 @@ class Side:
     """One node with three clients of its own, and two sessions whose client is elsewhere."""
 
     log: RegistryLog
-    doors: dict[NodeId, ZooKeeperDoor]
+    doors: dict[NodeId, ZooKeeperServer]
     clients: list[RawClient] = field(default_factory=list)
     sessions: list[SessionId] = field(default_factory=list)
     sequences: list[int] = field(default_factory=lambda: [0, 0])
 
     @classmethod
-    def begin(cls, registry: type[Registry]) -> Side:
+    def begin(cls, registry: type[StateMachineRegistry]) -> Side:
         log = RegistryLog(registry)
         service = CoordinationService(log, log.machine, FakeClock(), FakeEntropy(), FakeSpawner(), node=ME)
-        side = cls(log, {ME: ZooKeeperDoor(service)})
+        side = cls(log, {ME: ZooKeeperServer(service)})
         service.start()
         side.clients = [RawClient(side) for _ in range(3)]  # type: ignore[arg-type]  # it needs `doors` only
         for client in side.clients:
@@ -175,7 +175,7 @@ happenings = st.tuples(st.sampled_from(["turn", "apply", "apply", "lose"]), st.i
 scripts = st.lists(st.one_of(own, own, foreign, foreign, repeated, happenings), min_size=5, max_size=30)
 
 
-async def play(registry: type[Registry], script: list[tuple[str, int, list[Any]]]) -> tuple[Side, list[Any]]:
+async def play(registry: type[StateMachineRegistry], script: list[tuple[str, int, list[Any]]]) -> tuple[Side, list[Any]]:
     """What each client received by the time of each happening, and the state then."""
     side = Side.begin(registry)
     await settle()
@@ -238,16 +238,16 @@ class Told:
         self.then_all = False  # from what it is told next on
         self.heard: list[tuple[str, int]] = []
 
-    def wants(self, command: bytes) -> bool:
+    def wants_reply(self, command: bytes) -> bool:
         return True
 
-    def is_attended(self) -> bool:
+    def has_waiters(self) -> bool:
         return True
 
-    def needs_all(self) -> bool:
+    def needs_every_command(self) -> bool:
         return self.all
 
-    def applied_plainly(self, index: Index, plain: Any) -> None:
+    def applied_fast(self, index: Index, result: Any) -> None:
         self.heard.append(("plainly", int(index)))
         self.all = self.then_all
 
@@ -261,18 +261,18 @@ class Told:
     def interrupted(self) -> None: ...
     def leader_changed(self, leader: NodeId, is_self: bool) -> None: ...
     def restored(self) -> None: ...
-    def peer_note(self, sender: NodeId, note: bytes) -> None: ...
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None: ...
 
 
-def registry_with(follower: Told, kind: type[Registry] = Registry, *others: Any) -> tuple[Registry, SessionId]:
-    machine = CoordinationMachine()
+def registry_with(follower: Told, kind: type[StateMachineRegistry] = StateMachineRegistry, *others: Any) -> tuple[StateMachineRegistry, SessionId]:
+    machine = CoordinationStateMachine()
     registry = kind([machine, *others], lambda origin, epoch: origin == ME)
     attach = encode_attach(SessionId(0), ME, 1, 10_000, bytes(16), "10.0.0.1")
     registry.apply(Slot(1), encode_batch(Stamps(1, 1, NEWEST_LEVEL), [encode_run(MACHINE_ID, ME, 0, attach)]))
     (session,) = machine.sessions
     made = encode_requests(session, 1, 1, [frame("create", b"/a", b"")])
     registry.apply(Slot(2), encode_batch(Stamps(1, 1, NEWEST_LEVEL), [encode_run(MACHINE_ID, ME, 0, made)]))
-    registry.follow(MACHINE_ID, follower)
+    registry.subscribe(MACHINE_ID, follower)
     return registry, session
 
 
@@ -314,19 +314,19 @@ def test_the_plain_way_stays_where_another_machine_hears_of_coordination() -> No
     """What is plainest makes no events."""
     told = Told()
     hearer = Echo()
-    hearer.HEARS = CoordinationMachine.MAKES
+    hearer.HEARS = CoordinationStateMachine.MAKES
     registry, session = registry_with(told, CountingRegistry, hearer)
     registry.apply(Slot(3), sets(session, OTHER, ME))
     assert isinstance(registry, CountingRegistry) and registry.plainly == 2 and hearer.heard == []
     gone = encode_requests(session, 1, 4, [frame("delete", b"/a", b"")])
     registry.apply(Slot(4), encode_batch(Stamps(2, 2, NEWEST_LEVEL), [encode_run(MACHINE_ID, OTHER, 0, gone)]))
-    assert hearer.heard == [(5, LockGone(b"/a", 2))]
+    assert hearer.heard == [(5, LockReleased(b"/a", 2))]
 
 
 def test_without_a_follower_nobody_is_told_and_the_state_is_the_same() -> None:
     digests = []
-    for kind in (Registry, GeneralRegistry):
-        machine = CoordinationMachine()
+    for kind in (StateMachineRegistry, GeneralRegistry):
+        machine = CoordinationStateMachine()
         registry = kind([machine], lambda origin, epoch: False)
         attach = encode_attach(SessionId(0), ME, 1, 10_000, bytes(16), "10.0.0.1")
         registry.apply(Slot(1), encode_batch(Stamps(1, 1, NEWEST_LEVEL), [encode_run(MACHINE_ID, ME, 0, attach)]))

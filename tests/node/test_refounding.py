@@ -9,10 +9,10 @@ import pytest
 
 from loggos.base.limits import RECOVERY_INDEX_GAP
 from loggos.base.recovery_floor import RecoveryFloor
-from loggos.node.refounding import found_anew, new_identity, read_state, take_its_place
-from loggos.node.registry import Registry
+from loggos.node.refounding import write_recovered_state, new_identity, read_state, install_recovered_state
+from loggos.node.registry import StateMachineRegistry
 from loggos.sim.disk import SimDisk
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from loggos.storage import identity as identities
 from tests.node.kit import Cell, Ledger, SimSite, in_simulation, until
 from tests.node.test_member import CountingDisk, began, founding, host_of, site_of, writes
@@ -32,16 +32,16 @@ async def recover(cell: Cell, number: int, crash_at: int = 0) -> int:
             site_of(cell).world.loop.call_soon(host_of(cell, number).crash, context=site_of(cell).world.context)
 
     async def main(world: Any) -> None:
-        place = CountingDisk(SimDisk(host_of(cell, number).platter, world.disk._life, identities.RECOVERED), changed)
+        place = CountingDisk(SimDisk(host_of(cell, number).device, world.disk._incarnation, identities.RECOVERED), changed)
         world.disk = CountingDisk(world.disk, changed)
         if identities.PATH not in await world.disk.list(identities.RECOVERED):
             old = await identities.load(world.disk)
             assert old is not None
-            registry = Registry([Ledger()], lambda origin, epoch: False)
+            registry = StateMachineRegistry([Ledger()], lambda origin, epoch: False)
             assert not await read_state(world.disk, registry)
             found.append(registry.index)
-            await found_anew(place, registry, new_identity(old, world.entropy), RecoveryFloor(0))
-        await take_its_place(world.disk)
+            await write_recovered_state(place, registry, new_identity(old, world.entropy), RecoveryFloor(0))
+        await install_recovered_state(world.disk)
 
     host = host_of(cell, number)
     task = host.start(main, "recover")
@@ -102,7 +102,7 @@ def test_a_crash_at_any_step_loses_nothing_and_lets_no_half_made_directory_run()
             assert cell.nodes[1].ledger.totals == {"w": 10} and founding(cell.nodes[1]) != before
             return False
 
-        with SimWorld(crash_at) as world:
+        with SimEnvironment(crash_at) as world:
             finished += world.run(scenario(Cell(SimSite(world, 1), voters=1)), 300)
     assert 0 < finished < 30
 
@@ -117,7 +117,7 @@ def test_nobody_begins_without_the_state() -> None:
         host_of(cell, 2).wipe()
         await recover(cell, 3)
         cell.start()
-        await until(lambda: all(host_of(cell, number).platter.directory("journal") is not None for number in (1, 2)))
+        await until(lambda: all(host_of(cell, number).device.directory("journal") is not None for number in (1, 2)))
         await cell.stop(3)
         assert not any(node.runs and node.ledger.totals for node in cell.nodes.values()), "it went too late for this test"
         await asyncio.sleep(20)
@@ -134,14 +134,14 @@ def test_who_comes_back_with_the_old_data_is_a_stranger() -> None:
     async def scenario(cell: Cell) -> None:
         await began(cell)
         await cell.stop()
-        kept = host_of(cell, 1).platter.root.entries
-        host_of(cell, 1).platter.root.entries = {}
+        kept = host_of(cell, 1).device.root.entries
+        host_of(cell, 1).device.root.entries = {}
         host_of(cell, 2).wipe()
         await recover(cell, 3)
         cell.start()
         await writes(cell)
         await cell.stop(1)
-        host_of(cell, 1).platter.root.entries = kept
+        host_of(cell, 1).device.root.entries = kept
         cell.start(1)
         await until(lambda: bool(cell.nodes[1].fatal))
         assert "belongs to another cell" in str(cell.nodes[1].fatal[0])

@@ -10,22 +10,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import ConfigError, DamageError, InternalError, NotReadyError
-from loggos.base.events import Event, LockGone
+from loggos.base.events import Event, LockReleased
 from loggos.base.ids import Index, NodeId, Slot, Stamps
-from loggos.base.steps import all_steps
-from loggos.node.batch import LAPSING, LAPSING_LEVEL, encode_batch, encode_lapsing, encode_run
+from loggos.base.steps import run_steps
+from loggos.node.batch import EXPIRING, EXPIRING_LEVEL, encode_batch, encode_expiring, encode_run
 from loggos.node.levels import NEWEST_LEVEL, OLDEST_LEVEL
-from loggos.node.registry import SNAPSHOT_HEAD, Registry
+from loggos.node.registry import SNAPSHOT_HEAD, StateMachineRegistry
 from tests.node.kit import ECHO, LEDGER, Booked, Echo, Ledger, Watcher
 
 ME, OTHER = NodeId(1), NodeId(2)
 
 
-def registry(mine: Callable[[NodeId, int], bool] = lambda origin, epoch: origin == ME) -> tuple[Registry, Watcher, Watcher]:
-    made = Registry([Ledger(), Echo()], mine)
+def registry(mine: Callable[[NodeId, int], bool] = lambda origin, epoch: origin == ME) -> tuple[StateMachineRegistry, Watcher, Watcher]:
+    made = StateMachineRegistry([Ledger(), Echo()], mine)
     one, two = Watcher(), Watcher()
-    made.follow(LEDGER, one)
-    made.follow(ECHO, two)
+    made.subscribe(LEDGER, one)
+    made.subscribe(ECHO, two)
     return made, one, two
 
 
@@ -90,7 +90,7 @@ def test_several_followers_of_one_machine_are_each_told_all() -> None:
     made, one, _ = registry()
     another = Watcher()
     another.answers = False
-    made.follow(LEDGER, another)
+    made.subscribe(LEDGER, another)
     made.apply(Slot(1), batch((LEDGER, ME, b"a=1"), (LEDGER, OTHER, b"b=1")))
     assert (
         one.events
@@ -103,7 +103,7 @@ def test_several_followers_of_one_machine_are_each_told_all() -> None:
     ), "one of them wants replies"
     assert one.asked == another.asked == [b"a=1"]
     third = Watcher()
-    made.follow(LEDGER, third)
+    made.subscribe(LEDGER, third)
     made.restore(list(made.snapshot()))
     assert [each.events[-1] for each in (one, another, third)] == [("restored",)] * 3
 
@@ -117,15 +117,15 @@ class Hearer(Echo):
     heard_by_all: list[tuple[int, int, Event]]
     takes = True
 
-    def hear(self, index: Index, stamps: Any, event: Event) -> bool:
+    def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
         self.heard_by_all.append((self.ID, index, event))
         return self.takes
 
 
-def hearers(*machines: int, **attributes: Any) -> tuple[Registry, list[tuple[int, int, Event]]]:
+def hearers(*machines: int, **attributes: Any) -> tuple[StateMachineRegistry, list[tuple[int, int, Event]]]:
     heard: list[tuple[int, int, Event]] = []
     made = [type("Hearer", (Hearer,), {"ID": machine, "heard_by_all": heard, **attributes})() for machine in machines]
-    return Registry([*made, Ledger()], lambda origin, epoch: False), heard
+    return StateMachineRegistry([*made, Ledger()], lambda origin, epoch: False), heard
 
 
 def test_events_are_heard_at_the_index_of_their_command_in_the_order_of_machines_before_followers() -> None:
@@ -140,7 +140,7 @@ def test_events_are_heard_at_the_index_of_their_command_in_the_order_of_machines
             told.append(command)
 
     for machine in (LEDGER, 9):
-        made.follow(machine, Follower())
+        made.subscribe(machine, Follower())
     made.apply(Slot(1), batch((LEDGER, ME, b"a=1;b=2"), (9, ME, b"c=1"), (LEDGER, ME, b"a=1")))
     first, second = Booked([1, 2]), Booked([2])
     assert heard == [(3, 2, first), (9, 2, first), (12, 2, first), (3, 4, second), (9, 4, second), (12, 4, second)]
@@ -155,7 +155,7 @@ def test_followers_are_not_told_of_events_that_changed_nothing() -> None:
         def heard(self, index: Index, event: Event) -> None:
             told.append(event)
 
-    made.follow(9, Follower())
+    made.subscribe(9, Follower())
     made.apply(Slot(1), batch((LEDGER, ME, b"a=1")))
     assert heard and not told
 
@@ -168,14 +168,14 @@ def test_events_are_made_only_where_another_machine_hears_them() -> None:
     class Alone(Silent):
         HEARS = (Booked,)
 
-    for machines in ([Silent()], [Silent(), type("Other", (Echo,), {"HEARS": (LockGone,)})()], [Alone()]):
-        Registry(machines, lambda origin, epoch: False).apply(Slot(1), batch((LEDGER, ME, b"a=1")))
+    for machines in ([Silent()], [Silent(), type("Other", (Echo,), {"HEARS": (LockReleased,)})()], [Alone()]):
+        StateMachineRegistry(machines, lambda origin, epoch: False).apply(Slot(1), batch((LEDGER, ME, b"a=1")))
 
 
 # --- machines that came with a feature level --------------------------------------------------------------------------------
 
 
-class TwoLevels(Registry):
+class TwoLevels(StateMachineRegistry):
     levels = range(OLDEST_LEVEL, OLDEST_LEVEL + 2)
 
 
@@ -186,31 +186,31 @@ def later() -> Any:
 def test_a_machine_is_shut_and_hears_nothing_until_its_level_is_in_force() -> None:
     machine = later()
     made = TwoLevels([Ledger(), machine], lambda origin, epoch: False)
-    assert made.open == {LEDGER} and made.shut == {ECHO: OLDEST_LEVEL + 1}
+    assert made.active == {LEDGER} and made.inactive == {ECHO: OLDEST_LEVEL + 1}
     made.apply(Slot(1), batch((LEDGER, ME, b"a=1"), stamps=Stamps(1, 1, OLDEST_LEVEL)))
-    assert not machine.heard_by_all and made.shut
+    assert not machine.heard_by_all and made.inactive
     with pytest.raises(NotReadyError, match="machine 8 came with feature level 4, and level 3 is in force"):
-        made.refuse_early(ECHO)
+        made.check_active(ECHO)
     with pytest.raises(NotReadyError, match="a command with an end came with feature level 4"):
-        made.refuse_early(LEDGER, 1000)
-    older = Registry([Ledger()], lambda origin, epoch: False)
+        made.check_active(LEDGER, 1000)
+    older = StateMachineRegistry([Ledger()], lambda origin, epoch: False)
     older.restore(list(made.snapshot()))
     assert (older.full_digest(), older.rolling_digest) == (made.full_digest(), made.rolling_digest)
     made.apply(Slot(2), batch((LEDGER, ME, b"a=1"), stamps=Stamps(1, 1, OLDEST_LEVEL + 1)))
-    assert machine.heard_by_all == [(ECHO, 2, Booked([2]))] and made.open == {LEDGER, ECHO} and not made.shut
+    assert machine.heard_by_all == [(ECHO, 2, Booked([2]))] and made.active == {LEDGER, ECHO} and not made.inactive
     again = TwoLevels([Ledger(), later()], lambda origin, epoch: False)
     again.restore(list(made.snapshot()))
-    assert again.open == {LEDGER, ECHO}, "a snapshot brings its level"
+    assert again.active == {LEDGER, ECHO}, "a snapshot brings its level"
 
 
 @given(st.booleans())
 def test_a_machine_that_holds_nothing_is_in_no_digest_and_no_snapshot(in_steps: bool) -> None:
     """Whatever releases have it or not."""
-    with_it, without = (Registry(machines, lambda origin, epoch: False) for machines in ([Ledger(), Echo()], [Ledger()]))
+    with_it, without = (StateMachineRegistry(machines, lambda origin, epoch: False) for machines in ([Ledger(), Echo()], [Ledger()]))
     digests = []
     for made in (with_it, without):
         run_all(made, [[b"a=1", b"b=2"]])
-        digests.append(all_steps(made.digesting()) if in_steps else made.full_digest())
+        digests.append(run_steps(made.digest_steps()) if in_steps else made.full_digest())
     assert digests[0] == digests[1] and list(with_it.snapshot()) == list(without.snapshot())
     run_all(with_it, [[b"c=3"]])
     with_it.apply(Slot(3), batch((ECHO, ME, b"x=1")))
@@ -225,13 +225,13 @@ def test_a_machine_that_holds_nothing_is_in_no_digest_and_no_snapshot(in_steps: 
 def test_a_command_does_nothing_once_the_cells_clock_has_passed_its_end() -> None:
     """Its node is told; other commands, indices and digests are as if nobody had sent it."""
     made, one, _ = registry()
-    until_5 = encode_lapsing(LEDGER, 5, b"a=1")
+    until_5 = encode_expiring(LEDGER, 5, b"a=1")
     for slot, cell_ms in enumerate((4, 5, 6), 1):
-        made.apply(Slot(slot), batch((LAPSING, ME, until_5), (LAPSING, OTHER, until_5), stamps=Stamps(1, cell_ms, LAPSING_LEVEL)))
+        made.apply(Slot(slot), batch((EXPIRING, ME, until_5), (EXPIRING, OTHER, until_5), stamps=Stamps(1, cell_ms, EXPIRING_LEVEL)))
     assert made.index == 4 and one.commands == [b"a=1"] * 4 and one.lapses == [b"a=1"]
     assert [event[5] is not None for event in one.of("applied")] == [True, False] * 2
     with pytest.raises(InternalError, match="machine 0, unknown here"):
-        registry()[0].apply(Slot(1), batch((LAPSING, ME, until_5), stamps=Stamps(1, 1, LAPSING_LEVEL - 1)))
+        registry()[0].apply(Slot(1), batch((EXPIRING, ME, until_5), stamps=Stamps(1, 1, EXPIRING_LEVEL - 1)))
 
 
 # --- digests -----------------------------------------------------------------------------------------------------------------
@@ -240,7 +240,7 @@ commands = st.lists(st.sampled_from([b"a=1", b"a=-1", b"b=2;c=3", b"zz=9"]), max
 batches = st.lists(st.one_of(st.just(None), commands), min_size=1, max_size=8)
 
 
-def run_all(made: Registry, slots: list[list[bytes] | None]) -> Registry:
+def run_all(made: StateMachineRegistry, slots: list[list[bytes] | None]) -> StateMachineRegistry:
     for slot, entry in enumerate(slots, made.slot + 1):
         made.apply(Slot(slot), b"" if entry is None else batch(*[(LEDGER, ME, command) for command in entry]))
     return made
@@ -249,7 +249,7 @@ def run_all(made: Registry, slots: list[list[bytes] | None]) -> Registry:
 @given(batches)
 def test_equal_logs_give_equal_digests_whoever_waits_for_outcomes(slots: list[list[bytes] | None]) -> None:
     one = run_all(registry()[0], slots)
-    two = run_all(Registry([Ledger(), Echo()], lambda origin, epoch: False), slots)
+    two = run_all(StateMachineRegistry([Ledger(), Echo()], lambda origin, epoch: False), slots)
     assert (one.rolling_digest, one.full_digest(), one.index) == (two.rolling_digest, two.full_digest(), two.index)
 
 
@@ -266,8 +266,8 @@ def test_another_result_gives_another_digest() -> None:
         def change_of(self, amount: int) -> int:
             return -1
 
-    one = run_all(Registry([Ledger()], lambda origin, epoch: False), [[b"a=1"]])
-    two = run_all(Registry([Refusing()], lambda origin, epoch: False), [[b"a=1"]])
+    one = run_all(StateMachineRegistry([Ledger()], lambda origin, epoch: False), [[b"a=1"]])
+    two = run_all(StateMachineRegistry([Refusing()], lambda origin, epoch: False), [[b"a=1"]])
     assert one.rolling_digest != two.rolling_digest
 
 
@@ -284,7 +284,7 @@ def test_another_mark_and_another_index_give_another_digest() -> None:
     def digest(codes: list[int], marks: list[int]) -> int:
         machine = Marked()
         machine.codes, machine.marks = codes, marks
-        made = run_all(Registry([machine], lambda origin, epoch: False), [[b"a=1"]])
+        made = run_all(StateMachineRegistry([machine], lambda origin, epoch: False), [[b"a=1"]])
         return made.rolling_digest
 
     plain = digest([0], [0])
@@ -296,7 +296,7 @@ def test_another_mark_and_another_index_give_another_digest() -> None:
 @given(batches)
 def test_the_digest_in_steps_is_of_the_state_at_the_first_one(slots: list[list[bytes] | None]) -> None:
     made = run_all(registry()[0], slots)
-    expected, steps = made.full_digest(), made.digesting()
+    expected, steps = made.full_digest(), made.digest_steps()
     next(steps)
     run_all(made, [[b"later=5"]])
     while True:
@@ -372,13 +372,13 @@ def test_nobody_walks_over_a_state_that_is_given_up() -> None:
     source.apply(Slot(1), batch((LEDGER, ME, b"a=1")))
     made, _, _ = registry()
     made.apply(Slot(1), batch((LEDGER, ME, b"b=1")))
-    steps = made.restoring(source.snapshot(), forget=True)
+    steps = made.restore_steps(source.snapshot(), discard_first=True)
     next(steps)
-    assert made.is_whole and all_steps(made.digesting()) == made.full_digest()
+    assert made.has_state and run_steps(made.digest_steps()) == made.full_digest()
     next(steps)
-    assert not made.is_whole and all_steps(made.digesting()) is None and made.restores == 1
-    all_steps(steps)()
-    assert made.is_whole and made.full_digest() == source.full_digest()
+    assert not made.has_state and run_steps(made.digest_steps()) is None and made.restores == 1
+    run_steps(steps)()
+    assert made.has_state and made.full_digest() == source.full_digest()
 
 
 def test_a_snapshot_is_installed_in_steps_beside_the_present_state() -> None:
@@ -389,7 +389,7 @@ def test_a_snapshot_is_installed_in_steps_beside_the_present_state() -> None:
         source.apply(Slot(slot), batch((LEDGER, ME, b"a=%d" % slot), (ECHO, ME, b"a=%d" % slot)))
     chunks = list(source.snapshot())
     made, watcher, _ = registry()
-    steps, paused = made.restoring(chunks), 0
+    steps, paused = made.restore_steps(chunks), 0
     while True:
         try:
             next(steps)

@@ -15,11 +15,11 @@ import pytest
 from loggos.base.errors import ConfigError, OverloadedError
 from loggos.base.ids import Index, NodeId
 from loggos.base.limits import BARRIER_TIMEOUT_MS, REMOTE_BARRIERS_MAX
-from loggos.base.ports import Urgency
-from loggos.host.world import HostWorld
+from loggos.base.ports import Priority
+from loggos.host.world import HostEnvironment
 from loggos.node.batch import encode_run
 from loggos.node.remote import codec
-from loggos.node.remote.codec import PROPOSE, PROTOCOL, Open, Type, Wanted
+from loggos.node.remote.codec import PROPOSE, PROTOCOL, OpenRequest, RemoteFrameType, Subscription
 from loggos.node.remote.server import LogServer
 from loggos.node.wire import frame
 from tests.node.kit import ECHO, LEDGER, Booked, Cell, Echo, Ledger, connect, in_simulation, on_host, until
@@ -55,7 +55,7 @@ def test_a_broken_connection_interrupts_then_restores() -> None:
                 log.propose(LEDGER, b"b=1")
             log.read_barrier(answers.append)
             log._flush()
-            connection_of(node.server).cut_off("a test")
+            connection_of(node.server).disconnect("a test")
 
         await cell.site.on(1, propose_and_break)
         await until(lambda: log.leader == 0)
@@ -79,7 +79,7 @@ def test_what_was_not_sent_when_the_connection_broke_is_sent_on_the_next() -> No
         await one_node(cell)
         node = cell.nodes[1]
         log, copy, watcher = await connect(node)
-        await cell.site.on(1, lambda: connection_of(node.server).cut_off("a test"))
+        await cell.site.on(1, lambda: connection_of(node.server).disconnect("a test"))
         await until(lambda: not log.synced)
         await cell.site.on(1, lambda: log.propose(LEDGER, b"a=1"))
         answers: list[Index | None] = []
@@ -98,7 +98,7 @@ def test_a_process_outlives_its_cell(tmp_path: Path) -> None:
         cell.serves = [LEDGER]
         cell.start()
         await cell.until_led()
-        node, own = cell.nodes[1], HostWorld(tmp_path / "other")
+        node, own = cell.nodes[1], HostEnvironment(tmp_path / "other")
         node.world, cells_world = own, node.world
         log, copy, _ = await connect(node)
         node.world = cells_world
@@ -172,7 +172,7 @@ def test_what_is_applied_while_the_state_travels_comes_after_it() -> None:
             await cell.site.on(1, lambda at=names: first.propose(LEDGER, b";".join(name + b"=1" for name in at)))
             await until(lambda at=part: first.index == 40 * (at + 1))
         task = asyncio.ensure_future(connect(node))
-        await until(lambda: len(node.server.following) == 2)  # type: ignore[union-attr]
+        await until(lambda: len(node.server.subscribers) == 2)  # type: ignore[union-attr]
         for _ in range(20):
             await cell.site.on(1, lambda: first.propose(LEDGER, b"during=1"))
             await asyncio.sleep(0.001)
@@ -219,7 +219,7 @@ def test_the_nodes_own_snapshot_goes_first() -> None:
         await cell.site.on(1, lambda: first.propose(LEDGER, b";".join(b"%d=1" % number for number in range(200))))
         await until(lambda: first.index == 200)
         before = len(node.logged("snapshot"))
-        node.ledger.disturb = node.replica.keeper.maker.begin
+        node.ledger.disturb = node.replica.snapshots.creator.begin
         log, copy, _ = await connect(node)
         assert node.ledger.walks[0] < 20, "the process's walk was ended"
         assert node.ledger.walks[1:] == [200, 200], "the node's own, then the process's anew"
@@ -241,7 +241,7 @@ def test_a_machine_that_listens_hears_the_others_over_the_socket() -> None:
         await cell.site.on(1, lambda: ledger_log.propose(LEDGER, b"a=1;b=2"))
         await cell.site.on(1, lambda: echo_log.propose(ECHO, b"c=3"))
         await until(lambda: echo_log.index == 3)
-        assert copy.heard == node.machines[1].heard and [event for _, event in copy.heard] == [Booked([1, 2])]
+        assert copy.on_event == node.machines[1].on_event and [event for _, event in copy.on_event] == [Booked([1, 2])]
         assert copy.totals == {"c": 3}
 
     in_simulation(scenario, voters=1)
@@ -342,10 +342,10 @@ def test_what_the_log_cannot_take_yet_waits_in_the_cell() -> None:
         commands = [b"a=%d" % number + b"." * 1000 for number in range(1, 31)]
         server = cell.nodes[1].server
         assert server is not None
-        platter = cell.site.hosts[1].platter  # type: ignore[attr-defined]
+        platter = cell.site.hosts[1].device  # type: ignore[attr-defined]
         platter.hang()
         await cell.site.on(1, lambda: [log.propose(LEDGER, command) for command in commands])
-        await until(lambda: len(server.held[Urgency.METADATA]) == 28)
+        await until(lambda: len(server.held[Priority.METADATA]) == 28)
         platter.unhang()
         await until(lambda: copy.totals.get("a") == sum(range(1, 31)))
         assert watcher.commands == commands and all(event[5] for event in watcher.of("applied"))
@@ -364,10 +364,10 @@ def test_what_was_given_up_is_nobodys_any_more() -> None:
         log, copy, watcher = await connect(node)
         server = node.server
         assert server is not None
-        platter = cell.site.hosts[1].platter  # type: ignore[attr-defined]
+        platter = cell.site.hosts[1].device  # type: ignore[attr-defined]
         platter.hang()
         await cell.site.on(1, lambda: [log.propose(LEDGER, b"a=1" + b"." * 1000) for _ in range(30)])
-        await until(lambda: len(server.held[Urgency.METADATA]) == 28)
+        await until(lambda: len(server.held[Priority.METADATA]) == 28)
         await cell.site.on(1, server.restored)
         await until(lambda: len(watcher.of("restored")) == 2)
         assert watcher.events[-2:] == [("interrupted",), ("restored",)]
@@ -423,13 +423,13 @@ def test_news_of_a_lost_lead_that_waits_for_the_state_ends_what_was_judged_befor
             connection = connection_of(node.server)
             server._begin(connection)
             server.leader_changed(False)
-            connection.post(frame(Type.LEADER, codec.LEADER.pack(2, False, 0)))
+            connection.post(frame(RemoteFrameType.LEADER, codec.LEADER.pack(2, False, 0)))
 
         await cell.site.on(1, lose_lead_under_a_sync)
         await until(lambda: len(watcher.of("interrupted")) or not log.synced)
         assert log.leader == 1, "it has not heard"
         await cell.site.on(1, lambda: log.propose(LEDGER, b"judged=1"))
-        await cell.site.on(1, lambda: connection_of(node.server).post(frame(Type.END)))
+        await cell.site.on(1, lambda: connection_of(node.server).post(frame(RemoteFrameType.END)))
         await until(lambda: log.leader == 2)
         await cell.site.on(1, lambda: log.propose(LEDGER, b"after=1"))
         await until(lambda: node.ledger.totals.get("after"))
@@ -454,12 +454,12 @@ class Raw(asyncio.Protocol):
 
 def opened(**changes: Any) -> bytes:
     machine = changes.pop("machine", LEDGER)
-    machines = changes.pop("machines", (Wanted(machine, True, True, changes.pop("hears", ())),))
+    machines = changes.pop("machines", (Subscription(machine, True, True, changes.pop("hears", ())),))
     fields = {"protocol": PROTOCOL, "cell": "kit", "name": "raw", "machines": machines, "seen": 0, **changes}
-    return b"".join(frame(Type.OPEN, msgspec.json.encode(Open(**fields))))
+    return b"".join(frame(RemoteFrameType.OPEN, msgspec.json.encode(OpenRequest(**fields))))
 
 
-def said(kind: Type, *parts: bytes) -> bytes:
+def said(kind: RemoteFrameType, *parts: bytes) -> bytes:
     return b"".join(frame(kind, *parts))
 
 
@@ -468,31 +468,31 @@ HOSTILE = {
     "garbage": (b"GET / HTTP/1.1\r\n\r\n", b"frame"),
     "a wrong checksum": (b"\0\0\0\x06\0\0\0\0\x01x", b"checksum"),
     "a frame over the limit": (struct.pack(">IIB", 1 << 30, 0, 1), b"limit"),
-    "no opening": (said(Type.PROPOSE, PROPOSE.pack(1, 1), RUN), b"does not begin"),
-    "no JSON": (said(Type.OPEN, b"{"), b"greeting"),
+    "no opening": (said(RemoteFrameType.PROPOSE, PROPOSE.pack(1, 1), RUN), b"does not begin"),
+    "no JSON": (said(RemoteFrameType.OPEN, b"{"), b"greeting"),
     "another version": (opened(protocol=9), b"log protocol 9"),
     "another cell": (opened(cell="other"), b"of cell 'other'"),
     "an unknown machine": (opened(machine=99), b"machine 99"),
     "a second opening": (opened() + opened(), b"sent OPEN"),
-    "a frame of the cell": (opened() + said(Type.END), b"sent END"),
-    "half a run": (opened() + said(Type.PROPOSE, PROPOSE.pack(0, 1), RUN[:-1]), b"no run"),
+    "a frame of the cell": (opened() + said(RemoteFrameType.END), b"sent END"),
+    "half a run": (opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), RUN[:-1]), b"no run"),
     "a run of another machine": (
-        opened() + said(Type.PROPOSE, PROPOSE.pack(0, 1), encode_run(LEDGER + 1, NodeId(0), 0, b"a=1")),
+        opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), encode_run(LEDGER + 1, NodeId(0), 0, b"a=1")),
         b"no run",
     ),
-    "an epoch to come": (opened() + said(Type.PROPOSE, PROPOSE.pack(7, 1), RUN), b"epoch 7"),
-    "an urgency that nobody knows": (opened() + said(Type.PROPOSE, PROPOSE.pack(0, 9), RUN), b"urgency 9"),
-    "half an epoch": (opened() + said(Type.PROPOSE, b"\0"), b"ends inside"),
-    "a note to nobody": (opened() + said(Type.TELL), b"nobody"),
-    "a note for another machine": (opened() + said(Type.TELL, b"\x01\x63hello"), b"machine 99"),
+    "an epoch to come": (opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(7, 1), RUN), b"epoch 7"),
+    "an urgency that nobody knows": (opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 9), RUN), b"urgency 9"),
+    "half an epoch": (opened() + said(RemoteFrameType.PROPOSE, b"\0"), b"ends inside"),
+    "a note to nobody": (opened() + said(RemoteFrameType.SEND_TO_PEER), b"nobody"),
+    "a note for another machine": (opened() + said(RemoteFrameType.SEND_TO_PEER, b"\x01\x63hello"), b"machine 99"),
     "no machine": (opened(machines=()), b"no machine"),
     "an event that this machine does not hear": (opened(hears=("LockGone(path: bytes)",)), b"LockGone"),
     "barriers without end": (
-        opened() + b"".join(said(Type.BARRIER, struct.pack(">I", n)) for n in range(REMOTE_BARRIERS_MAX + 1)),
+        opened() + b"".join(said(RemoteFrameType.BARRIER, struct.pack(">I", n)) for n in range(REMOTE_BARRIERS_MAX + 1)),
         b"read barriers",
     ),
     "more than its credit": (
-        opened() + said(Type.PROPOSE, PROPOSE.pack(0, 1), *[encode_run(LEDGER, NodeId(0), 0, b"a=1" + b"." * 900)] * 2),
+        opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), *[encode_run(LEDGER, NodeId(0), 0, b"a=1" + b"." * 900)] * 2),
         b"credit",
     ),
 }
@@ -548,9 +548,9 @@ def test_commands_of_an_earlier_epoch_are_given_up() -> None:
             assert node.world is not None
             transport, _ = await node.world.network.connect_local("log.sock", lambda: raw)
             transport.write(opened())
-            await until(lambda: said(Type.END) in raw.received)
-            transport.write(said(Type.PROPOSE, PROPOSE.pack(0, 1), RUN))
-            transport.write(said(Type.PROPOSE, PROPOSE.pack(1, 1), encode_run(LEDGER, NodeId(0), 0, b"b=1")))
+            await until(lambda: said(RemoteFrameType.END) in raw.received)
+            transport.write(said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), RUN))
+            transport.write(said(RemoteFrameType.PROPOSE, PROPOSE.pack(1, 1), encode_run(LEDGER, NodeId(0), 0, b"b=1")))
 
         await cell.site.on(1, speak)
         await until(lambda: node.ledger.totals)

@@ -10,12 +10,12 @@ from loggos.base.errors import InternalError, PeerError
 from loggos.base.ids import Index, Stamps
 from loggos.node.levels import NEWEST_LEVEL
 from loggos.node.remote import codec
-from loggos.node.remote.codec import Item, ItemKind, decode_batch, encode_batch_head, encode_item
-from loggos.node.remote.mirror import MachineMirror
+from loggos.node.remote.codec import BatchItem, ItemKind, decode_batch, encode_batch_head, encode_item
+from loggos.node.remote.mirror import StateMachineMirror
 from tests.node.kit import Echo
 
 items = st.builds(
-    Item,
+    BatchItem,
     st.sampled_from(ItemKind),
     st.integers(0, 2**32 - 1),
     st.integers(0, 255),
@@ -28,7 +28,7 @@ items = st.builds(
 
 
 @given(st.lists(items, max_size=5), st.integers(0, 2**62), st.booleans())
-def test_a_batch_comes_back(sent: list[Item], clock: int, is_done: bool) -> None:
+def test_a_batch_comes_back(sent: list[BatchItem], clock: int, is_done: bool) -> None:
     body = encode_batch_head(Stamps(clock, clock + 1, NEWEST_LEVEL), Index(9), is_done) + b"".join(
         bytes(part) for item in sent for part in encode_item(item)
     )
@@ -51,5 +51,5 @@ def test_an_event_that_cannot_be_read_ends_the_copy(event: bytes) -> None:
     """Else it would differ from the cell's in silence."""
     copy = Echo()
     with pytest.raises(InternalError, match="machine 8 heard an event at index 5 that this process cannot read"):
-        MachineMirror(copy).hear(Index(5), Stamps(1, 1, NEWEST_LEVEL), event)
+        StateMachineMirror(copy).handle_event(Index(5), Stamps(1, 1, NEWEST_LEVEL), event)
     assert copy.heard == []

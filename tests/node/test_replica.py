@@ -14,7 +14,7 @@ from loggos.base.limits import DISK_ANSWER_TIMEOUT_MS, DISK_HANG_STOP_MS
 from loggos.consensus.types import Role
 from loggos.node.batch import encode_run
 from loggos.node.digests import DIGEST_EVERY
-from loggos.node.wire import EPOCH, Type
+from loggos.node.wire import EPOCH, FrameType
 from loggos.sim.world import SimHost
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, SimSite, Watcher, in_simulation, on_host, until
 
@@ -29,7 +29,7 @@ def watched(cell: Cell) -> dict[int, Watcher]:
 
     def attach(node: CellNode) -> None:
         watchers[node.number] = Watcher(node.replica)
-        node.replica.follow(LEDGER, watchers[node.number])
+        node.replica.subscribe(LEDGER, watchers[node.number])
 
     cell.attach = attach
     return watchers
@@ -40,7 +40,7 @@ def test_a_leader_whose_disk_hangs_steps_down_and_the_others_go_on() -> None:
         cell.start()
         leader = await cell.until_led()
         loop = asyncio.get_running_loop()
-        host_of(cell, leader).platter.hang()
+        host_of(cell, leader).device.hang()
         await cell.propose(leader.number, b"a=1")
         began = loop.time()
         await until(lambda: leader.replica.status.role is not Role.LEADER)
@@ -52,7 +52,7 @@ def test_a_leader_whose_disk_hangs_steps_down_and_the_others_go_on() -> None:
         await until(lambda: all(node.ledger.totals.get("b") == 1 for node in others))
         await asyncio.sleep(5)
         assert leader.replica.status.role is not Role.LEADER and leader.runs
-        host_of(cell, leader).platter.unhang()
+        host_of(cell, leader).device.unhang()
         await cell.until_equal()
 
     in_simulation(scenario)
@@ -62,7 +62,7 @@ def test_a_node_whose_disk_never_answers_stops() -> None:
     async def scenario(cell: Cell) -> None:
         cell.start()
         leader = await cell.until_led()
-        host_of(cell, leader).platter.hang()
+        host_of(cell, leader).device.hang()
         await cell.propose(leader.number, b"a=1")
         await asyncio.sleep(DISK_HANG_STOP_MS / 1000 - 1)
         assert not leader.fatal
@@ -79,7 +79,7 @@ def test_on_a_full_disk_writes_wait_and_go_on_after(copies: bool) -> None:
         leader = await cell.until_led()
         hosts = [host_of(cell, node) for node in cell.running()]
         for host in hosts:
-            host.platter.faults.quota_bytes, host.platter.copies = 0, copies
+            host.device.faults.quota_bytes, host.device.is_copy_on_write = 0, copies
         commands = [b"%d=1" % number + b"." * 4000 for number in range(40)]
         await cell.propose(leader.number, *commands)
         await asyncio.sleep(3)
@@ -89,7 +89,7 @@ def test_on_a_full_disk_writes_wait_and_go_on_after(copies: bool) -> None:
         assert copies or any(node.logged("disk full") or node.logged("no snapshot") for node in cell.nodes.values())
         assert not copies or all(node.replica.persister.waits_for_space for node in cell.nodes.values())
         for host in hosts:
-            host.platter.faults.calm()
+            host.device.faults.reset()
         leader = await cell.until_led()
         await cell.propose(leader.number, b"after=1")
         await until(lambda: all(node.ledger.totals.get("after") == 1 for node in cell.running()))
@@ -187,7 +187,7 @@ def test_agreement_is_noticed() -> None:
         cell.start()
         leader = await cell.until_led()
         await to_the_next_comparison(cell, leader.number)
-        await until(lambda: all(node.replica.agreement.rolling.agreed_slot >= DIGEST_EVERY for node in cell.nodes.values()))
+        await until(lambda: all(node.replica.consistency.rolling.agreed_slot >= DIGEST_EVERY for node in cell.nodes.values()))
 
     in_simulation(scenario)
 
@@ -238,7 +238,7 @@ def test_commands_that_only_look_like_runs_are_refused_by_a_leader() -> None:
         slot = leader.replica.registry.slot
         for runs in (b"x", encode_run(LEDGER, sender, 0, b"a=1")[:-1], encode_run(99, sender, 0, b"a=1")):
             body = EPOCH.pack(epoch) + runs
-            await cell.site.on(leader.number, lambda b=body: leader.replica.peer_frame(sender, Incarnation(1), Type.FORWARD, b))
+            await cell.site.on(leader.number, lambda b=body: leader.replica.peer_frame(sender, Incarnation(1), FrameType.FORWARD, b))
         await asyncio.sleep(1)
         assert leader.replica.registry.slot == slot and not leader.fatal
 
@@ -268,11 +268,11 @@ def test_what_waited_for_the_disk_is_proposed_in_the_turn_after_its_relief() -> 
         leader = await cell.until_led()
         await cell.until_equal()
         replica = leader.replica
-        replica.disk_pressed(True)
+        replica.on_backpressure(True)
         await cell.propose(leader.number, b"a=1")
         await asyncio.sleep(1)
         assert replica.outbox.queue and not replica.engine.in_flight()
-        await cell.site.on(leader.number, lambda: replica.disk_pressed(False))
+        await cell.site.on(leader.number, lambda: replica.on_backpressure(False))
         await asyncio.sleep(0)
         assert not replica.outbox.queue and replica.engine.in_flight() == 1
         await until(lambda: leader.ledger.totals == {"a": 1})

@@ -13,11 +13,11 @@ import pytest
 
 from loggos.base.errors import InternalError
 from loggos.base.ids import Index, SessionId, Slot
-from loggos.base.steps import fed_steps
-from loggos.coordination.machine import CoordinationMachine
+from loggos.base.steps import run_steps_on_chunks
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.sessions import Session
 from loggos.node import restart
-from loggos.node.registry import Registry
+from loggos.node.registry import StateMachineRegistry
 from loggos.storage.snapshots import SnapshotReader, SnapshotStore
 from tests.node.kit import Cell, in_simulation, until
 from tests.storage.memory_disk import MemoryDisk
@@ -26,15 +26,15 @@ ZNODES = 10_000
 VALUE = b"." * 100
 
 
-def registry() -> Registry:
-    return Registry([CoordinationMachine()], lambda origin, epoch: False)
+def registry() -> StateMachineRegistry:
+    return StateMachineRegistry([CoordinationStateMachine()], lambda origin, epoch: False)
 
 
-def planted(children: int = 1_000, sessions: int = 0) -> Registry:
+def planted(children: int = 1_000, sessions: int = 0) -> StateMachineRegistry:
     """So many znodes below each parent, and sessions with one ephemeral each."""
     made = registry()
-    machine = made.machines[CoordinationMachine.ID]
-    assert isinstance(machine, CoordinationMachine)
+    machine = made.machines[CoordinationStateMachine.ID]
+    assert isinstance(machine, CoordinationStateMachine)
     for number in range(ZNODES):
         parent = b"/%d" % (number // children)
         if number % children == 0:
@@ -50,7 +50,7 @@ def planted(children: int = 1_000, sessions: int = 0) -> Registry:
     return made
 
 
-async def stored(state: Registry) -> SnapshotReader:
+async def stored(state: StateMachineRegistry) -> SnapshotReader:
     store = await SnapshotStore.open(MemoryDisk())
     writer = await store.begin(Slot(1))
     for chunk in state.snapshot():
@@ -88,7 +88,7 @@ def test_a_state_that_is_replaced_goes_before_the_next_one_comes() -> None:
         await asyncio.sleep(0)
 
     async def install() -> None:
-        (await fed_steps(lambda chunks: kept.restoring(chunks, forget=True), reader.chunks(), pause))()
+        (await run_steps_on_chunks(lambda chunks: kept.restore_steps(chunks, discard_first=True), reader.chunks(), pause))()
 
     def twice() -> None:
         asyncio.run(install())
@@ -106,7 +106,7 @@ def test_steps_that_take_two_chunks_without_a_pause_are_refused() -> None:
         return next(chunks) + next(chunks)
 
     async def main() -> None:
-        await fed_steps(greedy, (await stored(planted())).chunks(), lambda: asyncio.sleep(0))
+        await run_steps_on_chunks(greedy, (await stored(planted())).chunks(), lambda: asyncio.sleep(0))
 
     with pytest.raises(InternalError, match="a second chunk"):
         asyncio.run(main())

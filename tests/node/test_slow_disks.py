@@ -8,7 +8,7 @@ import pytest
 
 from loggos.base.ids import Index
 from loggos.consensus.types import Role
-from loggos.node.running import RunningTime
+from loggos.node.running import PauseAwareClock
 from tests.node.kit import Cell, CellNode, SimSite, Watcher, in_simulation, until
 from tests.node.test_replica import host_of, watched
 
@@ -19,7 +19,7 @@ def slow(cell: Cell, seconds: float, *numbers: int) -> None:
     """Every synced write of these nodes (default: all) takes so much longer."""
     assert isinstance(cell.site, SimSite)
     for number in numbers or cell.nodes:
-        cell.site.hosts[number].platter.faults.sync_s = seconds
+        cell.site.hosts[number].device.faults.sync_s = seconds
 
 
 async def write(cell: Cell, node: CellNode, count: int, patience_s: float) -> None:
@@ -127,7 +127,7 @@ def test_values_of_a_megabyte_change_no_leader() -> None:
         leader = await cell.until_led()
         ballot, before = leader.replica.status.ballot, interruptions(watchers)
         for node in cell.running():
-            host_of(cell, node).platter.faults.bytes_per_s = 5e6
+            host_of(cell, node).device.faults.bytes_per_s = 5e6
         for _ in range(5):
             for node in cell.running():
                 await cell.propose(node.number, *[b"a=1" + b"." * 900_000] * 4)
@@ -182,10 +182,10 @@ def test_running_time_counts_a_standstill_as_a_moment() -> None:
             return 7
 
     clock = Clock()
-    running = RunningTime(clock)
+    running = PauseAwareClock(clock)
     seen = []
     for step_s in (0.01, 0.09, 30.0, 0.01):
         clock.now_s += step_s
-        running.look()
+        running.advance()
         seen.append(round(running.monotonic(), 3))
     assert seen == [5.01, 5.1, 5.2, 5.21] and running.wall_ms() == 7

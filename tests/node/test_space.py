@@ -11,7 +11,7 @@ import pytest
 from loggos.base.ids import NodeId
 from loggos.base.ports import Disk
 from loggos.host.world import HostClock
-from loggos.node.space import SpaceWatch
+from loggos.node.space import DiskSpaceMonitor
 
 
 class Owner:
@@ -22,12 +22,12 @@ class Owner:
     def space_changed(self, is_low: bool, free_bytes: int) -> None:
         self.told.set()
 
-    def finds_no_room(self) -> bool:
+    def last_write_found_no_space(self) -> bool:
         return self._finds_no_room
 
-    def make_room(self) -> None: ...
+    def reclaim_space(self) -> None: ...
 
-    def yield_lead(self) -> None: ...
+    def yield_leadership(self) -> None: ...
 
 
 class Volume:
@@ -49,11 +49,11 @@ class Volume:
 def test_what_there_is_too_little_of(free_bytes: int, finds_no_room: bool, told: str) -> None:
     async def program() -> None:
         owner = Owner(finds_no_room)
-        watch = SpaceWatch(cast(Disk, Volume(free_bytes)), owner, HostClock(), 64 << 20, NodeId(1), votes=True)
+        watch = DiskSpaceMonitor(cast(Disk, Volume(free_bytes)), owner, HostClock(), 64 << 20, NodeId(1), votes=True)
         looking = asyncio.ensure_future(watch.run())
         await owner.told.wait()
         looking.cancel()
-        assert watch.is_cell_full()
+        assert watch.is_cluster_full()
         assert re.search(told, watch.shortage)
 
     asyncio.run(program())

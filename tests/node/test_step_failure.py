@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
 from loggos.base.ids import Incarnation, NodeId
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import Accept
-from loggos.node.member import MemberParts
-from loggos.sim.world import SimWorld
+from loggos.node.member import MemberComponents
+from loggos.sim.world import SimEnvironment
 
 
 class Broken(Paxos):
@@ -30,8 +30,8 @@ class Broken(Paxos):
 def test_a_broken_invariant_stops_the_node_and_no_other() -> None:
     found: list[NodeId] = []
     engine = type("BrokenOnce", (Broken,), {"found": found})
-    with SimWorld(5) as world:
-        cluster = SimCluster(world, 3, Parts(member=MemberParts(engine=engine)), LogRecorder(world.loop.time))
+    with SimEnvironment(5) as world:
+        cluster = SimCluster(world, 3, Components(member=MemberComponents(engine=engine)), LogRecorder(world.loop.time))
 
         async def scenario() -> None:
             for host in cluster.hosts:

@@ -22,7 +22,7 @@ class Clocked(Watcher):
         super().leader_changed(leader, is_self)
         assert self.log is not None
         if is_self:
-            self.began_at.append(self.log.cell_ms)
+            self.began_at.append(self.log.cluster_ms)
 
 
 def clocked(cell: Cell) -> dict[int, Clocked]:
@@ -30,7 +30,7 @@ def clocked(cell: Cell) -> dict[int, Clocked]:
 
     def attach(node: CellNode) -> None:
         watchers[node.number] = Clocked(node.replica)
-        node.replica.follow(LEDGER, watchers[node.number])
+        node.replica.subscribe(LEDGER, watchers[node.number])
 
     cell.attach = attach
     return watchers
@@ -137,7 +137,7 @@ def test_what_a_leader_queued_is_not_forwarded_to_the_next_one() -> None:
         await until(lambda: all(node.ledger.totals for node in cell.running()))
         hosts = site_of(cell).hosts.values()
         for host in hosts:
-            host.platter.hang()
+            host.device.hang()
         await cell.propose(other.number, b"a=1")
         while not leader.replica.engine.in_flight():  # noqa: ASYNC110 - simulated time, finer than `until`
             await asyncio.sleep(EARLY_SLOT_MS / 10_000)
@@ -145,7 +145,7 @@ def test_what_a_leader_queued_is_not_forwarded_to_the_next_one() -> None:
         assert leader.replica.outbox.queue and not leader.replica.outbox.has_sent
         leader.replica.resign("the test says so")
         for host in hosts:
-            host.platter.unhang()
+            host.device.unhang()
         await until(lambda: watchers[leader.number].of("interrupted"))
         await cell.until_equal()
         assert all("judged" not in node.ledger.totals for node in cell.running())

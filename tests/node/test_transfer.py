@@ -13,12 +13,12 @@ from loggos.base.errors import PeerError
 from loggos.base.ids import Incarnation, NodeId
 from loggos.base.limits import SNAPSHOT_TRANSFER_STALL_MS
 from loggos.base.steps import Steps
-from loggos.node.registry import SNAPSHOT_HEAD, Registry
+from loggos.node.registry import SNAPSHOT_HEAD, StateMachineRegistry
 from loggos.node.replica import Replica
-from loggos.node.snapshots.keeper import SnapshotKeeper
+from loggos.node.snapshots.keeper import SnapshotManager
 from loggos.node.snapshots.meta import decode_meta
 from loggos.node.snapshots.receiving import SnapshotReceiver
-from loggos.node.wire import CHUNK, SLOT, Type
+from loggos.node.wire import CHUNK, SLOT, FrameType
 from loggos.storage.journal import Journal
 from loggos.storage.snapshots import SnapshotStore
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, SimSite, Watcher, in_simulation, until
@@ -53,15 +53,15 @@ async def caught_up(cell: Cell, number: int) -> None:
     assert len(set(digests)) == 1, digests
 
 
-class SlowRegistry(Registry):
+class SlowRegistry(StateMachineRegistry):
     """Installs a snapshot for longer than a transfer may stand still: a large state."""
 
-    def restoring(self, chunks: Iterable[bytes], *, forget: bool = False) -> Steps:
+    def restore_steps(self, chunks: Iterable[bytes], *, discard_first: bool = False) -> Steps:
         loop = asyncio.get_running_loop()
         until_s = loop.time() + 2 * SNAPSHOT_TRANSFER_STALL_MS / 1000
         while loop.time() < until_s:
             yield
-        return (yield from super().restoring(chunks, forget=forget))
+        return (yield from super().restore_steps(chunks, discard_first=discard_first))
 
 
 class SlowReceiver(SnapshotReceiver):
@@ -69,13 +69,13 @@ class SlowReceiver(SnapshotReceiver):
         await asyncio.sleep(0.01)
 
 
-class SlowKeeper(SnapshotKeeper):
+class SlowKeeper(SnapshotManager):
     def make_receiver(self, replica: Replica, store: SnapshotStore) -> SnapshotReceiver:
         return SlowReceiver(replica, store)
 
 
 class SlowInstaller(Replica):
-    def make_keeper(self, journal: Journal, snapshots: SnapshotStore, journal_bytes: int) -> SnapshotKeeper:
+    def make_snapshot_manager(self, journal: Journal, snapshots: SnapshotStore, journal_bytes: int) -> SnapshotManager:
         return SlowKeeper(self, journal, snapshots, journal_bytes)
 
 
@@ -152,7 +152,7 @@ def slow_disk(cell: Cell, number: int) -> None:
     """So slow that a transfer can be caught in the middle."""
     site = cell.site
     assert isinstance(site, SimSite)
-    site.hosts[number].platter.faults.latency_s = 0.02
+    site.hosts[number].device.faults.latency_s = 0.02
 
 
 async def in_the_middle(cell: Cell, away: int) -> CellNode:
@@ -160,8 +160,8 @@ async def in_the_middle(cell: Cell, away: int) -> CellNode:
     slow_disk(cell, away)
     cell.start(away)
     receiver = cell.nodes[away]
-    await until(lambda: receiver.runs and receiver.replica.keeper.receiver.arrival is not None)
-    arrival = receiver.replica.keeper.receiver.arrival
+    await until(lambda: receiver.runs and receiver.replica.snapshots.receiver.incoming is not None)
+    arrival = receiver.replica.snapshots.receiver.incoming
     assert arrival is not None
     return cell.nodes[arrival.sender]
 
@@ -170,7 +170,7 @@ def calm(cell: Cell) -> None:
     site = cell.site
     assert isinstance(site, SimSite)
     for host in site.hosts.values():
-        host.platter.faults.calm()
+        host.device.faults.reset()
 
 
 Disturbance = Callable[[Cell, CellNode, int], Coroutine[None, None, None]]
@@ -210,7 +210,7 @@ async def disk_is_full_for_a_while(cell: Cell, sender: CellNode, away: int) -> N
     site = cell.site
     assert isinstance(site, SimSite)
     host = site.hosts[away]
-    host.platter.faults.quota_bytes = 0
+    host.device.faults.quota_bytes = 0
     await asyncio.sleep(5)
     node = cell.nodes[away]
     assert node.logged("snapshot not stored") or node.logged("disk full") or node.logged("no snapshot")
@@ -236,7 +236,7 @@ def test_a_transfer_that_breaks_is_made_again(disturb: Disturbance) -> None:
 def _names(cell: Cell, number: int) -> list[str]:
     site = cell.site
     assert isinstance(site, SimSite)
-    directory = site.hosts[number].platter.directory("snapshots")
+    directory = site.hosts[number].device.directory("snapshots")
     return sorted(directory.entries) if directory is not None else []
 
 
@@ -252,7 +252,7 @@ def test_two_snapshots_are_kept_and_the_journal_from_the_older_one() -> None:
         await cell.stop(leader.number)
         site = cell.site
         assert isinstance(site, SimSite)
-        site.hosts[leader.number].platter.rot_at(f"snapshots/{names[-1]}", 100)
+        site.hosts[leader.number].device.rot_at(f"snapshots/{names[-1]}", 100)
         cell.start(leader.number)
         await caught_up(cell, leader.number)
 
@@ -277,12 +277,12 @@ def test_a_snapshot_says_of_itself_where_the_state_in_it_stood_not_where_the_log
         await cell.until_equal()
         slow_disk(cell, maker.number)
         began = maker.replica.registry.slot
-        making = await cell.site.on(maker.number, maker.replica.keeper.maker.begin)
+        making = await cell.site.on(maker.number, maker.replica.snapshots.creator.begin)
         while not making.done():
             await write(cell, leader.number, 1)
         assert maker.replica.registry.slot > began + 1, "the log went on meanwhile"
         calm(cell)
-        reader = await cell.site.on(maker.number, maker.replica.keeper.maker._store.latest)
+        reader = await cell.site.on(maker.number, maker.replica.snapshots.creator._store.latest)
         meta = decode_meta(reader.meta)
 
         async def head() -> bytes:
@@ -320,7 +320,7 @@ def test_what_a_node_waits_for_is_unknown_when_a_snapshot_takes_its_place() -> N
 
         def attach(node: CellNode) -> None:
             watchers[node.number] = Watcher(node.replica)
-            node.replica.follow(LEDGER, watchers[node.number])
+            node.replica.subscribe(LEDGER, watchers[node.number])
 
         cell.attach = attach
         leader, away = await with_a_laggard(cell)
@@ -332,11 +332,11 @@ def test_what_a_node_waits_for_is_unknown_when_a_snapshot_takes_its_place() -> N
         assert node.replica.outbox.has_sent
         site = cell.site
         assert isinstance(site, SimSite)
-        site.hosts[away].platter.hang()
+        site.hosts[away].device.hang()
         await asyncio.sleep(SNAPSHOT_TRANSFER_STALL_MS / 1000 + 1)  # the sender gives up
         leader.replica.tail.unpin(NodeId(away))  # as if more were written than is kept for anyone
         await write(cell, leader.number, 80)
-        site.hosts[away].platter.unhang()
+        site.hosts[away].device.unhang()
         calm(cell)
         await caught_up(cell, away)
         assert b"lost=1" not in watcher.commands, "it lies before the snapshot"
@@ -360,9 +360,9 @@ def test_a_snapshot_without_a_sound_meta_is_never_stored(meta: bytes) -> None:
 
         def feed() -> None:
             for kind, body in (
-                (Type.SNAPSHOT_BEGIN, SLOT.pack(9999) + meta),
-                (Type.SNAPSHOT_CHUNK, CHUNK.pack(9999, 0) + b"x"),
-                (Type.SNAPSHOT_END, CHUNK.pack(9999, 1)),
+                (FrameType.SNAPSHOT_BEGIN, SLOT.pack(9999) + meta),
+                (FrameType.SNAPSHOT_CHUNK, CHUNK.pack(9999, 0) + b"x"),
+                (FrameType.SNAPSHOT_END, CHUNK.pack(9999, 1)),
             ):
                 with contextlib.suppress(PeerError):
                     leader.replica.peer_frame(sender, Incarnation(1), kind, body)
@@ -374,9 +374,9 @@ def test_a_snapshot_without_a_sound_meta_is_never_stored(meta: bytes) -> None:
     in_simulation(scenario)
 
 
-@pytest.mark.parametrize("kind", [Type.SNAPSHOT_BEGIN, Type.SNAPSHOT_CHUNK, Type.SNAPSHOT_END, Type.SNAPSHOT_ACK, Type.DIGEST])
+@pytest.mark.parametrize("kind", [FrameType.SNAPSHOT_BEGIN, FrameType.SNAPSHOT_CHUNK, FrameType.SNAPSHOT_END, FrameType.SNAPSHOT_ACK, FrameType.DIGEST])
 @pytest.mark.parametrize("body", [b"", b"\0" * 7, b"\xff" * 12, b"\0" * 40])
-def test_frames_of_a_transfer_that_make_no_sense_harm_nobody(kind: Type, body: bytes) -> None:
+def test_frames_of_a_transfer_that_make_no_sense_harm_nobody(kind: FrameType, body: bytes) -> None:
     async def scenario(cell: Cell) -> None:
         cell.start()
         leader = await cell.until_led()

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import PeerError
 from loggos.base.limits import PEER_FRAME_BYTES_MAX
-from loggos.node.wire import HEAD, FrameReader, Hello, Standing, Type, decode_hello, encode_hello, frame
+from loggos.node.wire import HEAD, FrameReader, Hello, BootstrapState, FrameType, decode_hello, encode_hello, frame
 
-frames = st.lists(st.tuples(st.sampled_from(list(Type)), st.binary(max_size=60)), max_size=8)
+frames = st.lists(st.tuples(st.sampled_from(list(FrameType)), st.binary(max_size=60)), max_size=8)
 
 
-def joined(sent: list[tuple[Type, bytes]]) -> bytes:
+def joined(sent: list[tuple[FrameType, bytes]]) -> bytes:
     return b"".join(bytes(part) for kind, body in sent for part in frame(kind, body))
 
 
@@ -28,12 +28,12 @@ class Read:
     """A reader and what it gave."""
 
     def __init__(self) -> None:
-        self.frames: list[tuple[Type, bytes]] = []
+        self.frames: list[tuple[FrameType, bytes]] = []
         self.reader = FrameReader(lambda kind, body: self.frames.append((kind, body)))
 
 
 @given(frames, st.lists(st.integers(0, 10_000), max_size=20))
-def test_frames_come_back_however_they_are_cut(sent: list[tuple[Type, bytes]], cuts: list[int]) -> None:
+def test_frames_come_back_however_they_are_cut(sent: list[tuple[FrameType, bytes]], cuts: list[int]) -> None:
     read = Read()
     for piece in pieces(joined(sent), cuts):
         read.reader.feed(piece)
@@ -42,13 +42,13 @@ def test_frames_come_back_however_they_are_cut(sent: list[tuple[Type, bytes]], c
 
 
 @given(frames, st.integers(1, 40))
-def test_half_a_frame_is_waited_for(sent: list[tuple[Type, bytes]], missing: int) -> None:
+def test_half_a_frame_is_waited_for(sent: list[tuple[FrameType, bytes]], missing: int) -> None:
     read = Read()
-    last = joined([(Type.NOTE, b"x" * 40)])
+    last = joined([(FrameType.PEER_MESSAGE, b"x" * 40)])
     read.reader.feed(joined(sent) + last[:-missing])
     assert read.frames == sent
     read.reader.feed(last[-missing:])
-    assert read.frames == [*sent, (Type.NOTE, b"x" * 40)]
+    assert read.frames == [*sent, (FrameType.PEER_MESSAGE, b"x" * 40)]
 
 
 @given(st.binary(max_size=200), st.lists(st.integers(0, 10_000), max_size=10))
@@ -63,7 +63,7 @@ def test_any_bytes_in_any_pieces_give_frames_or_a_peer_error(data: bytes, cuts: 
 
 
 @given(frames.filter(bool), st.data())
-def test_one_flipped_bit_never_gives_another_frame(sent: list[tuple[Type, bytes]], data: st.DataObject) -> None:
+def test_one_flipped_bit_never_gives_another_frame(sent: list[tuple[FrameType, bytes]], data: st.DataObject) -> None:
     good = joined(sent)
     bit = data.draw(st.integers(0, len(good) * 8 - 1))
     bad = bytearray(good)
@@ -79,11 +79,11 @@ def test_one_flipped_bit_never_gives_another_frame(sent: list[tuple[Type, bytes]
 @pytest.mark.parametrize("size", [0, 4, PEER_FRAME_BYTES_MAX + 1, 0xFFFFFFFF])
 def test_an_impossible_length_is_refused_before_it_is_held(size: int) -> None:
     with pytest.raises(PeerError, match="peer frame of"):
-        Read().reader.feed(HEAD.pack(size, 0, Type.NOTE))
+        Read().reader.feed(HEAD.pack(size, 0, FrameType.PEER_MESSAGE))
 
 
 def test_an_unknown_type_is_refused() -> None:
-    good = joined([(Type.NOTE, b"x")])
+    good = joined([(FrameType.PEER_MESSAGE, b"x")])
     from crc32c import crc32c
 
     crc = crc32c(b"x", crc32c(bytes((200,))))
@@ -93,7 +93,7 @@ def test_an_unknown_type_is_refused() -> None:
 
 def test_a_large_frame_in_small_pieces_is_joined_once() -> None:
     """Linear: the reader looks at its pieces when they are whole, not at every feed."""
-    data = joined([(Type.SNAPSHOT_CHUNK, bytes(4 << 20))])
+    data = joined([(FrameType.SNAPSHOT_CHUNK, bytes(4 << 20))])
     read = Read()
     joins = 0
     for start in range(0, len(data), 4096):
@@ -101,14 +101,14 @@ def test_a_large_frame_in_small_pieces_is_joined_once() -> None:
         read.reader.feed(data[start : start + 4096])
         if len(read.reader._pieces) <= before:
             joins += 1
-    assert read.frames == [(Type.SNAPSHOT_CHUNK, bytes(4 << 20))]
+    assert read.frames == [(FrameType.SNAPSHOT_CHUNK, bytes(4 << 20))]
     assert joins <= 3
 
 
 def test_memory_is_bounded_by_one_frame() -> None:
     read = Read()
     piece = bytes(1 << 20)
-    read.reader.feed(HEAD.pack(PEER_FRAME_BYTES_MAX, 0, Type.NOTE))
+    read.reader.feed(HEAD.pack(PEER_FRAME_BYTES_MAX, 0, FrameType.PEER_MESSAGE))
     with pytest.raises(PeerError, match="checksum"):
         for _ in range(20):
             read.reader.feed(piece)
@@ -116,7 +116,7 @@ def test_memory_is_bounded_by_one_frame() -> None:
 
 
 def test_hello() -> None:
-    hello = Hello(1, "orders", 2, 7, Standing.VIRGIN, [1, 2, 3], 9, "127.0.0.1:2181", (3, 5))
+    hello = Hello(1, "orders", 2, 7, BootstrapState.FRESH, [1, 2, 3], 9, "127.0.0.1:2181", (3, 5))
     assert decode_hello(encode_hello(hello)) == hello
     assert hello.known_levels == range(3, 6)
     old = decode_hello(b'{"protocol":1,"cell":"c","node":2,"incarnation":7,"standing":1,"voters":[1],"founding":9}')

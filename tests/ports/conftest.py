@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from tests.ports.worlds import KINDS, HostSite, SimSite, Site
 
 
 @pytest.fixture(params=KINDS)
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
     if request.param == "sim":
-        with SimWorld(7) as world:
+        with SimEnvironment(7) as world:
             yield SimSite(world)
     else:
         yield HostSite(tmp_path / "data", "uvloop" in request.param, "separate" not in request.param)

@@ -7,12 +7,12 @@ import asyncio
 import pytest
 
 from loggos.base.errors import StorageError
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from tests.ports.worlds import Site
 
 
 def test_what_is_written_is_read(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         file = await world.disk.open("log", create=True)
         await file.write_sync(0, [b"one", bytearray(b"two"), memoryview(b"three")])
         assert await file.read(0, 100) == b"onetwothree"
@@ -27,7 +27,7 @@ def test_what_is_written_is_read(site: Site) -> None:
 
 
 def test_a_gap_reads_as_zeros(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         file = await world.disk.open("log", create=True)
         await file.write(4, [b"x"])
         await file.sync()
@@ -37,7 +37,7 @@ def test_a_gap_reads_as_zeros(site: Site) -> None:
 
 
 def test_writes_start_at_once_and_in_call_order(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         file = await world.disk.open("log", create=True)
         pending = [file.write_sync(0, [b"%03d" % number]) for number in range(200)]
         await pending[-1]
@@ -48,7 +48,7 @@ def test_writes_start_at_once_and_in_call_order(site: Site) -> None:
 
 
 def test_a_write_of_very_many_chunks(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         file = await world.disk.open("log", create=True)
         await file.write_sync(10, [b"%05d" % number for number in range(3000)])
         assert await file.read(10, 15000) == b"".join(b"%05d" % number for number in range(3000))
@@ -57,7 +57,7 @@ def test_a_write_of_very_many_chunks(site: Site) -> None:
 
 
 def test_create_refuses_what_exists_and_open_what_does_not(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         with pytest.raises(FileNotFoundError):
             await world.disk.open("log")
         await (await world.disk.open("log", create=True)).close()
@@ -71,7 +71,7 @@ def test_create_refuses_what_exists_and_open_what_does_not(site: Site) -> None:
 
 
 def test_directories(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         disk = world.disk
         assert await disk.list("") == []
         assert await disk.list("absent") == []
@@ -93,7 +93,7 @@ def test_directories(site: Site) -> None:
 
 
 def test_rename_replaces_and_remove_removes(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         disk = world.disk
         for name in ("old", "new"):
             file = await disk.open(name, create=True)
@@ -113,7 +113,7 @@ def test_rename_replaces_and_remove_removes(site: Site) -> None:
 
 @pytest.mark.parametrize("path", ["../secret", "a/../b", "/absolute", "a//b"])
 def test_no_path_leads_outside(site: Site, path: str) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         with pytest.raises(StorageError, match="no path inside"):
             await world.disk.open(path, create=True)
 
@@ -121,14 +121,14 @@ def test_no_path_leads_outside(site: Site, path: str) -> None:
 
 
 def test_the_next_process_finds_what_was_written(site: Site) -> None:
-    async def first(world: World) -> None:
+    async def first(world: Environment) -> None:
         await world.disk.make_directory("journal")
         file = await world.disk.open("journal/1", create=True)
         await file.write_sync(0, [b"kept"])
         await world.disk.sync_dir("journal")
         await world.disk.sync_dir("")
 
-    async def second(world: World) -> bytes:
+    async def second(world: Environment) -> bytes:
         return await (await world.disk.open("journal/1")).read(0, 100)
 
     site.run(first)
@@ -136,7 +136,7 @@ def test_the_next_process_finds_what_was_written(site: Site) -> None:
 
 
 def test_after_a_failed_sync_a_file_refuses_for_good(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         broken = await world.disk.open("broken", create=True)
         site.break_syncs()
         with pytest.raises(StorageError, match="broken"):
@@ -154,7 +154,7 @@ def test_after_a_failed_sync_a_file_refuses_for_good(site: Site) -> None:
 
 
 def test_all_that_shared_a_failed_sync_fail(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         file = await world.disk.open("broken", create=True)
         site.break_syncs()
         results = await asyncio.gather(*[file.write_sync(i, [b"x"]) for i in range(5)], return_exceptions=True)
@@ -164,7 +164,7 @@ def test_all_that_shared_a_failed_sync_fail(site: Site) -> None:
 
 
 def test_free_space_is_known(site: Site) -> None:
-    async def program(world: World) -> tuple[int, int]:
+    async def program(world: Environment) -> tuple[int, int]:
         return await world.disk.free_bytes(), await world.disk.volume_bytes()
 
     free_bytes, volume_bytes = site.run(program)
@@ -172,17 +172,17 @@ def test_free_space_is_known(site: Site) -> None:
 
 
 def test_bulk_data_that_goes_past_the_cache_is_read_in_every_way(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         file, size = await world.disk.open("bulk", create=True), 1 << 19
-        file.is_read = False
+        file.keep_cached = False
         parts = [bytes([number]) * size for number in range(4)]
         await asyncio.gather(*[file.write_sync(number * size, [part[:7], part[7:]]) for number, part in enumerate(parts[:3])])
-        behind_head = world.disk.place(7 + size)[7:]
+        behind_head = world.disk.allocate_buffer(7 + size)[7:]
         behind_head[:] = parts[3]
         await file.write_sync(3 * size, [behind_head])
         whole = b"".join(parts)
         for start, count in ((0, 2 * size), (size - 1, 3), (3 * size, 2 * size)):
-            assert await file.read_once(start, count) == await file.read(start, count) == whole[start : start + count]
+            assert await file.read_uncached(start, count) == await file.read(start, count) == whole[start : start + count]
             assert file.read_cached(start, count) in (None, whole[start : start + count])
         assert file.read_cached(4 * size - 1, 2) is None
         await file.close()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from tests.ports.test_network import Recorder
 from tests.ports.worlds import HostSite, Site
 
@@ -20,7 +20,7 @@ def path(site: Site, tmp_path: Path) -> str:
 
 
 def test_bytes_go_both_ways(site: Site, path: str) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         await world.network.listen_local(path, lambda: Recorder(echo=True))
         client = Recorder()
         _, protocol = await world.network.connect_local(path, lambda: client)
@@ -37,7 +37,7 @@ def test_a_path_may_be_long(site: Site, tmp_path: Path) -> None:
 
 
 def test_nobody_serves(site: Site, path: str) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         with pytest.raises(OSError):
             await world.network.connect_local(path, Recorder)
         server = await world.network.listen_local(path, Recorder)
@@ -50,7 +50,7 @@ def test_nobody_serves(site: Site, path: str) -> None:
 
 
 def test_a_living_server_is_not_replaced(site: Site, path: str) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         first = Recorder()
         await world.network.listen_local(path, lambda: first)
         with pytest.raises(OSError, match="already serves"):
@@ -64,7 +64,7 @@ def test_a_living_server_is_not_replaced(site: Site, path: str) -> None:
 
 
 def test_the_next_process_takes_the_place_of_a_dead_one(site: Site, path: str) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         await world.network.listen_local(path, lambda: Recorder(echo=True))
         client = Recorder()
         await world.network.connect_local(path, lambda: client)
@@ -83,7 +83,7 @@ def test_the_next_process_takes_the_place_of_a_dead_one(site: Site, path: str) -
 
 
 def test_only_this_user_may_connect(site: Site, path: str) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         await world.network.listen_local(path, Recorder)
         if isinstance(site, HostSite):
             assert os.stat(path).st_mode & 0o777 == 0o600

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from tests.ports.worlds import Site
 
 
@@ -61,7 +61,7 @@ class Recorder(asyncio.Protocol):
             await self.changed.wait()
 
 
-async def pair(world: World, server: Recorder, client: Recorder | None = None) -> Recorder:
+async def pair(world: Environment, server: Recorder, client: Recorder | None = None) -> Recorder:
     """A connection to `server`, once both ends know of it."""
     client = client or Recorder()
     listening = await world.network.listen("127.0.0.1", 0, lambda: server)
@@ -73,7 +73,7 @@ async def pair(world: World, server: Recorder, client: Recorder | None = None) -
 
 
 def test_bytes_go_both_ways_in_order(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         client = await pair(world, Recorder(echo=True))
         sent = b"".join(b"%d," % number for number in range(5000))
         for start in range(0, len(sent), 77):
@@ -87,7 +87,7 @@ def test_bytes_go_both_ways_in_order(site: Site) -> None:
 
 
 def test_what_is_written_may_change_afterwards(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         client = await pair(world, Recorder(echo=True))
         data = bytearray(b"before")
         client.transport.write(data)
@@ -99,7 +99,7 @@ def test_what_is_written_may_change_afterwards(site: Site) -> None:
 
 
 def test_close_sends_what_is_buffered_then_ends(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         server = Recorder()
         client = await pair(world, server)
         client.transport.write(b"x" * 1_000_000)
@@ -124,7 +124,7 @@ def test_half_close(site: Site) -> None:
             self.transport.close()
             return True
 
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         client = await pair(world, Answering())
         client.transport.write(b"question")
         client.transport.write_eof()
@@ -135,7 +135,7 @@ def test_half_close(site: Site) -> None:
 
 
 def test_abort_breaks_the_other_side(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         server = Recorder()
         client = await pair(world, server)
         client.transport.abort()
@@ -147,7 +147,7 @@ def test_abort_breaks_the_other_side(site: Site) -> None:
 
 
 def test_a_reader_that_does_not_read_slows_the_writer(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         server = Recorder()
         client = await pair(world, server)
         await asyncio.sleep(0.01)  # uvloop starts to read after connection_made, whatever that said
@@ -187,7 +187,7 @@ def test_a_buffered_protocol(site: Site) -> None:
         def connection_lost(self, exc: Exception | None) -> None:
             self.lost.set()
 
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         server = Buffered()
         listening = await world.network.listen("127.0.0.1", 0, lambda: server)
         transport, _ = await world.network.connect("127.0.0.1", listening.port, Recorder)
@@ -200,7 +200,7 @@ def test_a_buffered_protocol(site: Site) -> None:
 
 
 def test_a_taken_port_and_a_closed_port(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         listening = await world.network.listen("127.0.0.1", 0, Recorder)
         with pytest.raises(OSError, match="in use"):
             await world.network.listen("127.0.0.1", listening.port, Recorder)
@@ -215,7 +215,7 @@ def test_a_taken_port_and_a_closed_port(site: Site) -> None:
 
 
 def test_streams_work(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             while line := await reader.readline():
                 writer.write(line.upper())
@@ -236,7 +236,7 @@ def test_streams_work(site: Site) -> None:
 
 
 def test_clocks_go_forward(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         monotonic, wall = world.clock.monotonic(), world.clock.wall_ms()
         await asyncio.sleep(0.05)
         assert 0.045 < world.clock.monotonic() - monotonic < 60
@@ -247,7 +247,7 @@ def test_clocks_go_forward(site: Site) -> None:
 
 
 def test_timers_of_one_host_run_in_order(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         ran: list[int] = []
         now = world.loop.time()
         for number in (3, 1, 2):
@@ -259,7 +259,7 @@ def test_timers_of_one_host_run_in_order(site: Site) -> None:
 
 
 def test_entropy(site: Site) -> None:
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         assert len(world.entropy.token(16)) == 16
         assert world.entropy.token(16) != world.entropy.token(16)
         assert {world.entropy.below(3) for _ in range(200)} == {0, 1, 2}
@@ -271,7 +271,7 @@ def test_a_callback_that_raises_is_reported(site: Site) -> None:
     def raises() -> None:
         raise ValueError("as planned")
 
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         world.loop.call_later(0.01, raises)
         await asyncio.sleep(0.1)
 
@@ -287,13 +287,13 @@ def test_a_task_that_dies_is_reported(site: Site) -> None:
         await asyncio.sleep(0.01)
         raise ValueError("as planned")
 
-    async def program(world: World) -> None:
+    async def program(world: Environment) -> None:
         world.spawner.spawn(dying(), "victim")
         cancelled = world.spawner.spawn(asyncio.sleep(10), "cancelled")
         cancelled.cancel()
         await asyncio.sleep(0.005)
 
-    async def waits(world: World) -> None:
+    async def waits(world: Environment) -> None:
         await program(world)
         await asyncio.sleep(0.1)
 

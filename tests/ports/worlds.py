@@ -11,13 +11,13 @@ from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
-from loggos.base.ports import Buffer, World
+from loggos.base.ports import Buffer, Environment
 from loggos.host.disk import SystemCalls
 from loggos.host.loop import run as run_loop
-from loggos.host.world import HostWorld
-from loggos.sim.world import SimWorld
+from loggos.host.world import HostEnvironment
+from loggos.sim.world import SimEnvironment
 
-Program = Callable[[World], Coroutine[Any, Any, Any]]
+Program = Callable[[Environment], Coroutine[Any, Any, Any]]
 KINDS = ("sim", "asyncio", "uvloop", "uvloop, separate calls")
 
 
@@ -35,7 +35,7 @@ class BreakableCalls(SystemCalls):
     """Syncs that can be made to fail. `may_join`: where the system can, a write and its sync are one call."""
 
     def __init__(self, may_join: bool = True) -> None:
-        self.can_join = SystemCalls.can_join and may_join
+        self.has_write_sync = SystemCalls.has_write_sync and may_join
         self.is_broken = False
 
     def sync(self, descriptor: int) -> None:
@@ -62,7 +62,7 @@ class HostSite:
 
     def run(self, program: Program) -> Any:
         async def main() -> Any:
-            world = HostWorld(self.directory, lambda name, error: self.failures.append((name, error)), self._calls)
+            world = HostEnvironment(self.directory, lambda name, error: self.failures.append((name, error)), self._calls)
             try:
                 async with asyncio.timeout(60):
                     return await program(world)
@@ -73,7 +73,7 @@ class HostSite:
 
 
 class SimSite:
-    def __init__(self, world: SimWorld) -> None:
+    def __init__(self, world: SimEnvironment) -> None:
         self.world = world
         self.host = world.host("one")
 
@@ -82,12 +82,12 @@ class SimSite:
         return [(failure.task, failure.error) for failure in self.world.failures]
 
     def break_syncs(self) -> None:
-        self.host.platter.faults.sync_error = 1.0
+        self.host.device.faults.sync_error = 1.0
 
     def run(self, program: Program) -> Any:
         results: list[Any] = []
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             results.append(await program(ports))
 
         async def scenario() -> None:

@@ -3,8 +3,8 @@
 from typing import get_args
 
 from loggos.base.events import Event, signatures
-from loggos.jobs.ledger.entries import Entry
-from loggos.node.members.notes import Note
+from loggos.jobs.ledger.entries import LedgerEntry
+from loggos.node.members.notes import MemberMessage
 
 
 def tags(union):
@@ -12,11 +12,11 @@ def tags(union):
 
 
 def test_messages_of_registrations_keep_their_tags():
-    assert tags(Note) >= {"Touch", "Confirmation", "Measured"}
+    assert tags(MemberMessage) >= {"Touch", "Confirmation", "Measured"}
 
 
 def test_ledger_entries_keep_their_tags():
-    assert tags(Entry) >= {"Claimed", "Planned", "Began", "Committed", "Failed", "Lost", "Became"}
+    assert tags(LedgerEntry) >= {"Claimed", "Planned", "Began", "Committed", "Failed", "Lost", "Became"}
 
 
 def test_events_keep_their_signatures():

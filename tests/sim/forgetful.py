@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from loggos.app.build import Parts
-from loggos.coordination.machine import CoordinationMachine
+from loggos.app.build import Components
+from loggos.coordination.machine import CoordinationStateMachine
 
 
-class ForgetfulMachine(CoordinationMachine):
+class ForgetfulMachine(CoordinationStateMachine):
     """All nodes forget alike, so their states are equal: only what clients see tells."""
 
     def _do_delete(self, run: Any, path: bytes, version: int) -> bytes:
         return b""
 
 
-PARTS = Parts(machine=ForgetfulMachine)
+PARTS = Components(machine=ForgetfulMachine)

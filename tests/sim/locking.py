@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 import aiozk
 import aiozk.exc
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.ports import World
-from loggos.sim.world import SimHost, SimWorld
+from loggos.base.ports import Environment
+from loggos.sim.world import SimHost, SimEnvironment
 
 ROUNDS = 6
 WORKERS = 3
@@ -47,7 +47,7 @@ class Locker:
     def __init__(self, servers: str, name: str, played: Played) -> None:
         self.servers, self.name, self.played = servers, name, played
 
-    async def main(self, ports: World) -> None:
+    async def main(self, ports: Environment) -> None:
         done = 0
         while done < ROUNDS:
             zookeeper = aiozk.ZKClient(self.servers, session_timeout=SESSION_S)
@@ -65,7 +65,7 @@ class Locker:
         with suppress(aiozk.exc.NodeExists):
             await zookeeper.create(COUNTER, b"0")
 
-    async def round(self, ports: World, zookeeper: aiozk.ZKClient) -> None:
+    async def round(self, ports: Environment, zookeeper: aiozk.ZKClient) -> None:
         """Take the lock, hold it for a while, raise the counter, give it back."""
         lock = zookeeper.recipes.Lock(LOCK)
         await lock.acquire(timeout=ACQUIRE_S)
@@ -86,12 +86,12 @@ def play(seed: int) -> Played:
     """One run."""
     logging.getLogger("aiozk").setLevel(logging.CRITICAL)
     played = Played()
-    with SimWorld(seed, adopt=["aiozk"]) as world:
-        cluster = SimCluster(world, 3, Parts(), LogRecorder(world.loop.time))
+    with SimEnvironment(seed, adopt=["aiozk"]) as world:
+        cluster = SimCluster(world, 3, Components(), LogRecorder(world.loop.time))
         servers = ",".join(f"{host}:{port}" for host, port in cluster.addresses)
         hosts = [world.host(f"aiozk{number}") for number in range(1, WORKERS + 1)]
         world.run(_scenario(world, cluster, hosts, servers, played), limit_s=600)
-        cluster.judge_stops()
+        cluster.classify_stops()
     tree = next(iter(cluster.nodes.values())).machine.tree.nodes
     played.value = int(tree[COUNTER.encode()].data)
     played.left = [path.decode() for path in tree if path.startswith(LOCK.encode() + b"/")]
@@ -100,7 +100,7 @@ def play(seed: int) -> Played:
     return played
 
 
-async def _scenario(world: SimWorld, cluster: SimCluster, hosts: list[SimHost], servers: str, played: Played) -> None:
+async def _scenario(world: SimEnvironment, cluster: SimCluster, hosts: list[SimHost], servers: str, played: Played) -> None:
     for host in cluster.hosts:
         cluster.start(host)
     await _until(cluster.converged)

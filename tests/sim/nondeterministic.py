@@ -6,11 +6,11 @@ import asyncio
 import os
 from typing import Any
 
-from loggos.app.build import Parts
-from loggos.coordination.zookeeper.server import ZooKeeperDoor
+from loggos.app.build import Components
+from loggos.coordination.zookeeper.server import ZooKeeperServer
 
 
-class AskingDoor(ZooKeeperDoor):
+class AskingDoor(ZooKeeperServer):
     """Lets the process it runs in decide how long it takes to open."""
 
     async def listen(self, *arguments: Any, **options: Any) -> Any:
@@ -18,4 +18,4 @@ class AskingDoor(ZooKeeperDoor):
         return await super().listen(*arguments, **options)
 
 
-PARTS = Parts(door=AskingDoor)
+PARTS = Components(listener=AskingDoor)

@@ -10,10 +10,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
 from loggos.client.holding.contenders import READ
 from loggos.client.holding.held import AsyncHeld
@@ -23,7 +23,7 @@ from loggos.client.recipes.lock import AsyncLock
 from loggos.client.recipes.queue import AsyncQueue, QueueEmpty
 from loggos.client.recipes.semaphore import AsyncSemaphore
 from loggos.sim.nemesis import Nemesis, make_schedule
-from loggos.sim.world import SimHost, SimWorld
+from loggos.sim.world import SimHost, SimEnvironment
 from tests.client.simulated import make_ground
 
 CLIENTS = 4
@@ -70,18 +70,18 @@ class Played:
 class Worker:
     """Does one thing after the other on its host, for as long as the chaos lasts."""
 
-    def __init__(self, number: int, world: SimWorld, servers: str, played: Played, lock: type[AsyncLock]) -> None:
+    def __init__(self, number: int, world: SimEnvironment, servers: str, played: Played, lock: type[AsyncLock]) -> None:
         self.number, self.world, self.servers, self.played, self.lock = number, world, servers, played, lock
-        self.draws = world.draws(f"worker/{number}")
+        self.draws = world.rng(f"worker/{number}")
         self.turn = 0
         self.holds = False  # something, just now
         self.stopping = False
 
-    async def main(self, ports: World) -> None:
+    async def main(self, ports: Environment) -> None:
         ground = make_ground(self.servers, SESSION_S, ports)
         lock, reader = self.lock(ground, "/lock", b""), AsyncLock(ground, "/lock", b"", None, READ)
         semaphore = AsyncSemaphore(ground, "/semaphore", b"", LEASES)
-        queue, counter = AsyncQueue[int](ground, "/queue", b"", int), AsyncCounter(ground.steps, "/counter")
+        queue, counter = AsyncQueue[int](ground, "/queue", b"", int), AsyncCounter(ground.driver, "/counter")
         works: list[Callable[[], Awaitable[None]]] = [
             lambda: self.hold("write", lock),
             lambda: self.hold("read", reader),
@@ -146,13 +146,13 @@ class Worker:
 def play(seed: int, lock: type[AsyncLock] = AsyncLock) -> Played:
     """One run. `lock`: the class that is tried."""
     played = Played()
-    with SimWorld(seed) as world:
-        cluster = SimCluster(world, 3, Parts(), LogRecorder(world.loop.time))
+    with SimEnvironment(seed) as world:
+        cluster = SimCluster(world, 3, Components(), LogRecorder(world.loop.time))
         servers = ",".join(f"{host}:{port}" for host, port in cluster.addresses)
         hosts = [world.host(f"client{number}") for number in range(1, CLIENTS + 1)]
         workers = [Worker(number, world, servers, played, lock) for number in range(1, CLIENTS + 1)]
         world.run(_scenario(world, cluster, hosts, workers, played), limit_s=900)
-        cluster.judge_stops()
+        cluster.classify_stops()
         tree = next(iter(cluster.nodes.values())).machine.tree.nodes
         played.count = int(tree[b"/counter"].data) if b"/counter" in tree else 0
         played.waiting = {int(node.data) for path, node in tree.items() if path.startswith(b"/queue/entries/")}
@@ -188,13 +188,13 @@ def judge(played: Played) -> list[str]:
     return wrong
 
 
-async def _scenario(world: SimWorld, cluster: SimCluster, hosts: list[SimHost], workers: list[Worker], played: Played) -> None:
+async def _scenario(world: SimEnvironment, cluster: SimCluster, hosts: list[SimHost], workers: list[Worker], played: Played) -> None:
     for host in cluster.hosts:
         cluster.start(host)
     await until(cluster.converged)
     running = [host.start(worker.main, "worker") for host, worker in zip(hosts, workers, strict=True)]
     voters, clients = [host.name for host in cluster.hosts], [host.name for host in hosts]
-    schedule = make_schedule(world.draws("nemesis"), voters, CHAOS_S, weights=WEIGHTS, others=clients)
+    schedule = make_schedule(world.rng("nemesis"), voters, CHAOS_S, weights=WEIGHTS, others=clients)
     nemesis = Nemesis(world, voters, schedule, cluster)
     pausing = asyncio.ensure_future(_pause_holders(world, dict(zip(workers, hosts, strict=True))))
     await nemesis.chaos()
@@ -209,9 +209,9 @@ async def _scenario(world: SimWorld, cluster: SimCluster, hosts: list[SimHost], 
     cluster.compare_states()
 
 
-async def _pause_holders(world: SimWorld, hosts: dict[Worker, SimHost]) -> None:
+async def _pause_holders(world: SimEnvironment, hosts: dict[Worker, SimHost]) -> None:
     """Clients that hold something stop for up to twice the life of their session, again and again."""
-    draws = world.draws("pauses")
+    draws = world.rng("pauses")
     for _ in range(6):
         await asyncio.sleep(draws.random() * 4)
         await until(lambda: any(worker.holds for worker in hosts))

@@ -10,11 +10,11 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.simulation.client import SimClient
-from loggos.app.simulation.scenario import SCENARIOS, Run, Scenario
-from loggos.app.simulation.workload import Worker
-from loggos.base.ports import World
+from loggos.app.simulation.scenario import SCENARIOS, ScenarioRun, Scenario
+from loggos.app.simulation.workload import WorkloadClient
+from loggos.base.ports import Environment
 from loggos.check import Violation
 from loggos.check.history import BAD_VERSION, OK, Operation, Outcome, Request
 from loggos.check.linearizable import Call, Finding, Register, check_linearizable
@@ -35,15 +35,15 @@ SCENARIO = replace(
 )
 
 
-class RegisterWorker(Worker):
+class RegisterWorker(WorkloadClient):
     """Sets, compares and sets, or reads fresh."""
 
     def _requests(self) -> list[Request]:
-        key = self._draws.choice(KEYS)
+        key = self._rng.choice(KEYS)
         if not self._written:  # whoever comes first makes them, with the value that registers begin with
             self._written += 1
             return [Request("create", path, b"") for path in KEYS]
-        match self._draws.choice(["set", "cas", "read", "read"]):
+        match self._rng.choice(["set", "cas", "read", "read"]):
             case "set":
                 return [Request("set", key, self._unique())]
             case "cas":
@@ -55,14 +55,14 @@ class RegisterWorker(Worker):
         return f"{self.client.process}:{self._written}".encode()
 
 
-class RegisterRun(Run):
+class RegisterRun(ScenarioRun):
     """A run whose clients use registers only."""
 
-    def _client_main(self, number: int, name: str) -> Callable[[World], Coroutine[Any, Any, None]]:
-        draws = self.world.draws(f"worker/{name}")
+    def _client_main(self, number: int, name: str) -> Callable[[Environment], Coroutine[Any, Any, None]]:
+        draws = self.env.rng(f"worker/{name}")
 
-        async def main(ports: World) -> None:
-            client = SimClient(number, self.cluster.addresses, 2_000, self.history, self.world.loop.time, ports.spawner)
+        async def main(ports: Environment) -> None:
+            client = SimClient(number, self.cluster.addresses, 2_000, self.history, self.env.loop.time, ports.spawner)
             await RegisterWorker(client, draws, self.scenario.mix, lambda: self._stopping, lambda: self._is_quiet).run()
 
         return main
@@ -124,14 +124,14 @@ class CarelessService(CoordinationService):
         done(self.index)
 
 
-CARELESS = Parts(service=CarelessService)
+CARELESS = Components(service=CarelessService)
 
 
 def play(
-    seed: int, parts: Parts | None = None, scenario: Scenario = SCENARIO
+    seed: int, parts: Components | None = None, scenario: Scenario = SCENARIO
 ) -> tuple[list[Finding], list[Violation], list[Call]]:
     """One run: the verdicts by register, what the other checks found, and the calls."""
-    run = RegisterRun(seed, scenario, parts or Parts(), None, False)
+    run = RegisterRun(seed, scenario, parts or Components(), None, False)
     report = run.execute()
     calls = run.calls()
     others = [violation for violation in report.violations if violation.rule != "real-work"]

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.client.recipes.double_barrier import AsyncDoubleBarrier
 from loggos.client.recipes.lock import AsyncLock
 from loggos.sim.nemesis import Nemesis, make_schedule
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from tests.client.simulated import make_ground
 from tests.sim.recipes import until
 
@@ -23,12 +23,12 @@ WEIGHTS = {"crash": 3, "reset": 3, "half_open": 1, "lossy_link": 1, "slow_link":
 def play_rounds(seed: int) -> list[str]:
     """What must not have happened."""
     wrong: list[str] = []
-    with SimWorld(seed) as world:
-        cluster = SimCluster(world, 3, Parts(), LogRecorder(world.loop.time))
+    with SimEnvironment(seed) as world:
+        cluster = SimCluster(world, 3, Components(), LogRecorder(world.loop.time))
         servers = ",".join(f"{host}:{port}" for host, port in cluster.addresses)
-        began, ended, draws = Counter[int](), Counter[int](), world.draws("parties")
+        began, ended, draws = Counter[int](), Counter[int](), world.rng("parties")
 
-        async def party(ports: World) -> None:
+        async def party(ports: Environment) -> None:
             ground = make_ground(servers, SESSION_S, ports)
             barrier = AsyncDoubleBarrier(ground, "/barrier", b"", PARTIES)
             for turn in range(ROUNDS):
@@ -49,7 +49,7 @@ def play_rounds(seed: int) -> list[str]:
             clients = [world.host(f"client{number}") for number in range(PARTIES)]
             running = [client.start(party, "party") for client in clients]
             voters, others = [host.name for host in cluster.hosts], [client.name for client in clients]
-            schedule = make_schedule(world.draws("nemesis"), voters, CHAOS_S, weights=WEIGHTS, others=others)
+            schedule = make_schedule(world.rng("nemesis"), voters, CHAOS_S, weights=WEIGHTS, others=others)
             nemesis = Nemesis(world, voters, schedule, cluster)
             await nemesis.chaos()
             nemesis.heal()
@@ -62,18 +62,18 @@ def play_rounds(seed: int) -> list[str]:
 def time_alone(seed: int, turns: int = 50) -> tuple[float, float]:
     """What making a node takes in a healthy cell, and what taking a free lock does: seconds on the average."""
     creating = acquiring = 0.0
-    with SimWorld(seed) as world:
-        cluster = SimCluster(world, 3, Parts(), LogRecorder(world.loop.time))
+    with SimEnvironment(seed) as world:
+        cluster = SimCluster(world, 3, Components(), LogRecorder(world.loop.time))
         servers = ",".join(f"{host}:{port}" for host, port in cluster.addresses)
 
-        async def client(ports: World) -> None:
+        async def client(ports: Environment) -> None:
             nonlocal creating, acquiring
             ground = make_ground(servers, SESSION_S, ports)
             lock, create = AsyncLock(ground, "/lock", b""), ground.session.client.create_async
             await (await lock.acquire()).release()
             for turn in range(turns):
                 began_s = world.loop.time()
-                await ground.steps.call(create, f"/node{turn}")
+                await ground.driver.call(create, f"/node{turn}")
                 made_s = world.loop.time()
                 held = await lock.acquire()
                 creating, acquiring = creating + made_s - began_s, acquiring + world.loop.time() - made_s

@@ -6,18 +6,18 @@ import os
 from collections.abc import Sequence
 
 from loggos.app.simulation import report
-from loggos.app.simulation.explore import Explorer, Finding
-from loggos.app.simulation.jobs import Processes, Task
+from loggos.app.simulation.explore import Explorer, SeedResult
+from loggos.app.simulation.jobs import ProcessRunner, SeedTask
 
 CORES = os.cpu_count() or 1
 
 
-def explored(tasks: Sequence[Task], once: bool = False) -> list[Finding]:
+def explored(tasks: Sequence[SeedTask], once: bool = False) -> list[SeedResult]:
     """Every task; `once`: none a second time."""
-    return list(Explorer(Processes(), CORES, once).findings(tasks))
+    return list(Explorer(ProcessRunner(), CORES, once).findings(tasks))
 
 
-def complaints(findings: Sequence[Finding]) -> list[str]:
+def complaints(findings: Sequence[SeedResult]) -> list[str]:
     """Empty when all passed; else what failed, each with the command that replays it."""
     ordered = sorted(findings, key=lambda finding: finding.task.seed)
     return [line for finding in ordered if not finding.passed for line in report.failure_lines(finding)]

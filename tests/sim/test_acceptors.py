@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from loggos.app.simulation.acceptors import AcceptorWitness
+from loggos.app.simulation.acceptors import AcceptorChecker
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.check.history import Violation
-from loggos.consensus.types import Accepted, Entry, HardState, Kind, Membership, Outgoing, Promise, Restored
+from loggos.consensus.types import Accepted, Entry, HardState, EntryKind, Membership, Outgoing, Promise, RestoredState
 
 ONE, TWO = NodeId(1), NodeId(2)
 LIFE, OTHER_LIFE = Incarnation(1), Incarnation(77)
@@ -15,32 +15,32 @@ LOW, HIGH = Ballot(257), Ballot(513)
 BOTH = [(ONE, LIFE), (TWO, LIFE)]
 
 
-def restored(promised: Ballot = Ballot(0), snapshot: int = 0, life: Incarnation = LIFE, **slots: Ballot) -> Restored:
+def restored(promised: Ballot = Ballot(0), snapshot: int = 0, life: Incarnation = LIFE, **slots: Ballot) -> RestoredState:
     entries = tuple(entry(int(name[1:]), ballot) for name, ballot in slots.items())
-    return Restored(HardState(promised, Slot(0)), Slot(snapshot), Membership({}, {}), entries, life)
+    return RestoredState(HardState(promised, Slot(0)), Slot(snapshot), Membership({}, {}), entries, life)
 
 
 def entry(slot: int, ballot: Ballot) -> Entry:
-    return Entry(Slot(slot), ballot, ballot, Kind.NOOP, b"")
+    return Entry(Slot(slot), ballot, ballot, EntryKind.NOOP, b"")
 
 
-def begun() -> tuple[AcceptorWitness, list[Violation]]:
+def begun() -> tuple[AcceptorChecker, list[Violation]]:
     violations: list[Violation] = []
-    witness = AcceptorWitness(violations)
-    witness.began(ONE, restored())
-    witness.given(ONE, LIFE, [entry(slot, ballot) for slot in (1, 4, 5) for ballot in (LOW, HIGH)])
+    witness = AcceptorChecker(violations)
+    witness.started(ONE, restored())
+    witness.submitted(ONE, LIFE, [entry(slot, ballot) for slot in (1, 4, 5) for ballot in (LOW, HIGH)])
     return witness, violations
 
 
 def test_a_promise_that_was_told_must_come_back() -> None:
     witness, violations = begun()
     witness.stored(ONE, LIFE, [], HardState(HIGH, Slot(0)))
-    witness.told(ONE, LIFE, [Outgoing(TWO, Promise(HIGH, Slot(1), (), Slot(0), Slot(0), Slot(1)))])
-    witness.began(ONE, restored(promised=HIGH))
-    witness.began(ONE, restored(s1=HIGH))
-    witness.began(ONE, restored(life=OTHER_LIFE))
+    witness.sent(ONE, LIFE, [Outgoing(TWO, Promise(HIGH, Slot(1), (), Slot(0), Slot(0), Slot(1)))])
+    witness.started(ONE, restored(promised=HIGH))
+    witness.started(ONE, restored(s1=HIGH))
+    witness.started(ONE, restored(life=OTHER_LIFE))
     assert violations == []
-    witness.began(ONE, restored(promised=LOW))
+    witness.started(ONE, restored(promised=LOW))
     assert [violation.rule for violation in violations] == ["durability"]
 
 
@@ -48,47 +48,47 @@ def test_a_promise_is_durable_when_it_is_told_and_holds_from_then_on() -> None:
     witness, violations = begun()
     promise = [Outgoing(TWO, Promise(HIGH, Slot(1), (), Slot(0), Slot(0), Slot(1)))]
     vote = [Outgoing(TWO, Accepted(LOW, Slot(4), Slot(4), Slot(0)))]
-    witness.told(ONE, LIFE, vote)
+    witness.sent(ONE, LIFE, vote)
     witness.stored(ONE, LIFE, [], HardState(HIGH, Slot(0)))
-    witness.told(ONE, LIFE, promise)
+    witness.sent(ONE, LIFE, promise)
     assert violations == []
-    witness.told(ONE, LIFE, vote)
+    witness.sent(ONE, LIFE, vote)
     assert len(violations) == 1 and f"promised {HIGH}" in violations[0].message
     witness, violations = begun()
-    witness.told(ONE, LIFE, promise)
+    witness.sent(ONE, LIFE, promise)
     assert len(violations) == 1 and "its disk has 0" in violations[0].message
 
 
 def test_an_entry_that_was_told_must_come_back_at_its_ballot_or_above() -> None:
     witness, violations = begun()
-    witness.told(ONE, LIFE, [Outgoing(TWO, Accepted(LOW, Slot(4), Slot(5), Slot(3)))])
-    witness.began(ONE, restored(s4=HIGH, s5=LOW))
-    witness.began(ONE, restored(snapshot=4, s5=LOW))
+    witness.sent(ONE, LIFE, [Outgoing(TWO, Accepted(LOW, Slot(4), Slot(5), Slot(3)))])
+    witness.started(ONE, restored(s4=HIGH, s5=LOW))
+    witness.started(ONE, restored(snapshot=4, s5=LOW))
     assert violations == []
-    witness.began(ONE, restored(s4=LOW))
+    witness.started(ONE, restored(s4=LOW))
     assert len(violations) == 1 and "slot 5" in violations[0].message
 
 
 def test_what_was_known_as_chosen_may_come_back_at_a_lower_ballot_but_not_be_missing() -> None:
     witness, violations = begun()
-    witness.told(ONE, LIFE, [Outgoing(TWO, Accepted(HIGH, Slot(4), Slot(5), Slot(4)))])
-    witness.began(ONE, restored(s4=LOW, s5=HIGH))
+    witness.sent(ONE, LIFE, [Outgoing(TWO, Accepted(HIGH, Slot(4), Slot(5), Slot(4)))])
+    witness.started(ONE, restored(s4=LOW, s5=HIGH))
     assert violations == []
-    witness.began(ONE, restored(s5=HIGH))
+    witness.started(ONE, restored(s5=HIGH))
     assert len(violations) == 1 and "slot 4" in violations[0].message
 
 
 def test_an_entry_that_was_never_given_must_not_come_back() -> None:
     witness, violations = begun()
-    witness.began(ONE, replace(restored(s5=LOW), entries=(entry(5, LOW)._replace(payload=b"torn"),)))
+    witness.started(ONE, replace(restored(s5=LOW), entries=(entry(5, LOW)._replace(payload=b"torn"),)))
     assert len(violations) == 1 and "never had" in violations[0].message
 
 
 def test_a_voter_that_knew_it_as_chosen_holds_a_choice_at_whatever_ballot() -> None:
     witness, violations = begun()
-    witness.began(TWO, restored())
+    witness.started(TWO, restored())
     witness.stored(ONE, LIFE, [entry(1, HIGH)])
-    witness.told(TWO, LIFE, [Outgoing(ONE, Accepted(HIGH, Slot(1), Slot(1), Slot(1)))])
+    witness.sent(TWO, LIFE, [Outgoing(ONE, Accepted(HIGH, Slot(1), Slot(1), Slot(1)))])
     witness.chosen(ONE, HIGH, Slot(1), BOTH, 2)
     assert violations == []
 
@@ -105,10 +105,10 @@ def test_a_leader_leaves_no_slot_open() -> None:
 def test_a_choice_needs_the_votes_of_a_quorum() -> None:
     """A node's own disk must have it, and the others must have told their votes."""
     witness, violations = begun()
-    witness.began(TWO, restored())
+    witness.started(TWO, restored())
     witness.stored(ONE, LIFE, [entry(1, LOW), entry(2, LOW)])
     witness.stored(TWO, LIFE, [entry(1, LOW), entry(2, LOW)])
-    witness.told(TWO, LIFE, [Outgoing(ONE, Accepted(LOW, Slot(1), Slot(1), Slot(0)))])
+    witness.sent(TWO, LIFE, [Outgoing(ONE, Accepted(LOW, Slot(1), Slot(1), Slot(0)))])
     witness.chosen(ONE, LOW, Slot(1), BOTH, 2)
     assert violations == []
     witness.chosen(ONE, LOW, Slot(2), BOTH, 2)
@@ -117,32 +117,32 @@ def test_a_choice_needs_the_votes_of_a_quorum() -> None:
 
 def test_a_new_leader_proposes_what_was_accepted_at_the_highest_ballot() -> None:
     witness, violations = begun()
-    witness.began(TWO, restored())
+    witness.started(TWO, restored())
     early, late = entry(1, LOW), entry(1, HIGH)
     for node, held in ((ONE, early), (TWO, late)):
-        witness.given(node, LIFE, [held])
+        witness.submitted(node, LIFE, [held])
         witness.stored(node, LIFE, [held])
     third = Ballot(769)
     witness.stored(TWO, LIFE, [], HardState(third, Slot(0)))
-    witness.told(TWO, LIFE, [Outgoing(ONE, Promise(third, Slot(1), (late,), Slot(0), Slot(0), Slot(1)))])
-    witness.closed(ONE, late._replace(ballot=third), BOTH, 2)
-    witness.closed(ONE, entry(2, third), BOTH, 2)
+    witness.sent(TWO, LIFE, [Outgoing(ONE, Promise(third, Slot(1), (late,), Slot(0), Slot(0), Slot(1)))])
+    witness.proposed_in_open_slot(ONE, late._replace(ballot=third), BOTH, 2)
+    witness.proposed_in_open_slot(ONE, entry(2, third), BOTH, 2)
     assert violations == []
-    witness.closed(ONE, early._replace(ballot=third), BOTH, 2)
+    witness.proposed_in_open_slot(ONE, early._replace(ballot=third), BOTH, 2)
     assert [violation.rule for violation in violations] == ["agreement"] and "slot 1" in violations[0].message
 
 
 def test_who_did_not_promise_says_nothing_of_an_open_slot() -> None:
     witness, violations = begun()
-    witness.began(TWO, restored())
-    witness.closed(ONE, entry(1, HIGH), BOTH, 2)
+    witness.started(TWO, restored())
+    witness.proposed_in_open_slot(ONE, entry(1, HIGH), BOTH, 2)
     assert [violation.rule for violation in violations] == ["agreement"]
 
 
 def test_another_life_of_a_voter_holds_nothing_for_it() -> None:
     witness, violations = begun()
-    witness.began(TWO, restored())
-    witness.began(TWO, restored(life=OTHER_LIFE))
+    witness.started(TWO, restored())
+    witness.started(TWO, restored(life=OTHER_LIFE))
     for node in (ONE, TWO):
         witness.stored(node, LIFE, [entry(1, LOW)])
     witness.chosen(ONE, LOW, Slot(1), [(ONE, LIFE), (TWO, OTHER_LIFE)], 2)
@@ -152,13 +152,13 @@ def test_another_life_of_a_voter_holds_nothing_for_it() -> None:
 def test_a_batch_behind_a_hole_in_its_leaders_run_must_not_be_applied() -> None:
     witness, violations = begun()
     opening = entry(1, LOW)
-    batch = Entry(Slot(2), LOW, LOW, Kind.DATA, b"x")
+    batch = Entry(Slot(2), LOW, LOW, EntryKind.DATA, b"x")
     for each in (opening, batch):
         witness.delivered(ONE, each, each)
     gap = entry(3, HIGH)
-    late = Entry(Slot(4), HIGH, LOW, Kind.DATA, b"y")
+    late = Entry(Slot(4), HIGH, LOW, EntryKind.DATA, b"y")
     witness.delivered(ONE, gap, gap)
-    witness.delivered(ONE, late, late._replace(kind=Kind.NOOP, payload=b""))
+    witness.delivered(ONE, late, late._replace(kind=EntryKind.NOOP, payload=b""))
     assert violations == []
     witness, violations = begun()
     for each in (opening, batch, gap, late):

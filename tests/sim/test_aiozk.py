@@ -6,17 +6,17 @@ from itertools import pairwise
 
 import pytest
 
-from loggos.app.simulation.jobs import Crash, Processes
+from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner
 from tests.sim.locking import ROUNDS, WORKERS, Played, play
 
 
 @pytest.fixture(scope="module")
 def runs() -> list[Played]:
     """Seeds 1 and 2, each in a fresh process; then seed 1 once more behind seed 2."""
-    processes = Processes()
+    processes = ProcessRunner()
     results = [processes.call(play, 1), *processes.run([(play, (2,)), (play, (1,))])]
     for result in results:
-        assert not isinstance(result, Crash), result.text
+        assert not isinstance(result, ProcessCrash), result.text
     return results
 
 

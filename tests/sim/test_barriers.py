@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from loggos.app.simulation.barriers import BarrierWitness
+from loggos.app.simulation.barriers import ReadBarrierChecker
 from loggos.base.ids import Ballot, Index, NodeId, Slot
 from loggos.check.history import Violation
 from loggos.consensus.types import HeartbeatReply, Outgoing
@@ -13,14 +13,14 @@ ANSWER = [Outgoing(ONE, HeartbeatReply(Ballot(257), Slot(0), Slot(0), 1))]
 
 def test_a_grant_covers_what_was_delivered_anywhere_before_the_question() -> None:
     violations: list[Violation] = []
-    witness = BarrierWitness(violations)
+    witness = ReadBarrierChecker(violations)
     witness.delivered(Slot(7))
-    witness.asked(ONE, 5)
-    witness.asked(TWO, 5)
-    witness.asked(TWO, 6)
+    witness.requested(ONE, 5)
+    witness.requested(TWO, 5)
+    witness.requested(TWO, 6)
     witness.delivered(Slot(9))
-    witness.asked(ONE, 6)
-    witness.told(TWO, ANSWER)
+    witness.requested(ONE, 6)
+    witness.sent(TWO, ANSWER)
     witness.granted(ONE, [(5, Slot(7)), (6, Slot(9))], 2)
     witness.granted(TWO, [(5, Slot(-1))], 2)
     assert violations == []
@@ -30,10 +30,10 @@ def test_a_grant_covers_what_was_delivered_anywhere_before_the_question() -> Non
 
 def test_a_quorum_must_have_spoken_since_the_question() -> None:
     violations: list[Violation] = []
-    witness = BarrierWitness(violations)
-    witness.told(TWO, ANSWER)
-    witness.asked(ONE, 5)
-    witness.asked(ONE, 6)
+    witness = ReadBarrierChecker(violations)
+    witness.sent(TWO, ANSWER)
+    witness.requested(ONE, 5)
+    witness.requested(ONE, 6)
     witness.granted(ONE, [(5, Slot(0))], 1)
     assert violations == []
     witness.granted(ONE, [(6, Slot(0))], 2)
@@ -42,7 +42,7 @@ def test_a_quorum_must_have_spoken_since_the_question() -> None:
 
 def test_a_leader_grants_nothing_before_its_first_entry_is_chosen() -> None:
     violations: list[Violation] = []
-    witness = BarrierWitness(violations)
+    witness = ReadBarrierChecker(violations)
     witness.granted_by(ONE, Slot(4), [4, 5, -1])
     witness.granted_by(ONE, Slot(0), [-1])
     assert violations == []
@@ -53,9 +53,9 @@ def test_a_leader_grants_nothing_before_its_first_entry_is_chosen() -> None:
 
 def test_a_caller_is_answered_when_his_node_has_what_any_node_had() -> None:
     violations: list[Violation] = []
-    witness = BarrierWitness(violations)
-    witness.met(ONE, Index(9), known=Index(9))
-    witness.met(ONE, None, known=Index(9))
+    witness = ReadBarrierChecker(violations)
+    witness.completed(ONE, Index(9), known=Index(9))
+    witness.completed(ONE, None, known=Index(9))
     assert violations == []
-    witness.met(ONE, Index(8), known=Index(9))
+    witness.completed(ONE, Index(8), known=Index(9))
     assert [violation.rule for violation in violations] == ["barrier"] and "index 8" in violations[0].message

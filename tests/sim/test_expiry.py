@@ -7,15 +7,15 @@ from functools import partial
 
 import pytest
 
-from loggos.app.build import Parts
-from loggos.app.simulation.client import History, SimClient
+from loggos.app.build import Components
+from loggos.app.simulation.client import ClientHistory, SimClient
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
 from loggos.base.limits import HEARTBEAT_MS, SESSION_BUCKET_MS
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.check.history import Request
-from loggos.sim.trace import Draws
-from loggos.sim.world import SimWorld
+from loggos.sim.trace import RandomStream
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import until
 
 CLIENTS = 150
@@ -29,15 +29,15 @@ NEAR_S, FAR_S = 0.05, 1.2  # what a last write and the session's end take: in on
 class Play:
     """A cell, and clients that do something now and then until they die in the middle of it."""
 
-    def __init__(self, world: SimWorld) -> None:
+    def __init__(self, world: SimEnvironment) -> None:
         self.world = world
         self.recorder = LogRecorder(world.loop.time)
-        self.cluster = SimCluster(world, 3, Parts(), self.recorder)
+        self.cluster = SimCluster(world, 3, Components(), self.recorder)
         self.died: dict[int, tuple[float, float]] = {}  # session -> when it was last heard, its timeout
 
-    async def client(self, number: int, draws: Draws, ports: World) -> None:
+    async def client(self, number: int, draws: RandomStream, ports: Environment) -> None:
         timeout_ms = TIMEOUTS_MS[number % len(TIMEOUTS_MS)]
-        client = SimClient(number, self.cluster.addresses, timeout_ms, History(), self.world.loop.time, ports.spawner)
+        client = SimClient(number, self.cluster.addresses, timeout_ms, ClientHistory(), self.world.loop.time, ports.spawner)
         await client.connect(number)
         ends_s = self.world.loop.time() + draws.uniform(0, LIFE_S)
         sent_s = self.world.loop.time()
@@ -62,7 +62,7 @@ class Play:
             self.cluster.start(host)
         await until(self.cluster.converged)
         for number in range(CLIENTS):
-            draws = self.world.draws(f"client {number}")
+            draws = self.world.rng(f"client {number}")
             self.world.host(f"c{number}").start(partial(self.client, number, draws), "client")
         await until(lambda: len(self.died) == CLIENTS)
         await until(lambda: not self.cluster.running()[0].machine.sessions)
@@ -76,7 +76,7 @@ class Play:
 
 @pytest.mark.parametrize(("is_far", "seed"), [(False, 1), (False, 2), (True, 3)])
 def test_a_dead_clients_session_ends_when_its_timeout_has_passed(is_far: bool, seed: int) -> None:
-    with SimWorld(seed) as world:
+    with SimEnvironment(seed) as world:
         play = Play(world)
         world.run(play.scenario(is_far), limit_s=100)
         late_s = play.lateness_s()

@@ -10,26 +10,26 @@ from pathlib import Path
 import pytest
 
 from loggos.app.simulation import report
-from loggos.app.simulation.explore import Explorer, Finding
-from loggos.app.simulation.jobs import Crash, Processes, Recorded, Task, play, play_recorded
+from loggos.app.simulation.explore import Explorer, SeedResult
+from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner, RecordedRun, SeedTask, run_task, run_task_recorded
 from loggos.app.simulation.main import main, parse_seeds
 from loggos.app.simulation.scenario import SCENARIOS, RunReport, shortened
 from loggos.app.simulation.shrinking import Shrinker
 from loggos.check import Violation
-from loggos.sim.nemesis import Schedule, Step
+from loggos.sim.nemesis import FaultSchedule, FaultStep
 from tests.sim.seeds import CORES, explored
 
 # Three seconds of chaos: whole nodes, but not a seed that counts.
 SHORT = replace(shortened(SCENARIOS["default"], 3.0), operations_min=0)
 
 
-def without_real_work(finding: Finding) -> list[str]:
+def without_real_work(finding: SeedResult) -> list[str]:
     """Short runs do too little work to count; everything else does."""
     return [violation.rule for violation in finding.violations if violation.rule != "real-work"]
 
 
 def test_one_seed_alone_is_compared_with_a_run_after_another_seed() -> None:
-    (finding,) = explored([Task(3, SHORT)])
+    (finding,) = explored([SeedTask(3, SHORT)])
     assert isinstance(finding.again, RunReport) and finding.report is not None
     assert finding.report.digest == finding.again.digest
     assert finding.report.checkpoints == finding.again.checkpoints
@@ -37,7 +37,7 @@ def test_one_seed_alone_is_compared_with_a_run_after_another_seed() -> None:
 
 
 def test_every_task_is_explored_once_and_seeds_differ() -> None:
-    findings = explored([Task(seed, SHORT) for seed in (1, 2, 3)])
+    findings = explored([SeedTask(seed, SHORT) for seed in (1, 2, 3)])
     assert sorted(finding.task.seed for finding in findings) == [1, 2, 3]
     digests = {finding.task.seed: finding.report.digest for finding in findings if finding.report}
     assert len(dict.fromkeys(digests.values())) == 3
@@ -47,42 +47,42 @@ def test_every_task_is_explored_once_and_seeds_differ() -> None:
 def test_the_first_seed_of_each_process_runs_again_behind_those_of_another() -> None:
     played: list[list[int]] = []
 
-    class Noting(Processes):
+    class Noting(ProcessRunner):
         def run(self, calls: object) -> list[object]:
             tasks = [task for _, (task,) in calls]  # type: ignore[attr-defined]
             played.append([task.seed for task in tasks])
-            return [passing(task.with_schedule(Schedule(12.0, ()))) for task in tasks]
+            return [passing(task.with_schedule(FaultSchedule(12.0, ()))) for task in tasks]
 
-    findings = list(Explorer(Noting(), 1).findings([Task(seed) for seed in range(20)]))
+    findings = list(Explorer(Noting(), 1).findings([SeedTask(seed) for seed in range(20)]))
     assert sorted(played) == [[*range(8), 16], [*range(8, 16), 0], [*range(16, 20), 8]]
     assert sorted(finding.task.seed for finding in findings) == list(range(20))
     assert sorted(finding.task.seed for finding in findings if finding.again is not None) == [0, 8, 16]
 
 
 def test_a_seed_that_ends_its_process_costs_no_other_seed() -> None:
-    class Dying(Processes):
+    class Dying(ProcessRunner):
         def run(self, calls: object) -> list[object]:
             results: list[object] = []
             for _, (task,) in calls:  # type: ignore[attr-defined]
-                dead = bool(results) and isinstance(results[-1], Crash)
-                results.append(Crash("boom") if dead or task.seed == 2 else passing(task.with_schedule(Schedule(12.0, ()))))
+                dead = bool(results) and isinstance(results[-1], ProcessCrash)
+                results.append(ProcessCrash("boom") if dead or task.seed == 2 else passing(task.with_schedule(FaultSchedule(12.0, ()))))
             return results
 
-    findings = list(Explorer(Dying(), 1, once=True).findings([Task(seed) for seed in range(6)]))
+    findings = list(Explorer(Dying(), 1, once=True).findings([SeedTask(seed) for seed in range(6)]))
     assert [finding.task.seed for finding in findings if not finding.passed] == [2] and len(findings) == 6
 
 
 def test_recording_changes_nothing() -> None:
-    processes = Processes()
-    plain, recorded = processes.call(play, Task(4, SHORT)), processes.call(play_recorded, Task(4, SHORT))
-    assert isinstance(plain, RunReport) and isinstance(recorded, Recorded)
+    processes = ProcessRunner()
+    plain, recorded = processes.call(run_task, SeedTask(4, SHORT)), processes.call(run_task_recorded, SeedTask(4, SHORT))
+    assert isinstance(plain, RunReport) and isinstance(recorded, RecordedRun)
     assert plain.digest == recorded.report.digest
     assert len(recorded.report.lines) > 1_000 and not plain.lines
     assert recorded.applied_at == sorted(recorded.applied_at)
 
 
 def test_divergence_is_found_and_located() -> None:
-    (finding,) = explored([Task(5, SHORT, plant="tests.sim.nondeterministic:PARTS")])
+    (finding,) = explored([SeedTask(5, SHORT, plant="tests.sim.nondeterministic:PARTS")])
     assert finding.diverges and not finding.passed
     assert finding.violations[0].rule == "determinism"
     assert "simulated second" in finding.violations[0].message
@@ -90,28 +90,28 @@ def test_divergence_is_found_and_located() -> None:
 
 
 def test_a_changed_source_is_told_instead_of_a_divergence() -> None:
-    explorer = Explorer(Processes(), 1)
+    explorer = Explorer(ProcessRunner(), 1)
     explorer._source -= 1  # as if it had been another when it began
-    assert "source was changed" in explorer.explain_divergence(Finding(Task(1, SHORT), Crash("one"), Crash("two")))[0]
+    assert "source was changed" in explorer.explain_divergence(SeedResult(SeedTask(1, SHORT), ProcessCrash("one"), ProcessCrash("two")))[0]
 
 
 def test_a_process_that_dies_is_a_failed_seed() -> None:
-    broken = Schedule(5.0, (Step(1.0, "no such fault", {}),))
-    findings = explored([Task(6, SHORT, schedule=broken)], once=True)
-    assert isinstance(findings[0].first, Crash)
+    broken = FaultSchedule(5.0, (FaultStep(1.0, "no such fault", {}),))
+    findings = explored([SeedTask(6, SHORT, schedule=broken)], once=True)
+    assert isinstance(findings[0].first, ProcessCrash)
     assert [violation.rule for violation in findings[0].violations] == ["crash"]
     assert "no such fault" in findings[0].first.text
 
 
 def test_a_process_that_does_not_end_is_killed_and_told() -> None:
-    result = Processes(timeout_s=0.05).call(play, Task(6, SHORT))
-    assert isinstance(result, Crash) and "did not end" in result.message
+    result = ProcessRunner(timeout_s=0.05).call(run_task, SeedTask(6, SHORT))
+    assert isinstance(result, ProcessCrash) and "did not end" in result.message
 
 
 # --- shrinking -----------------------------------------------------------------------------------------------------------
 
 
-class ScriptedProcesses(Processes):
+class ScriptedProcesses(ProcessRunner):
     """Runs nothing: a schedule fails exactly if it still holds both of two steps."""
 
     def __init__(self) -> None:
@@ -120,37 +120,37 @@ class ScriptedProcesses(Processes):
 
     def call(self, function: object, *arguments: object) -> object:
         (task,) = arguments
-        assert isinstance(task, Task) and task.schedule is not None
+        assert isinstance(task, SeedTask) and task.schedule is not None
         self.calls += 1
         actions = [step.action for step in task.schedule.steps]
-        return Crash("boom") if "crash" in actions and "wipe" in actions else passing(task)
+        return ProcessCrash("boom") if "crash" in actions and "wipe" in actions else passing(task)
 
 
-def passing(task: Task) -> RunReport:
+def passing(task: SeedTask) -> RunReport:
     assert task.schedule is not None
     return RunReport(task.seed, "default", "", [], 67.0, 5.0, 3_000, 2_900, 100, {}, {}, [], task.schedule)
 
 
 def test_shrinking_keeps_what_fails_and_drops_the_rest() -> None:
-    noise = [Step(float(at), "stall", {"host": "n1"}) for at in range(1, 20)]
-    steps = (*noise[:5], Step(5.5, "crash", {}), *noise[5:9], Step(9.5, "wipe", {}), *noise[9:])
-    task = Task(1, SCENARIOS["default"])
-    failing = replace(passing(task.with_schedule(Schedule(20.0, steps))), violations=[Violation("crash", "…")])
+    noise = [FaultStep(float(at), "stall", {"host": "n1"}) for at in range(1, 20)]
+    steps = (*noise[:5], FaultStep(5.5, "crash", {}), *noise[5:9], FaultStep(9.5, "wipe", {}), *noise[9:])
+    task = SeedTask(1, SCENARIOS["default"])
+    failing = replace(passing(task.with_schedule(FaultSchedule(20.0, steps))), violations=[Violation("crash", "…")])
     processes = ScriptedProcesses()
-    shrunk = Shrinker(processes).shrink(Finding(task, failing))
+    shrunk = Shrinker(processes).shrink(SeedResult(task, failing))
     assert shrunk is not None and shrunk.rule == "crash"
     assert [step.action for step in shrunk.schedule.steps] == ["crash", "wipe"]
     assert shrunk.schedule.chaos_s == 10.0, "the end of the chaos was cut off"
     assert shrunk.runs == processes.calls <= 60
-    assert Schedule.from_json(shrunk.schedule.to_json()) == shrunk.schedule
+    assert FaultSchedule.from_json(shrunk.schedule.to_json()) == shrunk.schedule
 
 
 def test_shrinking_is_bounded() -> None:
-    steps = tuple(Step(float(at), "crash" if at % 2 else "wipe", {}) for at in range(1, 40))
-    task = Task(1, SCENARIOS["default"])
-    failing = replace(passing(task.with_schedule(Schedule(40.0, steps))), violations=[Violation("crash", "…")])
+    steps = tuple(FaultStep(float(at), "crash" if at % 2 else "wipe", {}) for at in range(1, 40))
+    task = SeedTask(1, SCENARIOS["default"])
+    failing = replace(passing(task.with_schedule(FaultSchedule(40.0, steps))), violations=[Violation("crash", "…")])
     processes = ScriptedProcesses()
-    assert Shrinker(processes, runs_max=7).shrink(Finding(task, failing)) is not None
+    assert Shrinker(processes, runs_max=7).shrink(SeedResult(task, failing)) is not None
     assert processes.calls <= 7
 
 
@@ -246,11 +246,11 @@ def test_a_long_trace_keeps_events_and_the_details_before_the_violation() -> Non
 
 
 def test_the_time_of_a_violation_is_read_from_its_message_or_its_index() -> None:
-    task = Task(1, SCENARIOS["default"]).with_schedule(Schedule(60.0, ()))
+    task = SeedTask(1, SCENARIOS["default"]).with_schedule(FaultSchedule(60.0, ()))
 
     def time_of(message: str) -> float | None:
         failing = replace(passing(task), violations=[Violation("rule", message)])
-        return report.violation_time(Recorded(failing, [(41, 1003.5), (42, 1004.25)]))
+        return report.violation_time(RecordedRun(failing, [(41, 1003.5), (42, 1004.25)]))
 
     assert time_of("n3 at 1007.283 s: gone") == 1007.283
     assert time_of("index 42 applied twice") == 1004.25
@@ -258,16 +258,16 @@ def test_the_time_of_a_violation_is_read_from_its_message_or_its_index() -> None
 
 
 def test_the_explorer_never_runs_more_processes_than_jobs() -> None:
-    class Counting(Processes):
+    class Counting(ProcessRunner):
         now = most = 0
 
         def run(self, calls: object) -> list[object]:
             Counting.now += 1
             Counting.most = max(Counting.most, Counting.now)
-            results = [passing(task.with_schedule(Schedule(60.0, ()))) for _, (task,) in calls]  # type: ignore[attr-defined]
+            results = [passing(task.with_schedule(FaultSchedule(60.0, ()))) for _, (task,) in calls]  # type: ignore[attr-defined]
             Counting.now -= 1
             return results
 
-    findings = list(Explorer(Counting(), 2).findings([Task(seed) for seed in range(20)]))
+    findings = list(Explorer(Counting(), 2).findings([SeedTask(seed) for seed in range(20)]))
     assert sorted(finding.task.seed for finding in findings) == list(range(20))
     assert all(finding.passed for finding in findings) and 1 <= Counting.most <= 2 and CORES >= 1

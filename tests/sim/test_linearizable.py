@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.app.simulation.jobs import Crash, Processes
+from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner
 from loggos.check.linearizable import Verdict
 from tests.sim.registers import KEYS, play, play_careless
 
@@ -12,14 +12,14 @@ SEEDS = range(5)
 
 
 @pytest.fixture(scope="module")
-def processes() -> Processes:
-    return Processes()
+def processes() -> ProcessRunner:
+    return ProcessRunner()
 
 
-def test_registers_are_linearizable_under_elections(processes: Processes) -> None:
+def test_registers_are_linearizable_under_elections(processes: ProcessRunner) -> None:
     kinds: dict[tuple[str, bool], int] = {}
     for result in processes.run([(play, (seed,)) for seed in SEEDS]):
-        assert not isinstance(result, Crash), result.text
+        assert not isinstance(result, ProcessCrash), result.text
         findings, others, calls = result
         assert not others
         assert [finding.key for finding in findings if finding.verdict is not Verdict.LEGAL] == [], findings
@@ -31,11 +31,11 @@ def test_registers_are_linearizable_under_elections(processes: Processes) -> Non
     assert kinds.get(("write", False), 0) + kinds.get(("cas", False), 0) > 0, "some outcomes are unknown"
 
 
-def test_a_sync_that_asks_nobody_is_found(processes: Processes) -> None:
+def test_a_sync_that_asks_nobody_is_found(processes: ProcessRunner) -> None:
     """The search can fail: without the barrier a follower's reads are stale."""
     for seed in SEEDS:
         result = processes.call(play_careless, seed)
-        assert not isinstance(result, Crash), result.text
+        assert not isinstance(result, ProcessCrash), result.text
         if any(finding.verdict is Verdict.ILLEGAL for finding in result[0]):
             return
     pytest.fail("no seed showed a stale read")

@@ -7,13 +7,13 @@ from functools import partial
 
 import pytest
 
-from loggos.app.build import Parts
-from loggos.app.simulation.client import Disconnected, History, SessionEnded, SimClient
+from loggos.app.build import Components
+from loggos.app.simulation.client import Disconnected, ClientHistory, SessionEnded, SimClient
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.check.history import Request
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import until
 
 CLIENTS = 8
@@ -24,17 +24,17 @@ CUT_S = 10.0
 class Play:
     """A cell, and clients of one follower that ping every third of their timeout."""
 
-    def __init__(self, world: SimWorld) -> None:
+    def __init__(self, world: SimEnvironment) -> None:
         self.world = world
-        self.cluster = SimCluster(world, 3, Parts(), LogRecorder(world.loop.time))
-        self.history = History()
+        self.cluster = SimCluster(world, 3, Components(), LogRecorder(world.loop.time))
+        self.history = ClientHistory()
         self.leader = self.victim = 0
         self.connected = self.moved = self.ended = 0
         self.is_over = False
         self.write_ended_s = -1.0
         self.cut_at_s = 0.0
 
-    async def client(self, number: int, ports: World) -> None:
+    async def client(self, number: int, ports: Environment) -> None:
         client = SimClient(number, self.cluster.addresses, TIMEOUT_MS, self.history, self.world.loop.time, ports.spawner)
         await client.connect(self.victim - 1)
         assert client.timeout_ms == TIMEOUT_MS
@@ -58,7 +58,7 @@ class Play:
     async def until_disconnected(self, client: SimClient, due_s: float) -> None:
         await until(lambda: not client.connected or self.world.loop.time() >= due_s)
 
-    async def writer(self, ports: World) -> None:
+    async def writer(self, ports: Environment) -> None:
         client = SimClient(99, self.cluster.addresses, TIMEOUT_MS, self.history, self.world.loop.time, ports.spawner)
         await client.connect(self.victim - 1)
         self.connected += 1
@@ -85,10 +85,10 @@ class Play:
         self.cut_at_s = world.loop.time()
         await asyncio.sleep(CUT_S)
         assert cluster.nodes[led.name].status()["ballot"] == ballot, "the cell was not disturbed"
-        assert self.moved >= CLIENTS and not cluster.nodes[f"n{self.victim}"].serves
+        assert self.moved >= CLIENTS and not cluster.nodes[f"n{self.victim}"].is_serving
         world.network.heal()
         await asyncio.sleep(2 * TIMEOUT_MS / 1000)
-        assert cluster.nodes[f"n{self.victim}"].serves
+        assert cluster.nodes[f"n{self.victim}"].is_serving
         status = cluster.nodes[led.name].status()
         assert status["chosen"] >= status["slot"] > 1, "what is true now, not at the last change of leadership"
         self.is_over = True
@@ -96,7 +96,7 @@ class Play:
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_clients_of_a_follower_that_the_leader_does_not_hear_keep_their_sessions(seed: int) -> None:
-    with SimWorld(seed) as world:
+    with SimEnvironment(seed) as world:
         play = Play(world)
         world.run(play.scenario(), limit_s=200)
         assert not play.ended and 0 < play.write_ended_s < 3

@@ -7,13 +7,13 @@ from functools import partial
 
 import pytest
 
-from loggos.app.build import Parts
-from loggos.app.simulation.client import Disconnected, History, SessionEnded, SimClient
+from loggos.app.build import Components
+from loggos.app.simulation.client import Disconnected, ClientHistory, SessionEnded, SimClient
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.check.history import Request
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import until
 
 CLIENTS = 12
@@ -21,14 +21,14 @@ BACK_S = 10.0  # from the wipe, and the whole cell's first start is in it
 
 
 class Play:
-    def __init__(self, world: SimWorld) -> None:
+    def __init__(self, world: SimEnvironment) -> None:
         self.world = world
-        self.cluster = SimCluster(world, 3, Parts(), LogRecorder(world.loop.time))
+        self.cluster = SimCluster(world, 3, Components(), LogRecorder(world.loop.time))
         self.lives = dict.fromkeys(range(CLIENTS), 0)  # sessions that each client has had
         self.is_over = False
 
-    async def client(self, number: int, ports: World) -> None:
-        client = SimClient(number, self.cluster.addresses, 4_000, History(), self.world.loop.time, ports.spawner)
+    async def client(self, number: int, ports: Environment) -> None:
+        client = SimClient(number, self.cluster.addresses, 4_000, ClientHistory(), self.world.loop.time, ports.spawner)
         server = number
         while not self.is_over:
             server += 1
@@ -64,6 +64,6 @@ class Play:
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_clients_of_a_wiped_cell_begin_anew(seed: int) -> None:
-    with SimWorld(seed) as world:
+    with SimEnvironment(seed) as world:
         play = Play(world)
         world.run(play.scenario(), limit_s=100)

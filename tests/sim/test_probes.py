@@ -8,17 +8,17 @@ import pytest
 
 from loggos.app.simulation import probes
 from loggos.consensus.engine import Paxos
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import CoordinationService
-from loggos.node.agreement import Agreement
+from loggos.node.agreement import ConsistencyChecker
 from loggos.node.replica import Replica
 
 WATCHED = [
     (probes.probing_engine, Paxos),
-    (probes.probing_machine, CoordinationMachine),
+    (probes.probing_machine, CoordinationStateMachine),
     (probes.probing_service, CoordinationService),
     (probes.probing_replica, Replica),
-    (probes.probing_agreement, Agreement),
+    (probes.probing_agreement, ConsistencyChecker),
 ]
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.app.simulation.jobs import Crash, Processes
-from loggos.client.connection.opening import Opening
+from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner
+from loggos.client.connection.opening import AwaitableContext
 from loggos.client.holding.held import AsyncHeld
 from loggos.client.recipes.lock import AsyncLock
 from tests.sim.recipes import Played, judge, play
@@ -22,13 +22,13 @@ class Trusting(AsyncHeld):
 
 
 class TrustingLock(AsyncLock):
-    def acquire(self, timeout: float | None = None) -> Opening[AsyncHeld]:
-        return Opening(self._contest.win(timeout, Trusting))
+    def acquire(self, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
+        return AwaitableContext(self._queue.acquire(timeout, Trusting))
 
 
 def played(seed: int, lock: type[AsyncLock] = AsyncLock) -> Played:
-    result = Processes().call(play, seed, lock)
-    assert not isinstance(result, Crash), result.text
+    result = ProcessRunner().call(play, seed, lock)
+    assert not isinstance(result, ProcessCrash), result.text
     assert isinstance(result, Played)
     return result
 
@@ -46,11 +46,11 @@ def test_a_holder_that_trusts_its_lock_is_caught() -> None:
 
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_rounds_of_a_double_barrier_do_not_mix(seed: int) -> None:
-    assert Processes().call(play_rounds, seed) == []
+    assert ProcessRunner().call(play_rounds, seed) == []
 
 
 def test_a_free_lock_takes_no_longer_than_making_a_node() -> None:
-    creating_s, acquiring_s = Processes().call(time_alone, 1)
+    creating_s, acquiring_s = ProcessRunner().call(time_alone, 1)
     assert acquiring_s < 1.2 * creating_s
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.app.simulation.jobs import Task
+from loggos.app.simulation.jobs import SeedTask
 from loggos.app.simulation.scenario import SCENARIOS, RunReport
 from tests.sim.seeds import complaints, explored
 
 
 def played(seed: int, scenario: str) -> RunReport:
-    findings = explored([Task(seed, SCENARIOS[scenario])], once=True)
+    findings = explored([SeedTask(seed, SCENARIOS[scenario])], once=True)
     failed = complaints(findings)
     assert not failed, "\n" + "\n".join(failed)
     report = findings[0].report

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.app.simulation.explore import Finding
-from loggos.app.simulation.jobs import Task
+from loggos.app.simulation.explore import SeedResult
+from loggos.app.simulation.jobs import SeedTask
 from loggos.app.simulation.report import Totals
 from loggos.app.simulation.scenario import DEFAULT_ROTATION
 from tests.sim.seeds import complaints, explored
@@ -55,11 +55,11 @@ class Sample:
     """The seeds that were run so far; a chunk is run when it is first asked for."""
 
     def __init__(self) -> None:
-        self._chunks: dict[int, list[Finding]] = {}
+        self._chunks: dict[int, list[SeedResult]] = {}
 
-    def chunk(self, first: int) -> list[Finding]:
+    def chunk(self, first: int) -> list[SeedResult]:
         if first not in self._chunks:
-            self._chunks[first] = explored([Task(seed) for seed in range(first, first + CHUNK)])
+            self._chunks[first] = explored([SeedTask(seed) for seed in range(first, first + CHUNK)])
         return self._chunks[first]
 
 
@@ -86,7 +86,7 @@ def test_seeds_did_real_work_and_reached_rare_paths(sample: Sample) -> None:
         totals.add(finding)
         report = finding.report
         assert report is not None
-        minimum = finding.task.played.operations_min
+        minimum = finding.task.effective_scenario.operations_min
         assert report.operations >= minimum and sum(report.faults.values()) > 0, report
     assert sorted(totals.scenarios) == sorted(dict.fromkeys(DEFAULT_ROTATION))
     assert [name for name in REACHED if name not in totals.probes] == []

@@ -13,14 +13,14 @@ import uuid
 from collections.abc import AsyncIterator
 
 from loggos.base.errors import LoggosError
-from loggos.base.ports import File, World
+from loggos.base.ports import File, Environment
 from loggos.sim.nemesis import Nemesis, make_schedule
-from loggos.sim.world import SimHost, SimWorld
+from loggos.sim.world import SimHost, SimEnvironment
 
 SERVERS = ("one", "two", "three")
 
 
-async def serve(ports: World) -> None:
+async def serve(ports: Environment) -> None:
     """Echo lines, each one journalled first."""
     name = f"log-{len(await ports.disk.list(''))}"
     file = await ports.disk.open(name, create=True)
@@ -53,7 +53,7 @@ async def lines(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
         yield line
 
 
-async def talk(ports: World, counts: dict[str, int]) -> None:
+async def talk(ports: Environment, counts: dict[str, int]) -> None:
     """Several conversations at once, gathered in a set, which has an order only because tasks are hashed by a counter."""
     while True:
         waiting = {asyncio.ensure_future(converse(name, counts)) for name in SERVERS}
@@ -86,21 +86,21 @@ class Recovery:
     def restart(self, host: SimHost) -> None:
         host.start(serve)
 
-    def is_whole(self, host: SimHost) -> bool:
+    def is_recovered(self, host: SimHost) -> bool:
         return True
 
 
-def run(seed: int, chaos_s: float = 12.0, record: bool = False) -> tuple[SimWorld, dict[str, int]]:
+def run(seed: int, chaos_s: float = 12.0, record: bool = False) -> tuple[SimEnvironment, dict[str, int]]:
     """One run; the world as it was left, and what was counted."""
     counts = {"operations": 0, "done": 0, "before": 0}
-    with SimWorld(seed, record) as world:
+    with SimEnvironment(seed, record) as world:
         for name in SERVERS:
             world.host(name).start(serve)
         client = world.host("client")
 
         async def scenario() -> None:
             client.start(lambda ports: talk(ports, counts))
-            schedule = make_schedule(world.draws("nemesis"), SERVERS, chaos_s, mean_gap_s=1.0, others=["client"])
+            schedule = make_schedule(world.rng("nemesis"), SERVERS, chaos_s, mean_gap_s=1.0, others=["client"])
             nemesis = Nemesis(world, SERVERS, schedule, Recovery())
             await nemesis.chaos()
             nemesis.heal()

@@ -7,20 +7,20 @@ from collections.abc import Iterator
 
 import pytest
 
-from loggos.base.ports import World
-from loggos.sim.world import SimWorld
+from loggos.base.ports import Environment
+from loggos.sim.world import SimEnvironment
 
 TICKS: dict[str, int] = {}  # by process: what it has done so far
 
 
 @pytest.fixture
-def world() -> Iterator[SimWorld]:
+def world() -> Iterator[SimEnvironment]:
     TICKS.clear()
-    with SimWorld(5) as world:
+    with SimEnvironment(5) as world:
         yield world
 
 
-async def ticks(world: World, given: bytes) -> None:
+async def ticks(world: Environment, given: bytes) -> None:
     """Sends a byte to its parent ten times a second."""
     transport, _ = await world.network.connect_local("parent.sock", asyncio.Protocol)
     while True:
@@ -34,7 +34,7 @@ class Heard(asyncio.Protocol):
         TICKS["heard"] = TICKS.get("heard", 0) + len(data)
 
 
-async def parent(world: World) -> None:
+async def parent(world: Environment) -> None:
     await world.network.listen_local("parent.sock", Heard)
     await world.children.start(ticks, b"", "a")
     while True:
@@ -52,7 +52,7 @@ async def changes(seconds: float = 1.0) -> dict[str, bool]:
 EVERYBODY = {"parent": True, "child": True, "heard": True}
 
 
-def test_one_process_is_paused_or_cut_off_and_the_other_goes_on(world: SimWorld) -> None:
+def test_one_process_is_paused_or_cut_off_and_the_other_goes_on(world: SimEnvironment) -> None:
     async def scenario() -> None:
         host = world.host("one")
         host.start(parent)
@@ -68,14 +68,14 @@ def test_one_process_is_paused_or_cut_off_and_the_other_goes_on(world: SimWorld)
         world.network.cut("one/a", "one")
         await asyncio.sleep(0.1)
         assert await changes() == {"parent": True, "child": True, "heard": False}
-        world.network.mend("one/a", "one")
+        world.network.restore_link("one/a", "one")
         assert await changes(5) == EVERYBODY
 
     world.run(scenario())
     assert not world.failures
 
 
-def test_a_child_ends_with_its_parent_unless_it_is_paused(world: SimWorld) -> None:
+def test_a_child_ends_with_its_parent_unless_it_is_paused(world: SimEnvironment) -> None:
     async def scenario() -> None:
         host = world.host("one")
         host.start(parent)
@@ -91,7 +91,7 @@ def test_a_child_ends_with_its_parent_unless_it_is_paused(world: SimWorld) -> No
         paused = host.children["a"]
         host.start(parent)
         await asyncio.sleep(1)
-        assert paused.life.dead and host.children["a"] is not paused, "the next life wants its directory"
+        assert paused.incarnation.dead and host.children["a"] is not paused, "the next life wants its directory"
         host.children["a"].pause()
         host.crash()
         host.children["a"].resume()
@@ -111,7 +111,7 @@ class Reads(asyncio.Protocol):
         TICKS["told"] = 1
 
 
-async def only_reads(world: World, given: bytes) -> None:
+async def only_reads(world: Environment, given: bytes) -> None:
     await world.network.connect_local("parent.sock", Reads)
     await asyncio.Event().wait()
 
@@ -123,10 +123,10 @@ class Ends(asyncio.Protocol):
         asyncio.get_running_loop().call_later(2, transport.abort)  # type: ignore[attr-defined]
 
 
-def test_a_process_that_only_reads_is_told_of_a_lost_connection_once_the_cut_has_ended(world: SimWorld) -> None:
+def test_a_process_that_only_reads_is_told_of_a_lost_connection_once_the_cut_has_ended(world: SimEnvironment) -> None:
     """Both ends are on one machine, whose system knows."""
 
-    async def serves(ports: World) -> None:
+    async def serves(ports: Environment) -> None:
         await ports.network.listen_local("parent.sock", Ends)
         await ports.children.start(only_reads, b"", "a")
         await asyncio.Event().wait()
@@ -139,7 +139,7 @@ def test_a_process_that_only_reads_is_told_of_a_lost_connection_once_the_cut_has
         await asyncio.sleep(5)
         assert "told" not in TICKS
         for way in (("one", "one/a"), ("one/a", "one")):
-            world.network.mend(*way)
+            world.network.restore_link(*way)
         await asyncio.sleep(1)
         assert TICKS["told"]
 
@@ -147,7 +147,7 @@ def test_a_process_that_only_reads_is_told_of_a_lost_connection_once_the_cut_has
     assert not world.failures
 
 
-async def writes(world: World, given: bytes) -> None:
+async def writes(world: Environment, given: bytes) -> None:
     """One journal write after another, in its own directory."""
     name = given.decode()
     if name not in await world.disk.list(""):
@@ -158,8 +158,8 @@ async def writes(world: World, given: bytes) -> None:
         TICKS[name] = TICKS.get(name, 0) + 1
 
 
-def test_what_a_process_has_queued_at_the_disk_dies_with_it_alone(world: SimWorld) -> None:
-    async def begin_child(ports: World) -> None:
+def test_what_a_process_has_queued_at_the_disk_dies_with_it_alone(world: SimEnvironment) -> None:
+    async def begin_child(ports: Environment) -> None:
         await ports.children.start(writes, b"child", "a")
 
     async def scenario() -> None:
@@ -174,4 +174,4 @@ def test_what_a_process_has_queued_at_the_disk_dies_with_it_alone(world: SimWorl
 
     world.run(scenario())
     assert not world.failures
-    assert sorted(world.hosts["one"].platter.root.entries) == ["a", "parent"]
+    assert sorted(world.hosts["one"].device.root.entries) == ["a", "parent"]

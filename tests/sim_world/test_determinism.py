@@ -14,9 +14,9 @@ from types import ModuleType
 
 import pytest
 
-from loggos.base.ports import World
-from loggos.sim.trace import Draws, Trace
-from loggos.sim.world import SimWorld
+from loggos.base.ports import Environment
+from loggos.sim.trace import RandomStream, Trace
+from loggos.sim.world import SimEnvironment
 from tests.sim_world.program import run
 
 DEADLINE_S = 500  # for a machine that does much else
@@ -62,7 +62,7 @@ def test_an_adopted_package_sees_virtual_time_under_its_own_names() -> None:
     for module in (package, other):
         module.__dict__.update(now=time.time, pause=time.sleep)
         sys.modules[module.__name__] = module
-    with SimWorld(1, adopt=["adopted_for_test"]) as world:
+    with SimEnvironment(1, adopt=["adopted_for_test"]) as world:
         assert package.now() == world.clock.wall_ms() / 1000
         assert other.now() != package.now()
         package.pause(1.5)
@@ -83,9 +83,9 @@ def test_recording_lines_changes_nothing() -> None:
 
 
 def test_the_first_second_of_divergence_is_found() -> None:
-    def program(draw_at_three: bool) -> SimWorld:
-        with SimWorld(1) as world:
-            draws = world.draws("test")
+    def program(draw_at_three: bool) -> SimEnvironment:
+        with SimEnvironment(1) as world:
+            draws = world.rng("test")
 
             async def scenario() -> None:
                 for second in range(6):
@@ -101,7 +101,7 @@ def test_the_first_second_of_divergence_is_found() -> None:
     assert same.trace.first_difference(different.trace) == 1004
 
 
-async def world_sleep(world: SimWorld, seconds: float) -> None:
+async def world_sleep(world: SimEnvironment, seconds: float) -> None:
     future = world.loop.create_future()
     world.loop.call_later(seconds, future.set_result, None)
     await future
@@ -109,20 +109,20 @@ async def world_sleep(world: SimWorld, seconds: float) -> None:
 
 def test_streams_of_draws_are_independent_and_hashed() -> None:
     trace = Trace()
-    one = Draws(trace, 1, "a")
+    one = RandomStream(trace, 1, "a")
     before = trace.digest()
     values = [one.random(), one.randrange(10**6), one.expovariate(1), one.choice("abcdef"), one.randbytes(3)]
     assert trace.digest() != before
-    two = Draws(Trace(), 1, "a")
+    two = RandomStream(Trace(), 1, "a")
     assert values == [two.random(), two.randrange(10**6), two.expovariate(1), two.choice("abcdef"), two.randbytes(3)]
-    assert Draws(Trace(), 1, "b").random() != Draws(Trace(), 1, "a").random() != Draws(Trace(), 2, "a").random()
+    assert RandomStream(Trace(), 1, "b").random() != RandomStream(Trace(), 1, "a").random() != RandomStream(Trace(), 2, "a").random()
 
 
 def test_time_and_randomness_are_interposed_inside_and_put_back_after() -> None:
     originals = (time.time, time.monotonic, time.sleep, os.urandom, random.Random.seed, random.getstate(), gc.isenabled())
     seen: list[object] = []
 
-    async def look(ports: World) -> None:
+    async def look(ports: Environment) -> None:
         seen.append((time.time(), time.monotonic(), random.random(), os.urandom(4)))
         seen.append((uuid.uuid4(), uuid.uuid1(), random.Random().random()))
         before = time.monotonic()
@@ -131,7 +131,7 @@ def test_time_and_randomness_are_interposed_inside_and_put_back_after() -> None:
         assert ports.clock.wall_ms() == int(time.time() * 1000)
 
     for _ in range(2):
-        with SimWorld(5) as world:
+        with SimEnvironment(5) as world:
             host = world.host("one")
 
             async def scenario(host=host) -> None:  # type: ignore[no-untyped-def]
@@ -151,5 +151,5 @@ def test_time_passes_however_short_a_wait_is() -> None:
         await asyncio.sleep(1e-15)
         assert asyncio.get_running_loop().time() > began_s
 
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         world.run(scenario())

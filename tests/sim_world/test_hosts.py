@@ -9,19 +9,19 @@ from typing import Any
 
 import pytest
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.sim.loop import SimDeadlockError, SimError, SimTimeoutError
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 
 
 @pytest.fixture
-def world() -> Iterator[SimWorld]:
-    with SimWorld(3) as world:
+def world() -> Iterator[SimEnvironment]:
+    with SimEnvironment(3) as world:
         yield world
 
 
-def ticking(ran: list[str]) -> Callable[[World], Coroutine[Any, Any, None]]:
-    async def main(ports: World) -> None:
+def ticking(ran: list[str]) -> Callable[[Environment], Coroutine[Any, Any, None]]:
+    async def main(ports: Environment) -> None:
         try:
             for number in range(1000):
                 ran.append(f"{number} at {ports.clock.monotonic():.1f}")
@@ -32,7 +32,7 @@ def ticking(ran: list[str]) -> Callable[[World], Coroutine[Any, Any, None]]:
     return main
 
 
-def test_virtual_time_costs_nothing(world: SimWorld) -> None:
+def test_virtual_time_costs_nothing(world: SimEnvironment) -> None:
     async def scenario() -> str:
         await asyncio.sleep(100_000)
         return "done"
@@ -42,7 +42,7 @@ def test_virtual_time_costs_nothing(world: SimWorld) -> None:
     assert world.wall_s < 5
 
 
-def test_a_crash_runs_nothing_more_not_even_finally(world: SimWorld) -> None:
+def test_a_crash_runs_nothing_more_not_even_finally(world: SimEnvironment) -> None:
     ran: list[str] = []
     host = world.host("one")
 
@@ -54,7 +54,7 @@ def test_a_crash_runs_nothing_more_not_even_finally(world: SimWorld) -> None:
         finally:
             ran.append("generator")
 
-    async def loops(ports: World) -> None:
+    async def loops(ports: Environment) -> None:
         async for _ in generator():
             ran.append("loop")
 
@@ -74,7 +74,7 @@ def test_a_crash_runs_nothing_more_not_even_finally(world: SimWorld) -> None:
     assert "finally" not in ran and "generator" not in ran
 
 
-def test_a_generator_that_outlives_its_host_is_not_finished_either(world: SimWorld) -> None:
+def test_a_generator_that_outlives_its_host_is_not_finished_either(world: SimEnvironment) -> None:
     host = world.host("one")
     ran: list[str] = []
     kept: list[AsyncIterator[int]] = []
@@ -86,7 +86,7 @@ def test_a_generator_that_outlives_its_host_is_not_finished_either(world: SimWor
         finally:
             ran.append(world.current_host() or "nobody")
 
-    async def main(ports: World) -> None:
+    async def main(ports: Environment) -> None:
         kept.append(generator())
         await anext(kept[-1])
 
@@ -104,17 +104,17 @@ def test_a_generator_that_outlives_its_host_is_not_finished_either(world: SimWor
     world.run(scenario())
 
 
-def test_a_restart_has_the_same_disk_and_another_life(world: SimWorld) -> None:
+def test_a_restart_has_the_same_disk_and_another_life(world: SimEnvironment) -> None:
     host = world.host("one")
     found: list[bytes] = []
 
-    async def first(ports: World) -> None:
+    async def first(ports: Environment) -> None:
         file = await ports.disk.open("x", create=True)
         await file.write(0, [b"page cache"])
         await asyncio.sleep(100)
         found.append(b"never")
 
-    async def second(ports: World) -> None:
+    async def second(ports: Environment) -> None:
         found.append(await (await ports.disk.open("x")).read(0, 100))
 
     async def scenario() -> None:
@@ -127,11 +127,11 @@ def test_a_restart_has_the_same_disk_and_another_life(world: SimWorld) -> None:
     assert found == [b"page cache"]
 
 
-def test_a_paused_host_does_nothing_then_all_in_order(world: SimWorld) -> None:
+def test_a_paused_host_does_nothing_then_all_in_order(world: SimEnvironment) -> None:
     ran: list[str] = []
     host = world.host("one")
 
-    async def main(ports: World) -> None:
+    async def main(ports: Environment) -> None:
         for number in range(5):
             ports.loop.call_later(number + 0.5, ran.append, f"timer {number}")
         await asyncio.sleep(10)
@@ -153,7 +153,7 @@ def test_a_paused_host_does_nothing_then_all_in_order(world: SimWorld) -> None:
     assert ran == [f"timer {number}" for number in range(5)]
 
 
-def test_a_host_that_dies_while_paused_stays_dead(world: SimWorld) -> None:
+def test_a_host_that_dies_while_paused_stays_dead(world: SimEnvironment) -> None:
     ran: list[str] = []
     host = world.host("one")
 
@@ -170,11 +170,11 @@ def test_a_host_that_dies_while_paused_stays_dead(world: SimWorld) -> None:
     assert ran == ["0 at 1000.0"]
 
 
-def test_clocks_jump_and_drift(world: SimWorld) -> None:
+def test_clocks_jump_and_drift(world: SimEnvironment) -> None:
     host = world.host("one")
     seen: list[float] = []
 
-    async def main(ports: World) -> None:
+    async def main(ports: Environment) -> None:
         seen.append(ports.clock.monotonic())
         wall = ports.clock.wall_ms()
         host.clock_jump(3_600_000)
@@ -196,13 +196,13 @@ def test_clocks_jump_and_drift(world: SimWorld) -> None:
     assert seen == sorted(seen) and seen[1] == seen[0] and seen[2] - seen[1] == pytest.approx(10) and seen[3] == seen[2]
 
 
-def test_a_task_that_dies_stops_its_host_and_is_kept(world: SimWorld) -> None:
+def test_a_task_that_dies_stops_its_host_and_is_kept(world: SimEnvironment) -> None:
     ran: list[str] = []
     stopped: list[str] = []
     host = world.host("one")
     host.on_failure = lambda task, error: stopped.append(f"{task}: {error}")
 
-    async def dies(ports: World) -> None:
+    async def dies(ports: Environment) -> None:
         await asyncio.sleep(1.5)
         raise ValueError("as planned")
 
@@ -217,7 +217,7 @@ def test_a_task_that_dies_stops_its_host_and_is_kept(world: SimWorld) -> None:
     assert not host.is_running and len(ran) == 2
 
 
-def test_what_cannot_happen_is_said(world: SimWorld) -> None:
+def test_what_cannot_happen_is_said(world: SimEnvironment) -> None:
     async def forever() -> None:
         await world.loop.create_future()
 
@@ -230,7 +230,7 @@ def test_what_cannot_happen_is_said(world: SimWorld) -> None:
         world.run(long(), limit_s=50)
 
 
-def test_threads_datagrams_tls_and_hostless_networks_are_refused(world: SimWorld) -> None:
+def test_threads_datagrams_tls_and_hostless_networks_are_refused(world: SimEnvironment) -> None:
     async def scenario() -> None:
         with pytest.raises(SimError, match="no threads"):
             await asyncio.to_thread(print)
@@ -244,7 +244,7 @@ def test_threads_datagrams_tls_and_hostless_networks_are_refused(world: SimWorld
     world.run(scenario())
 
 
-def test_sets_of_tasks_and_futures_have_one_order(world: SimWorld) -> None:
+def test_sets_of_tasks_and_futures_have_one_order(world: SimEnvironment) -> None:
     async def nothing() -> None:
         return
 
@@ -257,7 +257,7 @@ def test_sets_of_tasks_and_futures_have_one_order(world: SimWorld) -> None:
     world.run(scenario())
 
 
-def test_the_collector_runs_at_virtual_times_only(world: SimWorld) -> None:
+def test_the_collector_runs_at_virtual_times_only(world: SimEnvironment) -> None:
     closed: list[float] = []
 
     async def generator() -> AsyncIterator[int]:
@@ -273,7 +273,7 @@ def test_the_collector_runs_at_virtual_times_only(world: SimWorld) -> None:
             self.me = self
             self.generator = generator()
 
-    async def main(ports: World) -> None:
+    async def main(ports: Environment) -> None:
         assert not gc.isenabled()
         cycle = Cycle()
         await anext(cycle.generator)
@@ -288,11 +288,11 @@ def test_the_collector_runs_at_virtual_times_only(world: SimWorld) -> None:
     assert closed == [1010.0]
 
 
-def test_a_future_of_a_dead_host_awaited_elsewhere_harms_nobody(world: SimWorld) -> None:
+def test_a_future_of_a_dead_host_awaited_elsewhere_harms_nobody(world: SimEnvironment) -> None:
     one, two = world.host("one"), world.host("two")
     ran: list[str] = []
 
-    async def waits(ports: World) -> None:
+    async def waits(ports: Environment) -> None:
         await shared
         ran.append(world.current_host() or "")
 
@@ -309,7 +309,7 @@ def test_a_future_of_a_dead_host_awaited_elsewhere_harms_nobody(world: SimWorld)
     assert ran == ["two"]
 
 
-def test_a_supervised_task_that_only_itself_refers_to_lives_on(world: SimWorld) -> None:
+def test_a_supervised_task_that_only_itself_refers_to_lives_on(world: SimEnvironment) -> None:
     """As on a real node: a loop holds its tasks weakly, the supervisor holds them."""
     host = world.host("one")
     ended: list[str] = []
@@ -321,7 +321,7 @@ def test_a_supervised_task_that_only_itself_refers_to_lives_on(world: SimWorld) 
             ended.append("collected")
 
     async def scenario() -> None:
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             ports.spawner.spawn(waits(), "waits")
 
         host.start(main)

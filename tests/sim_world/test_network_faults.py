@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from loggos.base.ports import World
-from loggos.sim.world import SimHost, SimWorld
+from loggos.base.ports import Environment
+from loggos.sim.world import SimHost, SimEnvironment
 
 PORT = 7000
 
@@ -16,7 +16,7 @@ PORT = 7000
 class End(asyncio.Protocol):
     """Notes what it is told, and when."""
 
-    def __init__(self, world: SimWorld) -> None:
+    def __init__(self, world: SimEnvironment) -> None:
         self.world = world
         self.transport: asyncio.Transport
         self.received = bytearray()
@@ -45,21 +45,21 @@ class End(asyncio.Protocol):
 class Pair:
     """Host `two` listens, host `one` connects."""
 
-    def __init__(self, world: SimWorld) -> None:
+    def __init__(self, world: SimEnvironment) -> None:
         self.world = world
         self.one, self.two = world.host("one"), world.host("two")
         self.servers: list[End] = []
         self.clients: list[End] = []
         self.errors: list[tuple[float, OSError]] = []
 
-    async def listen(self, ports: World) -> None:
+    async def listen(self, ports: Environment) -> None:
         def factory() -> End:
             self.servers.append(End(self.world))
             return self.servers[-1]
 
         await ports.network.listen("", PORT, factory)
 
-    async def connect(self, ports: World) -> None:
+    async def connect(self, ports: Environment) -> None:
         try:
             _, end = await ports.network.connect("two", PORT, lambda: End(self.world))
         except OSError as error:
@@ -79,7 +79,7 @@ class Pair:
     def write(self, host: SimHost, end: End, data: bytes) -> None:
         """Write as the host that owns the end."""
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             end.transport.write(data)
 
         host.start(main)
@@ -91,18 +91,18 @@ async def until(reached: Callable[[], bool]) -> None:
 
 
 @pytest.fixture
-def world() -> Iterator[SimWorld]:
-    with SimWorld(4) as world:
+def world() -> Iterator[SimEnvironment]:
+    with SimEnvironment(4) as world:
         yield world
         assert not world.failures and not world.network.failures and not world.loop.errors
 
 
 @pytest.fixture
-def pair(world: SimWorld) -> Pair:
+def pair(world: SimEnvironment) -> Pair:
     return Pair(world)
 
 
-def test_a_cut_link_keeps_bytes_and_delivers_them_in_order_when_mended(world: SimWorld, pair: Pair) -> None:
+def test_a_cut_link_keeps_bytes_and_delivers_them_in_order_when_mended(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         pair.write(pair.one, client, b"before,")
@@ -118,7 +118,7 @@ def test_a_cut_link_keeps_bytes_and_delivers_them_in_order_when_mended(world: Si
     world.run(scenario())
 
 
-def test_what_was_under_way_when_the_link_was_cut_is_sent_again_in_order(world: SimWorld, pair: Pair) -> None:
+def test_what_was_under_way_when_the_link_was_cut_is_sent_again_in_order(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         world.network.link_between("one", "two").extra_s = 1.0
@@ -137,7 +137,7 @@ def test_what_was_under_way_when_the_link_was_cut_is_sent_again_in_order(world: 
     world.run(scenario())
 
 
-def test_a_link_cut_for_long_breaks_the_sender_only(world: SimWorld, pair: Pair) -> None:
+def test_a_link_cut_for_long_breaks_the_sender_only(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         world.network.cut("one", "two")
@@ -158,7 +158,7 @@ def test_a_link_cut_for_long_breaks_the_sender_only(world: SimWorld, pair: Pair)
     world.run(scenario())
 
 
-def test_an_idle_connection_survives_a_partition(world: SimWorld, pair: Pair) -> None:
+def test_an_idle_connection_survives_a_partition(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         world.network.isolate("one")
@@ -172,7 +172,7 @@ def test_an_idle_connection_survives_a_partition(world: SimWorld, pair: Pair) ->
     world.run(scenario())
 
 
-def test_one_way(world: SimWorld, pair: Pair) -> None:
+def test_one_way(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         world.network.cut("one", "two")
@@ -184,23 +184,23 @@ def test_one_way(world: SimWorld, pair: Pair) -> None:
     world.run(scenario())
 
 
-def test_overlapping_cuts_need_as_many_mends(world: SimWorld, pair: Pair) -> None:
+def test_overlapping_cuts_need_as_many_mends(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         world.network.cut("one", "two")
         world.network.cut("one", "two")
-        world.network.mend("one", "two")
+        world.network.restore_link("one", "two")
         pair.write(pair.one, client, b"x")
         await asyncio.sleep(5)
         assert not server.received and world.network.cut_links() == [("one", "two")]
-        world.network.mend("one", "two")
+        world.network.restore_link("one", "two")
         await asyncio.sleep(5)
         assert server.received == b"x"
 
     world.run(scenario())
 
 
-def test_connecting(world: SimWorld, pair: Pair) -> None:
+def test_connecting(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         began = world.loop.time()
         await pair.one.start(pair.connect)
@@ -229,7 +229,7 @@ def test_connecting(world: SimWorld, pair: Pair) -> None:
     world.run(scenario())
 
 
-def test_a_lost_first_packet_is_repeated_ever_more_seldom(world: SimWorld, pair: Pair) -> None:
+def test_a_lost_first_packet_is_repeated_ever_more_seldom(world: SimEnvironment, pair: Pair) -> None:
     """As the system does it: after 1, 3, 7, 15, 31 and 63 s. A way that opens after 16 s is not seen before 31 s."""
 
     async def scenario() -> None:
@@ -247,7 +247,7 @@ def test_whoever_gives_up_in_the_turn_of_the_answer_leaves_no_connection() -> No
     """The same world twice: to learn when the answer comes, and to give up at that moment."""
 
     def connected_at(give_up_at: float | None) -> float:
-        with SimWorld(4) as world:
+        with SimEnvironment(4) as world:
             pair = Pair(world)
 
             async def scenario() -> float:
@@ -271,7 +271,7 @@ def test_whoever_gives_up_in_the_turn_of_the_answer_leaves_no_connection() -> No
     assert connected_at(at) == at
 
 
-def test_a_crash_is_seen_by_the_peer_and_a_power_cut_is_not(world: SimWorld, pair: Pair) -> None:
+def test_a_crash_is_seen_by_the_peer_and_a_power_cut_is_not(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, _ = await pair.open()
         pair.two.crash()
@@ -289,7 +289,7 @@ def test_a_crash_is_seen_by_the_peer_and_a_power_cut_is_not(world: SimWorld, pai
     world.run(scenario())
 
 
-def test_half_open(world: SimWorld, pair: Pair) -> None:
+def test_half_open(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         assert world.network.half_open("two", "one") == 1
@@ -303,7 +303,7 @@ def test_half_open(world: SimWorld, pair: Pair) -> None:
     world.run(scenario())
 
 
-def test_a_reset_reaches_both(world: SimWorld, pair: Pair) -> None:
+def test_a_reset_reaches_both(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         assert world.network.reset_connections("one", "two") == 1
@@ -313,7 +313,7 @@ def test_a_reset_reaches_both(world: SimWorld, pair: Pair) -> None:
     world.run(scenario())
 
 
-def test_a_paused_host_slows_its_peer_and_loses_nothing(world: SimWorld, pair: Pair) -> None:
+def test_a_paused_host_slows_its_peer_and_loses_nothing(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         pair.two.pause()
@@ -328,7 +328,7 @@ def test_a_paused_host_slows_its_peer_and_loses_nothing(world: SimWorld, pair: P
     world.run(scenario())
 
 
-def test_loss_delays_and_splits_but_never_loses(world: SimWorld, pair: Pair) -> None:
+def test_loss_delays_and_splits_but_never_loses(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         link = world.network.link_between("one", "two")
@@ -346,7 +346,7 @@ def test_loss_delays_and_splits_but_never_loses(world: SimWorld, pair: Pair) -> 
     world.run(scenario())
 
 
-def test_bandwidth(world: SimWorld, pair: Pair) -> None:
+def test_bandwidth(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         client, server = await pair.open()
         world.network.link_between("one", "two").bytes_per_s = 1_000_000
@@ -359,7 +359,7 @@ def test_bandwidth(world: SimWorld, pair: Pair) -> None:
     world.run(scenario())
 
 
-def test_regions(world: SimWorld, pair: Pair) -> None:
+def test_regions(world: SimEnvironment, pair: Pair) -> None:
     async def scenario() -> None:
         three = world.host("three")
         world.network.set_regions({"east": ["one"], "west": ["two", "three"]})
@@ -374,7 +374,7 @@ def test_regions(world: SimWorld, pair: Pair) -> None:
     world.run(scenario())
 
 
-def test_partitions_cut_what_they_should(world: SimWorld) -> None:
+def test_partitions_cut_what_they_should(world: SimEnvironment) -> None:
     names = ["a", "b", "c", "d", "e"]
     for name in names:
         world.host(name)
@@ -397,7 +397,7 @@ def test_an_error_in_a_protocol_ends_its_connection_and_is_reported() -> None:
         def data_received(self, data: bytes) -> None:
             raise ValueError("as planned")
 
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         pair = Pair(world)
 
         async def scenario() -> None:

@@ -11,8 +11,8 @@ import aiozk.exc
 import aiozk.session
 import pytest
 
-from loggos.base.ports import World
-from loggos.sim.world import SimWorld
+from loggos.base.ports import Environment
+from loggos.sim.world import SimEnvironment
 
 STAT = struct.pack(">qqqqiiiqiiq", 1, 1, 0, 0, 0, 0, 0, 0, 5, 0, 1)
 GET_DATA, PING, CLOSE = 4, 11, -11
@@ -24,7 +24,7 @@ class ScriptedServer:
     def __init__(self) -> None:
         self.pings: list[float] = []
 
-    async def serve(self, ports: World) -> None:
+    async def serve(self, ports: Environment) -> None:
         async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             try:
                 await self.converse(ports, reader, writer)
@@ -35,7 +35,7 @@ class ScriptedServer:
         server = await asyncio.start_server(handle, port=2181)
         await server.serve_forever()
 
-    async def converse(self, ports: World, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def converse(self, ports: Environment, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         first = await reader.readexactly(4)
         if first == b"srvr":
             writer.write(b"Zookeeper version: 3.8.0-0, built on a good day\nMode: leader\n")
@@ -65,13 +65,13 @@ async def get(zookeeper: aiozk.ZKClient) -> bytes:
             await asyncio.sleep(0.5)
 
 
-def play(seed: int) -> tuple[str, list[bytes], list[float], SimWorld]:
+def play(seed: int) -> tuple[str, list[bytes], list[float], SimEnvironment]:
     read: list[bytes] = []
     scripted = ScriptedServer()
-    with SimWorld(seed, adopt=["aiozk"]) as world:
+    with SimEnvironment(seed, adopt=["aiozk"]) as world:
         server, client = world.host("server"), world.host("client")
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             zookeeper = aiozk.ZKClient("10.0.0.1:2181", session_timeout=10)
             await zookeeper.start()
             for _ in range(3):
@@ -109,11 +109,11 @@ def test_aiozk_connects_pings_in_virtual_time_and_survives_a_restart(quiet: None
 
 def test_aiozk_inside_a_partition_waits_for_its_end(quiet: None) -> None:
     scripted = ScriptedServer()
-    with SimWorld(3, adopt=["aiozk"]) as world:
+    with SimEnvironment(3, adopt=["aiozk"]) as world:
         server, client = world.host("server"), world.host("client")
         read: list[float] = []
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             zookeeper = aiozk.ZKClient("server:2181", session_timeout=10)
             await zookeeper.start()
             await get(zookeeper)

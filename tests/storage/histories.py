@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 from random import Random
 
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, HardState, Kind
-from loggos.storage.journal import Journal, Recovered, open_journal
-from loggos.storage.recovery import Recovery
+from loggos.consensus.types import Entry, HardState, EntryKind
+from loggos.storage.journal import Journal, RecoveredJournal, open_journal
+from loggos.storage.recovery import JournalRecovery
 from tests.storage.memory_disk import MemoryDisk, PowerCut
 
 SEGMENT_BYTES = 4096
@@ -43,7 +43,7 @@ class Model:
         self.entries.update({entry.slot: entry for entry in batch.entries})
         self.promised, self.chosen = batch.promised, batch.chosen
 
-    def check(self, found: Recovered) -> None:
+    def check(self, found: RecoveredJournal) -> None:
         """Compare, and settle whether the batch in flight made it."""
         batch, self.in_flight = self.in_flight, None
         if batch is not None and self.holds(found, batch):
@@ -56,7 +56,7 @@ class Model:
         assert found.hard_state.promised == self.promised, (found.hard_state, self.promised)
         assert self.chosen <= found.hard_state.chosen <= self.hinted, (found.hard_state, self.chosen, self.hinted)
 
-    def holds(self, found: Recovered, batch: Batch) -> bool:
+    def holds(self, found: RecoveredJournal, batch: Batch) -> bool:
         """Is the whole batch there? Part of it would be a mistake that `check` then finds."""
         latest = {entry.slot: entry for entry in batch.entries}
         is_held = all(found.entries.get(slot) == entry for slot, entry in latest.items())
@@ -64,7 +64,7 @@ class Model:
 
 
 class History:
-    def __init__(self, seed: int, journal_type: type[Journal] = Journal, recovery_type: type[Recovery] = Recovery) -> None:
+    def __init__(self, seed: int, journal_type: type[Journal] = Journal, recovery_type: type[JournalRecovery] = JournalRecovery) -> None:
         self.random = Random(seed)
         self.disk = MemoryDisk()
         self.model = Model()
@@ -86,7 +86,7 @@ class History:
                 self.disk.power_cut(self.random)
         self.model.check(await self.open())
 
-    async def open(self) -> Recovered:
+    async def open(self) -> RecoveredJournal:
         journal_type, recovery_type = self.types
         found = await open_journal(
             self.disk, segment_bytes=SEGMENT_BYTES, journal_type=journal_type, recovery_type=recovery_type
@@ -116,7 +116,7 @@ class History:
     def entry(self, ballot: int) -> Entry:
         slot = self.random.randint(max(1, len(self.model.entries) - 5), len(self.model.entries) + 5)
         payload = self.random.randbytes(8) + bytes(self.random.choice(SIZES))
-        return Entry(Slot(slot), Ballot(ballot), Ballot(ballot // 2), Kind.DATA, payload)
+        return Entry(Slot(slot), Ballot(ballot), Ballot(ballot // 2), EntryKind.DATA, payload)
 
     async def hint(self, journal: Journal) -> None:
         self.model.hinted += 1

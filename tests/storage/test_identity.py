@@ -31,7 +31,7 @@ def test_what_is_written_is_loaded_after_a_power_cut() -> None:
         assert await identity.load(disk) is None
         await identity.write(disk, OURS)
         disk.power_cut(None)
-        assert like(await identity.load(disk, cell="main", node=NodeId(2))) == like(OURS)
+        assert like(await identity.load(disk, cluster="main", node=NodeId(2))) == like(OURS)
 
     asyncio.run(main())
 
@@ -73,13 +73,13 @@ def test_another_cell_and_another_node_are_refused() -> None:
         disk = MemoryDisk()
         await identity.write(disk, OURS)
         with pytest.raises(ConfigError, match="belongs to cell 'main', not 'other'"):
-            await identity.load(disk, cell="other")
+            await identity.load(disk, cluster="other")
         with pytest.raises(ConfigError, match="belongs to node 2, not 3"):
-            await identity.load(disk, cell="main", node=NodeId(3))
+            await identity.load(disk, cluster="main", node=NodeId(3))
         for others in ([1], [1, 2], [1, 2, 3, 4], [2, 3, 4]):
             with pytest.raises(ConfigError, match="with the voters 1, 2, 3; the configuration names"):
-                await identity.load(disk, cell="main", node=NodeId(2), voters=others)
-        assert like(await identity.load(disk, cell="main", node=NodeId(2), voters=[1, 2, 3])) == like(OURS)
+                await identity.load(disk, cluster="main", node=NodeId(2), voters=others)
+        assert like(await identity.load(disk, cluster="main", node=NodeId(2), voters=[1, 2, 3])) == like(OURS)
 
     asyncio.run(main())
 
@@ -111,19 +111,19 @@ def test_an_identity_that_is_gone_is_in_the_journal_wherever_that_ends(batches: 
             await older.persist(None, [entry(slot, size_bytes=700)], sync=True)
         with pytest.raises(DamageError, match="missing beside journal/"):
             await identity.load(disk)
-        opened = await open_journal(disk, segment_bytes=8192, owner=identity.owner_of(OURS))
+        opened = await open_journal(disk, segment_bytes=8192, owner=identity.encode_owner(OURS))
         assert sorted(opened.entries) == list(range(1, batches + 1))
         disk.power_cut(None)
         assert like(await identity.load(disk)) == like(msgspec.structs.replace(OURS, has_journal=True))
         with pytest.raises(ConfigError, match="belongs to node 2, not 3"):
-            await identity.load(disk, cell="main", node=NodeId(3))
+            await identity.load(disk, cluster="main", node=NodeId(3))
         for slot in range(batches + 1, 40):
             await opened.journal.persist(None, [entry(slot, size_bytes=700)], sync=True)
         await opened.journal.remove_before(Slot(1000))
         assert opened.journal.segments == 1
         disk.power_cut(None)
         found = await identity.load(disk)
-        assert found is not None and await identity.mend(disk, found) and not await identity.mend(disk, found)
+        assert found is not None and await identity.repair(disk, found) and not await identity.repair(disk, found)
 
     asyncio.run(main())
 
@@ -134,7 +134,7 @@ def test_an_identity_without_a_founding_is_of_a_cell_that_began_before_there_wer
         old = b'{"cell":"main","node":2,"incarnation":1,"voters":[1,2,3],"has_journal":true,"is_lost":false,"format":1,'
         await files.write_new(disk, "identity.json", whole(old))
         found = await identity.load(disk)
-        assert found is not None and found.founding == identity.OLD_FOUNDING
+        assert found is not None and found.founding == identity.LEGACY_CLUSTER_ID
         await identity.write(disk, found)
         assert like(await identity.load(disk)) == like(found)
 
@@ -197,14 +197,14 @@ async def directory_with_files() -> MemoryDisk:
 def test_damaged_files_are_moved_never_deleted() -> None:
     async def main() -> None:
         disk = await directory_with_files()
-        assert await identity.set_aside_damaged(disk, OURS) == "damaged-1"
+        assert await identity.quarantine_damaged(disk, OURS) == "damaged-1"
         disk.power_cut(None)
         for name in ("journal/a", "journal/b", "snapshots/a"):
             assert bytes(disk.names[f"damaged-1/{name}"].live) == name.encode()
         assert await disk.list("journal") == [] and await disk.list("snapshots") == []
         found = await identity.load(disk)
         assert found is not None and found.is_lost
-        assert await identity.set_aside_damaged(disk, OURS) == "damaged-2"
+        assert await identity.quarantine_damaged(disk, OURS) == "damaged-2"
 
     asyncio.run(main())
 
@@ -214,7 +214,7 @@ def test_a_power_cut_while_setting_aside_loses_nothing_and_the_node_knows_it_is_
         disk = await directory_with_files()
         disk.cut_at, is_done = cut_at, False
         try:
-            await identity.set_aside_damaged(disk, OURS)
+            await identity.quarantine_damaged(disk, OURS)
             is_done = True
         except PowerCut:
             pass
@@ -222,7 +222,7 @@ def test_a_power_cut_while_setting_aside_loses_nothing_and_the_node_knows_it_is_
         left = await disk.list("journal") + await disk.list("snapshots")
         found = await identity.load(disk)
         assert found is not None and (found.is_lost or len(left) == 3)
-        await identity.set_aside_damaged(disk, OURS)
+        await identity.quarantine_damaged(disk, OURS)
         held = sorted([bytes(inode.live) for path, inode in disk.names.items() if path.startswith("damaged")])
         assert {b"journal/a", b"journal/b", b"snapshots/a"} <= set(held)
         return is_done

@@ -9,8 +9,8 @@ import pytest
 
 from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, HardState, Kind
-from loggos.storage.journal import Journal, Recovered, open_journal
+from loggos.consensus.types import Entry, HardState, EntryKind
+from loggos.storage.journal import Journal, RecoveredJournal, open_journal
 from loggos.storage.recovery import segment_path
 from tests.storage.memory_disk import MemoryDisk
 
@@ -19,14 +19,14 @@ SEGMENT_BYTES = 8192
 
 def entry(slot: int, ballot: int = 257, size_bytes: int = 100) -> Entry:
     payload = f"{slot}/{ballot};".encode().ljust(size_bytes, b"x")
-    return Entry(Slot(slot), Ballot(ballot), Ballot(257), Kind.DATA, payload)
+    return Entry(Slot(slot), Ballot(ballot), Ballot(257), EntryKind.DATA, payload)
 
 
 def state(promised: int, chosen: int = 0) -> HardState:
     return HardState(Ballot(promised), Slot(chosen))
 
 
-async def reopen(disk: MemoryDisk) -> Recovered:
+async def reopen(disk: MemoryDisk) -> RecoveredJournal:
     return await open_journal(disk, segment_bytes=SEGMENT_BYTES)
 
 
@@ -222,7 +222,7 @@ def test_a_prepared_segment_keeps_the_hot_path_free_of_file_creation() -> None:
         while journal.segments == 1:
             await journal.persist(None, [entry(1, size_bytes=1500)], sync=True)
         assert {what for what, _ in disk.operations} == {"write", "sync"}
-        assert journal.wants_next
+        assert journal.needs_next_segment
 
     asyncio.run(main())
 
@@ -286,7 +286,7 @@ def test_a_full_disk_refuses_the_batch_and_can_be_freed() -> None:
 
 
 async def waits_for_room(journal: Journal) -> None:
-    while not journal.waits_for_room:  # noqa: ASYNC110 (nobody is told: the journal has nobody to tell)
+    while not journal.waits_for_space:  # noqa: ASYNC110 (nobody is told: the journal has nobody to tell)
         await asyncio.sleep(0)
 
 
@@ -303,7 +303,7 @@ def test_where_overwriting_needs_room_a_batch_waits_for_it_and_is_written_whole(
         if seed is None:
             disk.free = 1 << 30
             await writing
-            assert not journal.waits_for_room
+            assert not journal.waits_for_space
             await journal.persist(None, [entry(4)], sync=True)
         else:
             writing.cancel()

@@ -12,7 +12,7 @@ from loggos.base.ids import Slot
 from loggos.base.limits import JOURNAL_SECTOR_BYTES
 from loggos.storage import files, records
 from loggos.storage.journal import DIRECTORY, open_journal
-from loggos.storage.recovery import Found, Recovery, segment_path
+from loggos.storage.recovery import ScanResult, JournalRecovery, segment_path
 from loggos.storage.snapshots import SnapshotStore
 from tests.storage.memory_disk import MemoryDisk
 from tests.storage.test_survivors import (
@@ -36,7 +36,7 @@ def test_what_is_left_of_a_torn_batch_does_not_lie_behind_the_batches_that_follo
         await journal.persist(state(257), [entry(1)], sync=True)
         await journal.persist(None, [entry(slot, 700) for slot in range(2, 7)], sync=True)
         live = disk.names[segment_path(DIRECTORY, 1)].live
-        before = (await Recovery(disk, DIRECTORY, SEGMENT_BYTES).scan()).end
+        before = (await JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES).scan()).end
         live[before - 4 * 700 : before - 4 * 700 + 10] = bytes(10)
         found = await open_journal(disk, segment_bytes=SEGMENT_BYTES)
         assert found.entries == {Slot(1): entry(1)} and found.cut_bytes > 4 * 700
@@ -61,9 +61,9 @@ def test_the_first_segment_of_all_begins_with_the_first_batch() -> None:
         file = await disk.open(segment_path(DIRECTORY, number), create=True)
         await file.write_sync(0, [bytes(SEGMENT_BYTES)])
         await file.write_sync(0, chunks)
-        return not (await Recovery(disk, DIRECTORY, SEGMENT_BYTES).scan()).is_fresh
+        return not (await JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES).scan()).is_fresh
 
-    due = Found().next_batch
+    due = ScanResult().next_batch
     assert asyncio.run(main(1, due)) and asyncio.run(main(2, due + 5))
     with pytest.raises(DamageError, match="batch"):
         asyncio.run(main(1, due + 5))
@@ -127,12 +127,12 @@ def test_a_journal_taken_up_again_prepares_its_next_segment_without_being_asked_
         disk = MemoryDisk()
         await begun(disk)
         journal = await begun(disk)
-        assert journal.wants_next
+        assert journal.needs_next_segment
         preparing = asyncio.ensure_future(journal.keep_prepared())
         for _ in range(100):
             await asyncio.sleep(0)
         preparing.cancel()
-        assert not journal.wants_next
+        assert not journal.needs_next_segment
 
     asyncio.run(main())
 

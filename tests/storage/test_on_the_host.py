@@ -48,9 +48,9 @@ def test_a_life_on_a_real_disk(tmp_path: Path) -> None:
         disk = HostDisk(tmp_path, asyncio.get_running_loop())
         with pytest.raises(DamageError):
             await open_journal(disk, segment_bytes=SEGMENT_BYTES)
-        assert await identity.set_aside_damaged(disk, OURS) == "damaged-1"
+        assert await identity.quarantine_damaged(disk, OURS) == "damaged-1"
         assert (await open_journal(disk, segment_bytes=SEGMENT_BYTES)).is_fresh
-        found = await identity.load(disk, cell="main", node=NodeId(1))
+        found = await identity.load(disk, cluster="main", node=NodeId(1))
         assert found is not None and found.is_lost
         disk.close()
 

@@ -13,14 +13,14 @@ from loggos.consensus.types import HardState
 from loggos.storage import files
 from loggos.storage.journal import Journal
 from loggos.storage.records import Header
-from loggos.storage.recovery import Recovery
+from loggos.storage.recovery import JournalRecovery
 from tests.storage.histories import History
 from tests.storage.test_recovery import SEGMENT_BYTES, entry, journal_of, outcome, paths
 
 SEEDS = 200
 
 
-def found_by(journal_type: type[Journal] = Journal, recovery_type: type[Recovery] = Recovery) -> int | None:
+def found_by(journal_type: type[Journal] = Journal, recovery_type: type[JournalRecovery] = JournalRecovery) -> int | None:
     """The first seed whose history goes wrong."""
     for seed in range(SEEDS):
         try:
@@ -51,12 +51,12 @@ class LeavesNamesUnsynced(Journal):
         return
 
 
-class AcceptsTornTails(Recovery):
-    def body_is_whole(self, header: Header, body: memoryview) -> bool:
+class AcceptsTornTails(JournalRecovery):
+    def body_is_valid(self, header: Header, body: memoryview) -> bool:
         return True
 
 
-class LeavesTheTail(Recovery):
+class LeavesTheTail(JournalRecovery):
     async def _rewrite(self, number: int, start: int, end: int) -> None:
         return
 
@@ -67,12 +67,12 @@ def test_a_planted_mistake_of_the_journal_is_found(journal_type: type[Journal]) 
 
 
 @pytest.mark.parametrize("recovery_type", [AcceptsTornTails, LeavesTheTail])
-def test_a_planted_mistake_of_recovery_is_found(recovery_type: type[Recovery]) -> None:
+def test_a_planted_mistake_of_recovery_is_found(recovery_type: type[JournalRecovery]) -> None:
     assert found_by(recovery_type=recovery_type) is not None
 
 
-class CutsDamageInTheMiddle(Recovery):
-    def refuse_later(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
+class CutsDamageInTheMiddle(JournalRecovery):
+    def check_no_later_batch(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
         return
 
 

@@ -8,12 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, HardState, Kind
+from loggos.consensus.types import Entry, HardState, EntryKind
 from loggos.storage import records
 
 
 def test_a_batch_is_laid_out_as_described() -> None:
-    entry = Entry(Slot(3), Ballot(257), Ballot(258), Kind.DATA, b"payload")
+    entry = Entry(Slot(3), Ballot(257), Ballot(258), EntryKind.DATA, b"payload")
     chunks, size_bytes = records.encode_batch(5, 1024, 9, [records.entry_item(entry)])
     image = b"".join(chunks)
     body = bytes.fromhex("0000000000000003 0000000000000101 0000000000000102 01") + b"payload"
@@ -29,7 +29,7 @@ def test_a_batch_is_laid_out_as_described() -> None:
 
 
 def test_a_payload_is_handed_over_not_copied() -> None:
-    entry = Entry(Slot(3), Ballot(257), Ballot(258), Kind.DATA, b"p" * 1000)
+    entry = Entry(Slot(3), Ballot(257), Ballot(258), EntryKind.DATA, b"p" * 1000)
     chunks, _ = records.encode_batch(1, 0, 1, [records.entry_item(entry)])
     assert any(chunk is entry.payload for chunk in chunks)
 

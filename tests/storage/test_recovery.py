@@ -14,28 +14,28 @@ from hypothesis import strategies as st
 from loggos.base import limits
 from loggos.base.errors import ConfigError, DamageError, StorageError
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, HardState, Kind
+from loggos.consensus.types import Entry, HardState, EntryKind
 from loggos.storage import files, records
 from loggos.storage.journal import DIRECTORY, Journal, open_journal
-from loggos.storage.recovery import Found, Recovery, segment_path
+from loggos.storage.recovery import ScanResult, JournalRecovery, segment_path
 from tests.storage.histories import SEGMENT_BYTES, Batch, History, Model
 from tests.storage.memory_disk import SECTOR_BYTES, MemoryDisk, PowerCut
 
 State = tuple[HardState, dict[Slot, Entry]]
 
 
-def state_of(found: Found) -> State:
+def state_of(found: ScanResult) -> State:
     return found.hard_state, found.entries
 
 
-def scan(disk: MemoryDisk) -> Found:
+def scan(disk: MemoryDisk) -> ScanResult:
     """Recovery's judgement, without a change on disk."""
-    task = Recovery(disk, DIRECTORY, SEGMENT_BYTES).scan()
+    task = JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES).scan()
     try:
         task.send(None)  # the memory disk never waits
     except StopIteration as stop:
         found = stop.value
-        assert isinstance(found, Found)
+        assert isinstance(found, ScanResult)
         return found
     raise AssertionError("the memory disk waited")
 
@@ -49,7 +49,7 @@ def outcome(disk: MemoryDisk) -> State | None:
 
 
 def entry(slot: int, size_bytes: int) -> Entry:
-    return Entry(Slot(slot), Ballot(257), Ballot(257), Kind.DATA, bytes([slot]) * size_bytes)
+    return Entry(Slot(slot), Ballot(257), Ballot(257), EntryKind.DATA, bytes([slot]) * size_bytes)
 
 
 async def journal_of(batches: int, size_bytes: int, *, is_closed: bool = False) -> tuple[MemoryDisk, list[State]]:
@@ -223,7 +223,7 @@ def test_a_prepared_segment_may_be_missing_or_half_made() -> None:
             del disk.names[path].live[size_bytes:]
             assert outcome(disk) == states[-1]
             found = await open_journal(disk, segment_bytes=SEGMENT_BYTES)
-            assert (found.hard_state, found.entries) == states[-1] and not found.journal.wants_next
+            assert (found.hard_state, found.entries) == states[-1] and not found.journal.needs_next_segment
             assert disk.names[path].durable == bytes(SEGMENT_BYTES)
             del disk.names[path]
             assert outcome(disk) == states[-1]
@@ -263,7 +263,7 @@ def test_a_segment_whose_name_was_not_yet_durable_is_made_so_before_use() -> Non
             await journal.prepare_next()
         disk.cut_at = None  # only the process died
         found = await open_journal(disk, segment_bytes=SEGMENT_BYTES)
-        assert not found.journal.wants_next
+        assert not found.journal.needs_next_segment
         await found.journal.persist(None, [entry(7, 3000)], sync=True)
         disk.power_cut(None)
         assert scan(disk).entries[Slot(7)] == entry(7, 3000)
@@ -405,17 +405,17 @@ def test_of_a_long_journal_little_is_held_and_the_rest_is_read_again() -> None:
         for slot in range(1, 61):
             accepted = entry(slot, 700)._replace(ballot=Ballot(258 if slot % 7 else 513))
             await journal.persist(HardState(Ballot(513), Slot(max(0, slot - 3))), [entry(slot, 10), accepted], sync=True)
-        recovery = Recovery(disk, DIRECTORY, SEGMENT_BYTES)
-        recovery.spare(Slot(10), kept_bytes_max)
-        async for _ in recovery.shelving():
+        recovery = JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES)
+        recovery.limit_memory(Slot(10), kept_bytes_max)
+        async for _ in recovery.scan_deferred():
             assert records.entries_bytes(tuple(recovery.found.entries.values())) <= kept_bytes_max + 3 * 800
         found = await open_journal(disk, segment_bytes=SEGMENT_BYTES, covered=Slot(10), kept_bytes_max=kept_bytes_max)
         pieces = [piece async for piece in found.replay() if piece]
         whole = [*[entry for piece in pieces for entry in piece], *[found.entries[slot] for slot in sorted(found.entries)]]
-        assert [entry.slot for entry in whole] == list(range(11, 61)) and found.shelved == pieces[-1][-1].slot
+        assert [entry.slot for entry in whole] == list(range(11, 61)) and found.deferred_upto == pieces[-1][-1].slot
         assert len(found.entries) <= 6 and max(map(len, pieces)) <= SEGMENT_BYTES // 700
         assert all(len(entry.payload) == 700 for entry in whole), "the latest of each slot"
-        assert found.accepted == 513 and found.shelved_bytes == records.entries_bytes(tuple(whole[: -len(found.entries)]))
+        assert found.accepted == 513 and found.deferred_bytes == records.entries_bytes(tuple(whole[: -len(found.entries)]))
 
     asyncio.run(main())
 
@@ -431,11 +431,11 @@ def test_a_start_takes_little_memory_for_a_long_journal() -> None:
             await journal.persist(HardState(Ballot(257), Slot(slot - 1)), [entry(slot, 500_000)], sync=True)
         tracemalloc.start()
         try:
-            recovery, again = [Recovery(disk, DIRECTORY, limits.SEGMENT_BYTES) for _ in range(2)]
-            recovery.spare(Slot(0), kept_bytes_max)
+            recovery, again = [JournalRecovery(disk, DIRECTORY, limits.SEGMENT_BYTES) for _ in range(2)]
+            recovery.limit_memory(Slot(0), kept_bytes_max)
             found = await recovery.scan()
-            again.shelve_again(Slot(0), found.shelved)
-            shelved = [[entry.slot for entry in piece] async for piece in again.shelving()]
+            again.prepare_replay(Slot(0), found.deferred_upto)
+            shelved = [[entry.slot for entry in piece] async for piece in again.scan_deferred()]
             _, peak_bytes = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
@@ -461,7 +461,7 @@ def test_a_large_file_of_zeros_takes_no_memory() -> None:
 
     contents = asyncio.run(main())
     assert len(contents) == (8 << 20) + 7 and contents[-4:] == b"\0end"
-    assert files.last_byte_set(contents) == len(contents) and not files.is_zero(contents)
-    assert files.is_zero(contents[: 8 << 20]) and files.last_byte_set(contents[: 8 << 20]) == 0
-    files.forget(contents, 8 << 20)
+    assert files.end_of_data(contents) == len(contents) and not files.is_zero(contents)
+    assert files.is_zero(contents[: 8 << 20]) and files.end_of_data(contents[: 8 << 20]) == 0
+    files.release_pages(contents, 8 << 20)
     assert contents[-3:] == b"end", "what lies behind is still there"

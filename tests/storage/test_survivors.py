@@ -10,10 +10,10 @@ from crc32c import crc32c
 from loggos.base.errors import ConfigError, DamageError, OutOfSpaceError, StorageError
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.base.limits import SNAPSHOT_SYNC_BYTES
-from loggos.consensus.types import Entry, HardState, Kind
+from loggos.consensus.types import Entry, HardState, EntryKind
 from loggos.storage import files, identity, records, snapshots
 from loggos.storage.journal import DIRECTORY, Journal, open_journal
-from loggos.storage.recovery import Recovery, segment_path
+from loggos.storage.recovery import JournalRecovery, segment_path
 from loggos.storage.snapshots import SnapshotStore, snapshot_path
 from tests.storage.memory_disk import MemoryDisk, MemoryFile
 
@@ -21,7 +21,7 @@ SEGMENT_BYTES = 8192
 
 
 def entry(slot: int, size_bytes: int = 100) -> Entry:
-    return Entry(Slot(slot), Ballot(257), Ballot(257), Kind.DATA, b"x" * size_bytes)
+    return Entry(Slot(slot), Ballot(257), Ballot(257), EntryKind.DATA, b"x" * size_bytes)
 
 
 def state(promised: int, chosen: int = 0) -> HardState:
@@ -85,8 +85,8 @@ def test_every_file_is_closed_again() -> None:
 
 def test_a_torn_tail_ends_at_its_last_byte_that_is_not_zero() -> None:
     for last in (b"?", b"\1", b"\xff"):
-        assert files.last_byte_set(b"a" + last + bytes(9)) == 2
-    assert files.last_byte_set(bytes(9)) == 0
+        assert files.end_of_data(b"a" + last + bytes(9)) == 2
+    assert files.end_of_data(bytes(9)) == 0
 
 
 def test_what_is_set_aside_is_durable_in_its_new_place_before_it_is_gone_from_the_old() -> None:
@@ -95,7 +95,7 @@ def test_what_is_set_aside_is_durable_in_its_new_place_before_it_is_gone_from_th
         await (await with_many_segments(disk)).close()
         ours = identity.Identity(cell="c", node=NodeId(1), incarnation=Incarnation(1), voters=[1])
         disk.operations.clear()
-        await identity.set_aside_damaged(disk, ours)
+        await identity.quarantine_damaged(disk, ours)
         synced = [path for what, path in disk.operations if what == "sync_dir"]
         assert synced.index("damaged-1/journal") < synced.index("journal")
 
@@ -159,7 +159,7 @@ def test_a_disk_full_while_a_segment_grows_gives_it_back_and_the_journal_goes_on
         disk.free = SEGMENT_BYTES
         with pytest.raises(OutOfSpaceError):
             await journal.persist(None, [entry(1, 5 * SEGMENT_BYTES)], sync=True)
-        assert disk.free == 2 * SEGMENT_BYTES and journal.wants_next
+        assert disk.free == 2 * SEGMENT_BYTES and journal.needs_next_segment
         disk.free = 1 << 30
         await journal.persist(None, [entry(1, 5 * SEGMENT_BYTES)], sync=True)
         disk.power_cut(None)
@@ -175,11 +175,11 @@ def test_a_seal_that_names_a_segment_other_than_the_next_is_damage() -> None:
         disk = MemoryDisk()
         journal = await begun(disk)
         await journal.prepare_next()
-        found = await Recovery(disk, DIRECTORY, SEGMENT_BYTES).scan()
+        found = await JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES).scan()
         start = records.next_sector(found.end)
         chunks, _ = records.encode_batch(1, start, found.next_batch, [records.seal_item(named, SEGMENT_BYTES)])
         await (await disk.open(segment_path(DIRECTORY, 1))).write_sync(start, chunks)
-        scanned = await Recovery(disk, DIRECTORY, SEGMENT_BYTES).scan()
+        scanned = await JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES).scan()
         assert scanned.is_sealed
 
     asyncio.run(main(2))
@@ -257,7 +257,7 @@ def test_the_next_segment_is_prepared_as_soon_as_one_is_taken() -> None:
                 await journal.persist(None, [entry(1, 1500)], sync=True)
             for _ in range(20):
                 await asyncio.sleep(0)
-            assert not journal.wants_next, rolled
+            assert not journal.needs_next_segment, rolled
         preparing.cancel()
 
     asyncio.run(main())

@@ -6,14 +6,14 @@ from datetime import UTC, datetime
 
 import pytest
 
-from loggos.base.machine import Outcome, Outcomes
+from loggos.base.machine import Outcome, TableOutcomeCodec
 from loggos.base.recovery_floor import RecoveryFloor
 from loggos.streams.disaster_recovery import recover_topics, retire_transactional_producers
 from loggos.streams.errors import Code
-from loggos.streams.topics.records import Partition, Replica
-from loggos.streams.topics.rules import PRODUCERS, ReserveProducers
-from loggos.streams.transactions.records import Identity, State
-from loggos.streams.transactions.rules import ABORTED_FIRST, End, Initialise, Join, unpacked
+from loggos.streams.topics.records import PartitionRow, Replica
+from loggos.streams.topics.rules import PRODUCER_ID_BLOCK, ReserveProducerIds
+from loggos.streams.transactions.records import ProducerIdentity, TransactionState
+from loggos.streams.transactions.rules import ABORTED_FIRST, EndTxn, InitProducer, AddToTxn, unpack_identity
 from tests.streams.groups.kit import TOPIC
 from tests.streams.transactions.test_rules import P0, Log
 
@@ -34,21 +34,21 @@ def recover(log: Log, floor: RecoveryFloor, voters: tuple[int, ...] = (1,)) -> l
 def test_a_transactional_producer_can_start_after_a_recovery(year: int) -> None:
     """Its id and epoch travel to the data process as one 64-bit number."""
     log = Log()
-    issued = log.ask(ReserveProducers()) + PRODUCERS
+    issued = log.ask(ReserveProducerIds()) + PRODUCER_ID_BLOCK
     recover(log, floor_in(year))
-    fresh = log.ask(ReserveProducers())
-    mark = log.ask(Initialise("x", 60_000, fresh))
+    fresh = log.ask(ReserveProducerIds())
+    mark = log.ask(InitProducer("x", 60_000, fresh))
     outcome = Outcome([0], [mark])
-    assert Outcomes().decode(Outcomes().encode(outcome, True)) == outcome
+    assert TableOutcomeCodec().decode(TableOutcomeCodec().encode(outcome, True)) == outcome
     assert fresh > issued and mark <= INT64_MAX
-    assert unpacked(mark) == Identity(fresh, 0)
+    assert unpack_identity(mark) == ProducerIdentity(fresh, 0)
 
 
 def test_recovering_one_copy_twice_repeats_no_producer_id_or_epoch() -> None:
     first, second = Log(), Log()
     recover(first, floor_in(2026, day=1))
     recover(second, floor_in(2026, day=2))
-    assert second.ask(ReserveProducers()) > first.ask(ReserveProducers()) + 10**9
+    assert second.ask(ReserveProducerIds()) > first.ask(ReserveProducerIds()) + 10**9
     earlier, later = first.machine.topics.partitions[P0], second.machine.topics.partitions[P0]
     assert later.leader_epoch > earlier.leader_epoch + 50_000
     assert later.epoch > earlier.epoch + 50_000
@@ -57,10 +57,10 @@ def test_recovering_one_copy_twice_repeats_no_producer_id_or_epoch() -> None:
 def test_counters_rise_and_epochs_fit_32_bits_although_the_clock_went_back() -> None:
     log = Log()
     recover(log, floor_in(2087))
-    producer, before = log.ask(ReserveProducers()), log.machine.topics.partitions[P0]
+    producer, before = log.ask(ReserveProducerIds()), log.machine.topics.partitions[P0]
     recover(log, floor_in(2026))
     after = log.machine.topics.partitions[P0]
-    assert log.ask(ReserveProducers()) > producer + 10**9
+    assert log.ask(ReserveProducerIds()) > producer + 10**9
     assert before.leader_epoch < after.leader_epoch <= INT32_MAX
     assert before.epoch < after.epoch <= INT32_MAX
 
@@ -77,7 +77,7 @@ def test_replicas_are_dropped_only_where_the_recovered_node_is_in_sync(
     isr: tuple[Replica, ...], replicas: tuple[int, ...], elsewhere: list[str]
 ) -> None:
     log = Log()
-    log.machine.topics.partitions.put(Partition(TOPIC, 0, (3, 2, 1), isr, leader=3))
+    log.machine.topics.partitions.put(PartitionRow(TOPIC, 0, (3, 2, 1), isr, leader=3))
     assert recover(log, floor_in(2026), voters=(1, 2)) == elsewhere
     partition = log.machine.topics.partitions[P0]
     assert (partition.replicas, partition.leader) == (replicas, 0)
@@ -88,29 +88,29 @@ def test_an_idle_transactional_id_gets_a_fresh_producer_id() -> None:
     log = Log()
     old = log.begin()
     recover(log, floor_in(2026))
-    assert log.begin() == Identity(log.fresh, 0) != old
+    assert log.begin() == ProducerIdentity(log.fresh, 0) != old
 
 
 def test_an_open_transaction_cannot_be_committed_because_it_may_have_lost_records() -> None:
     log = Log()
     old = log.producer()
-    assert log.ask(Join("x", old, (P0,))) == 0
+    assert log.ask(AddToTxn("x", old, (P0,))) == 0
     recover(log, floor_in(2026))
     assert not log.transactions.may_write(*P0, old)
-    assert log.ask(End("x", old, True)) == -Code.PRODUCER_FENCED
+    assert log.ask(EndTxn("x", old, True)) == -Code.PRODUCER_FENCED
     assert log.begin() == ABORTED_FIRST
     log.marked(P0)
-    assert log.state is State.ABORTED
-    assert log.begin() == Identity(log.fresh, 0)
+    assert log.state is TransactionState.ABORTED
+    assert log.begin() == ProducerIdentity(log.fresh, 0)
 
 
 def test_a_decided_transaction_is_completed() -> None:
     log = Log()
     old = log.producer()
-    assert log.ask(Join("x", old, (P0,))) == log.ask(End("x", old, True)) == 0
+    assert log.ask(AddToTxn("x", old, (P0,))) == log.ask(EndTxn("x", old, True)) == 0
     recover(log, floor_in(2026))
-    assert old.producer < log.transactions.first_live_producer <= log.ask(ReserveProducers())
+    assert old.producer < log.transactions.first_live_producer <= log.ask(ReserveProducerIds())
     assert log.transactions.ids["x"].marker == old
     log.marked(P0)
-    assert log.state is State.COMMITTED
-    assert log.begin() == Identity(log.fresh, 0)
+    assert log.state is TransactionState.COMMITTED
+    assert log.begin() == ProducerIdentity(log.fresh, 0)

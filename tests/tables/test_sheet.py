@@ -7,12 +7,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
-from loggos.tables.sheet import BLOCK_ROWS, Known, Sheet
+from loggos.tables.sheet import BLOCK_ROWS, CsvHints, Sheet
 
 BODY = "2026-01-05,1\n2026-01-06,2\n2026-01-07,3\n"
 
 
-def sheet(text: str, known: Known | None = None) -> Sheet:
+def sheet(text: str, known: CsvHints | None = None) -> Sheet:
     return Sheet(iter(text.splitlines(keepends=True)), "file", known)
 
 
@@ -58,12 +58,12 @@ def test_units_are_found_wherever_they_stand() -> None:
     ):
         found = sheet(text)
         assert found.names == ["day", "load (req/s)"]
-        assert [cell.strip() for row in cells(found) for cell in found.bare(1, row[1:])] == ["1", "2", "3"]
+        assert [cell.strip() for row in cells(found) for cell in found.without_unit(1, row[1:])] == ["1", "2", "3"]
 
 
 def test_data_without_a_heading_are_all_data() -> None:
     assert sheet(BODY).names == ["column 1", "column 2"] and len(cells(sheet(BODY))) == 3
-    assert len(cells(sheet("a,b\nc,d\n", Known(header=False)))) == 2
+    assert len(cells(sheet("a,b\nc,d\n", CsvHints(header=False)))) == 2
 
 
 def test_a_row_of_words_far_below_is_a_row() -> None:

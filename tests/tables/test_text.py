@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.tables.text import BLOCK_BYTES, Lines, whole
+from loggos.tables.text import BLOCK_BYTES, TextLines, read_small_text
 
 TEXT = "Zeit;Größe\n1;2\n\n3;4\n"
 
 
 def lines(path: Path, most: int = 1000) -> list[str]:
-    return list(Lines(path, most))
+    return list(TextLines(path, most))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "cp1252"])
@@ -24,7 +24,7 @@ def test_a_file_is_the_same_however_it_is_saved(tmp_path: Path, encoding: str, e
     raw = TEXT.replace("\n", end).encode(encoding)
     (tmp_path / "file").write_bytes(gzip.compress(raw) if zipped else raw)
     assert "".join(lines(tmp_path / "file")) == TEXT
-    assert whole(tmp_path / "file") == TEXT
+    assert read_small_text(tmp_path / "file") == TEXT
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from loggos.testing.cable import CutNetwork, Switch
+from loggos.testing.cable import PartitionableNetwork, PartitionSwitch
 
 HOST = "127.0.0.1"
 
@@ -42,20 +42,20 @@ class Buffered(asyncio.BufferedProtocol):
         self.events.put_nowait(self._place[:nbytes].decode())
 
 
-async def both_ends(switch: Switch, kind: type[Any] = End) -> tuple[Any, End]:
+async def both_ends(switch: PartitionSwitch, kind: type[Any] = End) -> tuple[Any, End]:
     """A dialler behind the cable, and a listener that has none."""
     loop = asyncio.get_running_loop()
     near, far = kind(), End()
     server = await loop.create_server(lambda: far, HOST, 0)
     port = server.sockets[0].getsockname()[1]
-    await CutNetwork(loop, switch, 0).connect(HOST, port, lambda: near)
+    await PartitionableNetwork(loop, switch, 0).connect(HOST, port, lambda: near)
     assert [await near.events.get(), await far.events.get()] == ["made", "made"]
     server.close()
     return near, far
 
 
 async def cut_and_healed() -> list[str]:
-    switch = Switch()
+    switch = PartitionSwitch()
     near, far = await both_ends(switch)
     near.transport.writelines([b"be", b"fore"])
     heard = [await far.events.get()]
@@ -65,7 +65,7 @@ async def cut_and_healed() -> list[str]:
     assert near.transport.get_write_buffer_size() == len("held in order")
     far.transport.write(b"answer")
     far.transport.close()
-    plain, other = await both_ends(Switch())  # something that takes its time on the same loop, and is heard
+    plain, other = await both_ends(PartitionSwitch())  # something that takes its time on the same loop, and is heard
     plain.transport.write(b"meanwhile")
     heard += [await other.events.get()]
     assert near.events.empty() and far.events.qsize() <= 1  # its own end of the connection, at most
@@ -79,7 +79,7 @@ def test_what_is_under_way_waits_until_the_cable_is_whole() -> None:
 
 
 async def read_into_place() -> list[str]:
-    near, far = await both_ends(Switch(), Buffered)
+    near, far = await both_ends(PartitionSwitch(), Buffered)
     far.transport.write(b"12345678")
     return [await near.events.get() for _ in range(3)]
 
@@ -89,10 +89,10 @@ def test_protocols_with_their_own_memory_get_what_comes_there() -> None:
 
 
 async def dialled_while_cut() -> bool:
-    switch = Switch()
+    switch = PartitionSwitch()
     switch.set(True)
     dialling = asyncio.ensure_future(both_ends(switch))
-    plain, other = await both_ends(Switch())
+    plain, other = await both_ends(PartitionSwitch())
     assert not dialling.done()
     switch.set(False)
     near, far = await dialling

@@ -17,9 +17,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.base.events import Event, LockBound, LockGone, PartDraining, PartFenced, PartLive
+from loggos.base.events import Event, LockBound, LockReleased, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, Refused, TableMachine
+from loggos.base.machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
 
 TICKETS: Final = 90
@@ -67,10 +67,10 @@ class Reserve(Command, frozen=True, tag=2):
     count: int
 
 
-class TicketMachine(TableMachine):
+class TicketMachine(TableStateMachine):
     ID = TICKETS
     LEVEL = 4
-    HEARS = (PartLive, PartDraining, PartFenced, LockBound, LockGone)
+    HEARS = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
 
     def __init__(self) -> None:
         self.desks: Table[int, Desk] = Table(Desk, lambda desk: desk.number)
@@ -78,16 +78,16 @@ class TicketMachine(TableMachine):
         self.guests: Table[int, Guest] = Table(Guest, lambda guest: guest.token)
         super().__init__((self.desks, self.clerks, self.guests), {Appoint: self._appoint, Reserve: self._reserve})
 
-    def hear(self, index: Index, stamps: Stamps, event: Event) -> bool:
-        if isinstance(event, PartLive):
+    def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
+        if isinstance(event, RegistrationLive):
             self.clerks.put(Clerk(event.node, event.epoch))
             return True
         if isinstance(event, LockBound):
             self.guests.put(Guest(event.czxid, event.holder))
             return True
-        if isinstance(event, LockGone):
+        if isinstance(event, LockReleased):
             return event.czxid in self.guests and bool(self.guests.drop(event.czxid))
-        assert isinstance(event, PartDraining | PartFenced)
+        assert isinstance(event, RegistrationDraining | RegistrationFenced)
         clerk = self.clerks.get(event.node)
         if clerk is None or clerk.epoch != event.epoch:
             return False
@@ -100,16 +100,16 @@ class TicketMachine(TableMachine):
     def _appoint(self, command: Appoint, index: Index, stamps: Stamps) -> int:
         desk = self.desks.get(command.desk) or Desk(command.desk)
         if desk.term != command.term or desk.node:
-            raise Refused(f"desk {desk.number} is in term {desk.term}, of node {desk.node}")
+            raise CommandRejectedError(f"desk {desk.number} is in term {desk.term}, of node {desk.node}")
         if self.clerks.get(command.node) != Clerk(command.node, command.epoch):
-            raise Refused(f"node {command.node} has no clerk with the epoch {command.epoch}")
+            raise CommandRejectedError(f"node {command.node} has no clerk with the epoch {command.epoch}")
         self.desks.put(replace(desk, term=desk.term + 1, node=command.node, epoch=command.epoch))
         return desk.term
 
     def _reserve(self, command: Reserve, index: Index, stamps: Stamps) -> int:
         desk = self.desks.get(command.desk)
         if desk is None or desk.term != command.term or not desk.node:
-            raise Refused(f"desk {command.desk} is not in term {command.term} any more")
+            raise CommandRejectedError(f"desk {command.desk} is not in term {command.term} any more")
         self.desks.put(replace(desk, given=desk.given + command.count))
         return desk.given
 

@@ -6,10 +6,10 @@ import sys
 
 import msgspec
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.cli.process import run_node
 from loggos.node.config import NodeConfig
 from tests.tickets.service import Tickets
 
 if __name__ == "__main__":
-    sys.exit(run_node(msgspec.json.decode(sys.argv[1], type=NodeConfig), quiet=True, parts=Parts(services=(Tickets,))))
+    sys.exit(run_node(msgspec.json.decode(sys.argv[1], type=NodeConfig), quiet=True, components=Components(services=(Tickets,))))

@@ -7,9 +7,9 @@ from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, cast
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.check.history import Violation
-from loggos.sim.trace import Draws
+from loggos.sim.trace import RandomStream
 from loggos.sim.world import SimHost
 from tests.sim.services.faults import FAULTS
 from tests.sim.services.run import ServiceCluster, ServiceRun
@@ -92,10 +92,10 @@ class Run(ServiceRun):
 
     # --- clients -------------------------------------------------------------------------------------------------------------
 
-    def _client(self, number: int) -> Callable[[World], Coroutine[Any, Any, None]]:
-        draws = self.world.draws(f"client {number}")
+    def _client(self, number: int) -> Callable[[Environment], Coroutine[Any, Any, None]]:
+        draws = self.world.rng(f"client {number}")
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             while True:
                 node = draws.randint(1, 3)
                 try:
@@ -110,7 +110,7 @@ class Run(ServiceRun):
 
         return main
 
-    async def _take(self, client: Client, node: int, draws: Draws) -> None:
+    async def _take(self, client: Client, node: int, draws: RandomStream) -> None:
         """For as long as it goes well."""
         now = self.world.loop.time
         for _ in range(draws.randint(1, 40)):

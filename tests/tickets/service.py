@@ -13,12 +13,12 @@ from typing import ClassVar, Final, cast
 
 import msgspec
 
-from loggos.app.services import DataService, DataSite
+from loggos.app.services import DataService, DataServiceContext
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import Index
 from loggos.base.machine import Outcome
 from loggos.node.controller import Controller
-from loggos.node.followers import Listening
+from loggos.node.followers import BaseLogListener
 from loggos.node.members.machine import Address
 from loggos.node.replica import Replica
 from tests.tickets.machine import TICKETS, Desk, Reserve, TicketMachine, appointments
@@ -33,10 +33,10 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     port: int
 
 
-class Clerk(Listening):
+class Clerk(BaseLogListener):
     """Gives out the numbers of the desks that this process has."""
 
-    def __init__(self, site: DataSite) -> None:
+    def __init__(self, site: DataServiceContext) -> None:
         self._site = site
         self._machine: TicketMachine = site.machine
         self._blocks: dict[int, tuple[int, int, int]] = {}  # desk → its term, the last number given, the last one reserved
@@ -44,9 +44,9 @@ class Clerk(Listening):
         self._asking: dict[int, None] = {}  # desks whose next block is asked for
         self._given = 0
         self._taken_over = asyncio.Event()
-        site.log.follow(TICKETS, self)
-        site.figures.counter("given", "Numbers given out by this process", lambda: self._given)
-        site.leaving.push_async_callback(self._taken_over.wait)
+        site.log.subscribe(TICKETS, self)
+        site.metrics.counter("given", "Numbers given out by this process", lambda: self._given)
+        site.shutdown.push_async_callback(self._taken_over.wait)
 
     def take(self, number: int, answer: Answer) -> None:
         desk = self._machine.desks.get(number)
@@ -143,18 +143,18 @@ class Tickets(DataService):
         machine = cast(TicketMachine, self.machine)
         tables = (machine.desks, machine.clerks)
         steps = lambda changed, cell_ms: (appointments(machine), None)
-        self.site.metrics.gauge("tickets_reserved", "Numbers reserved so far", lambda: sum(desk.given for desk in machine.desks))
-        self._controller = Controller(self.site.world, replica, TICKETS, tables, steps)
+        self.context.metrics.gauge("tickets_reserved", "Numbers reserved so far", lambda: sum(desk.given for desk in machine.desks))
+        self._controller = Controller(self.context.env, replica, TICKETS, tables, steps)
 
     async def stop(self) -> None:
         self._controller.stop()
 
     @classmethod
-    def local(cls, first_port: int) -> Section:
+    def local_section(cls, first_port: int) -> Section:
         return Section(first_port + 7)
 
     @classmethod
-    async def serve(cls, site: DataSite) -> tuple[Address, ...]:
-        clerk = cls.CLERK(site)
-        server = await site.world.network.listen(site.config.host, site.section.port, lambda: Door(clerk))
-        return (site.address("tickets", server.port),)
+    async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
+        clerk = cls.CLERK(context)
+        server = await context.env.network.listen(context.config.host, context.section.port, lambda: Door(clerk))
+        return (context.address("tickets", server.port),)

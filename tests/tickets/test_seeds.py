@@ -7,13 +7,13 @@ from typing import cast
 
 import pytest
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.data import KIND
 from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.limits import PART_LEASE_MS
+from loggos.base.limits import REGISTRATION_LEASE_MS
 from loggos.node.levels import NEWEST_LEVEL, NO_LEVEL
-from loggos.node.members.machine import State
-from loggos.sim.world import SimWorld
+from loggos.node.members.machine import RegistrationState
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import until
 from tests.sim.services.verdicts import complaints, is_found, verdicts
 from tests.tickets.broken import Careless, Hoarding
@@ -52,8 +52,8 @@ def test_broken_clerks_are_found(service: type[Tickets]) -> None:
 class Play:
     """Three nodes with data processes that all live, or some of them."""
 
-    def __init__(self, world: SimWorld, *serving: int) -> None:
-        self.cluster = TicketCluster(world, 3, Parts(services=(Tickets,)), LogRecorder(world.loop.time))
+    def __init__(self, world: SimEnvironment, *serving: int) -> None:
+        self.cluster = TicketCluster(world, 3, Components(services=(Tickets,)), LogRecorder(world.loop.time))
         self.cluster.serving = self.serving = serving or (1, 2, 3)
 
     async def start(self) -> None:
@@ -64,12 +64,12 @@ class Play:
     def is_live(self, node: int) -> bool:
         """As the leader has it."""
         leader = next((one for one in self.cluster.running() if one.is_leader), None)
-        part = leader.members.parts.get((node, KIND)) if leader is not None else None
-        return part is not None and part.state is State.LIVE
+        part = leader.members.registrations.get((node, KIND)) if leader is not None else None
+        return part is not None and part.state is RegistrationState.LIVE
 
 
 def test_a_data_process_that_hangs_for_good_is_ended_and_replaced() -> None:
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         play = Play(world)
 
         async def scenario() -> None:
@@ -77,7 +77,7 @@ def test_a_data_process_that_hangs_for_good_is_ended_and_replaced() -> None:
             hanging = play.cluster.hosts[1].children[KIND]
             hanging.pause()
             await until(lambda: not play.is_live(2))
-            await until(lambda: hanging.life.dead and play.is_live(2))
+            await until(lambda: hanging.incarnation.dead and play.is_live(2))
             status = play.cluster.nodes["n2"].status()
             assert status["processes"][KIND] == {"runs": True, "starts": 2, "why": "killed"}
             assert [part["state"] for part in status["parts"]] == ["live"] * 3
@@ -88,7 +88,7 @@ def test_a_data_process_that_hangs_for_good_is_ended_and_replaced() -> None:
 
 @pytest.mark.parametrize("stops_leader", [True, False])
 def test_a_node_that_stops_has_told_the_others_that_its_data_process_is_gone(stops_leader: bool) -> None:
-    with SimWorld(2) as world:
+    with SimEnvironment(2) as world:
         play = Play(world)
 
         async def scenario() -> None:
@@ -96,12 +96,12 @@ def test_a_node_that_stops_has_told_the_others_that_its_data_process_is_gone(sto
             node = next(one for one in play.cluster.running() if one.is_leader is stops_leader)
             host = play.cluster.hosts[node.config.id - 1]
             for other in play.cluster.hosts:
-                other.platter.faults.slow, other.platter.faults.slow_s = 1.0, 0.1  # so the next leader takes its time
+                other.device.faults.slow, other.device.faults.slow_s = 1.0, 0.1  # so the next leader takes its time
             began_s = world.loop.time()
             await asyncio.wait([host.start(lambda ports: node.stop(), "stop")])
             host.crash()
             await until(lambda: any(one.is_leader for one in play.cluster.running()) and not play.is_live(node.config.id))
-            assert world.loop.time() - began_s < PART_LEASE_MS / 1000 / 2
+            assert world.loop.time() - began_s < REGISTRATION_LEASE_MS / 1000 / 2
 
         world.run(scenario(), limit_s=100)
         assert not world.failures
@@ -109,7 +109,7 @@ def test_a_node_that_stops_has_told_the_others_that_its_data_process_is_gone(sto
 
 @pytest.mark.parametrize("leads", [True, False])
 def test_the_parts_of_a_node_whose_own_process_was_killed_are_fenced_at_once(leads: bool) -> None:
-    with SimWorld(3) as world:
+    with SimEnvironment(3) as world:
         play = Play(world)
 
         async def scenario() -> None:
@@ -118,14 +118,14 @@ def test_the_parts_of_a_node_whose_own_process_was_killed_are_fenced_at_once(lea
             began_s = world.loop.time()
             play.cluster.hosts[node.config.id - 1].crash()
             await until(lambda: any(one.is_leader for one in play.cluster.running()) and not play.is_live(node.config.id))
-            assert world.loop.time() - began_s < PART_LEASE_MS / 1000 / 6
+            assert world.loop.time() - began_s < REGISTRATION_LEASE_MS / 1000 / 6
 
         world.run(scenario(), limit_s=100)
         assert not world.failures
 
 
 def test_a_data_process_that_is_asked_to_end_hands_over_what_it_has() -> None:
-    with SimWorld(2) as world:
+    with SimEnvironment(2) as world:
         play = Play(world)
 
         async def scenario() -> None:
@@ -135,7 +135,7 @@ def test_a_data_process_that_is_asked_to_end_hands_over_what_it_has() -> None:
             await until(lambda: all(holders()) and 0 not in set().union(*holders()))
             (holder,) = holders()[0]
             host, node = play.cluster.hosts[holder - 1], play.cluster.nodes[f"n{holder}"]
-            ended = asyncio.ensure_future(host.children[KIND].ended())
+            ended = asyncio.ensure_future(host.children[KIND].wait())
             host.start(lambda ports: node.stop(), "stop")
             assert await ended == "stopped"
             assert any(not {0, holder} & known for known in holders()), "its desks are others' before it ends"
@@ -147,7 +147,7 @@ def test_a_data_process_that_is_asked_to_end_hands_over_what_it_has() -> None:
 @pytest.mark.parametrize("serving", [(), (1,), (2,)])
 def test_only_nodes_that_are_configured_so_have_a_data_process(serving: tuple[int, ...]) -> None:
     """Where none has, the cell is as if there were no such service."""
-    with SimWorld(3) as world:
+    with SimEnvironment(3) as world:
         play = Play(world, *serving)
         play.cluster.serving = play.serving = serving
 

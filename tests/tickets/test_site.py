@@ -9,11 +9,11 @@ from typing import Any, cast
 from loggos.app.data import KIND
 from loggos.app.served import local_sections
 from loggos.base.ids import SessionId
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.coordination.commands import MACHINE_ID, encode_attach, encode_requests
 from loggos.coordination.zookeeper.codec import encode_request
-from loggos.node.members.machine import Place
-from loggos.sim.world import SimWorld
+from loggos.node.members.machine import Location
+from loggos.sim.world import SimEnvironment
 from tests.coordination.kit import create, delete, set_data
 from tests.node.kit import until
 from tests.tickets.machine import TicketMachine
@@ -54,11 +54,11 @@ class Elsewhere(Tickets):
     NAME = "elsewhere"
 
     @classmethod
-    def local(cls, first_port: int) -> None:
+    def local_section(cls, first_port: int) -> None:
         return None
 
 
-def run_client(world: SimWorld, program: Callable[[World], Coroutine[Any, Any, None]]) -> None:
+def run_client(world: SimEnvironment, program: Callable[[Environment], Coroutine[Any, Any, None]]) -> None:
     """To its end, on a host of its own."""
 
     async def main() -> None:
@@ -69,15 +69,15 @@ def run_client(world: SimWorld, program: Callable[[World], Coroutine[Any, Any, N
 
 
 def test_a_guest_is_one_for_as_long_as_he_holds_his_lock() -> None:
-    with SimWorld(4) as world:
+    with SimEnvironment(4) as world:
         play = Play(world)
         guests = lambda: [list(cast(TicketMachine, node.services[2].machine).guests.keys()) for node in play.cluster.running()]
 
-        async def scenario(ports: World) -> None:
+        async def scenario(ports: Environment) -> None:
             await play.start()
             holder, client = Holder(play), Client()
-            parts = {part.node: part.place for part in play.cluster.nodes["n1"].members.parts}
-            assert parts == {node: Place(rack=f"r{node}") for node in (1, 2, 3)}
+            parts = {part.node: part.place for part in play.cluster.nodes["n1"].members.registrations}
+            assert parts == {node: Location(rack=f"r{node}") for node in (1, 2, 3)}
             await holder.begin()
             holder.write(create(b"/lock"))
             await until(lambda: b"/lock" in holder.tree)
@@ -98,10 +98,10 @@ def test_a_guest_is_one_for_as_long_as_he_holds_his_lock() -> None:
 
 
 def test_a_nodes_console_shows_what_its_data_process_measures_while_that_says_so() -> None:
-    with SimWorld(5) as world:
+    with SimEnvironment(5) as world:
         play = Play(world)
 
-        async def scenario(ports: World) -> None:
+        async def scenario(ports: Environment) -> None:
             await play.start()
             client = Client()
             holder = cast(TicketMachine, play.cluster.nodes["n1"].services[2].machine).desks

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from loggos.app.tour.records import ACKNOWLEDGED, Fault, Finished, Holding, Increment, Prepared, Refusal, Replica, Stale, Story
+from loggos.app.tour.records import ACKNOWLEDGED, Fault, Finished, Holding, Increment, Prepared, Refusal, Replica, Stale, LockHistory
 
 TOTAL = 40
 HOLDING = 4
@@ -28,7 +28,7 @@ def holding(turn: int) -> Holding:
     return Holding(turn % WORKERS + 1, 100 + 10 * turn, begin, begin + 1, begin + 4, HOLDING)
 
 
-def story() -> Story:
+def story() -> LockHistory:
     """All proofs hold."""
     stale_token = 125  # of a holding that was lost before it wrote
     faults = [
@@ -38,7 +38,7 @@ def story() -> Story:
         Fault(kind="pause leader", target="node 2", at=32.2, back=32.9, settled=35.0, leader_before=2, leader_after=3),
     ]
     answers = ("SessionExpiredError", "NoNodeError at the check of the lock")
-    return Story(
+    return LockHistory(
         total=TOTAL,
         workers=WORKERS,
         began=0.0,

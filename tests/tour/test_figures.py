@@ -15,7 +15,7 @@ def test_percentiles_are_measured_values() -> None:
     assert figures.percentile([], 0.5) == 0.0
     assert figures.percentile([3.0, 1.0, 2.0], 0.5) == 2.0
     assert figures.percentile([float(n) for n in range(1, 101)], 0.99) == 99.0
-    assert figures.spread([5.0, 1.0]) == (1.0, 5.0, 5.0, 2)
+    assert figures.percentiles([5.0, 1.0]) == (1.0, 5.0, 5.0, 2)
 
 
 def test_the_longest_gap_is_that_around_the_fault() -> None:
@@ -51,6 +51,6 @@ def test_every_value_is_in_one_column(values: list[float]) -> None:
 
 @given(st.floats(0.001, 1e6))
 def test_ticks_are_few_and_reach_the_maximum(maximum: float) -> None:
-    found = charts.ticks(maximum)
+    found = charts.ticks_from_zero(maximum)
     assert found[0] == 0 and found[-1] >= maximum * 0.999999
     assert 2 <= len(found) <= 6

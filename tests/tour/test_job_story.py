@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from loggos.app.tour.job_story import JobStory, job_body, prove
+from loggos.app.tour.job_story import JobHistory, job_body, prove
 
 WORDS = {b"<script>": b"2"}
-GOOD = JobStory(counts=(WORDS, WORDS), index=(WORDS, WORDS), words=2, damage_found=1, is_repaired=True)
+GOOD = JobHistory(counts=(WORDS, WORDS), index=(WORDS, WORDS), words=2, damage_found=1, is_repaired=True)
 
 
 @pytest.mark.parametrize("spoiled", [{}, {"counts": ({}, WORDS)}, {"index": (WORDS, {})}, {"words": 3}, {"is_repaired": False}])

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from loggos.app.tour.proofs import prove
-from loggos.app.tour.records import RESOLVED, Story
+from loggos.app.tour.records import RESOLVED, LockHistory
 from tests.tour.stories import TOTAL, changed, story
 
 STALE, LOST, TOKENS, REPLICAS, FAULTS = range(5)
-Spoil = Callable[[Story], None]
+Spoil = Callable[[LockHistory], None]
 
 
 def test_a_good_story_passes_every_proof() -> None:
@@ -29,105 +29,105 @@ def test_resolved_increments_count_as_made() -> None:
     assert "39 acknowledged + 1 resolved" in proofs[LOST].evidence
 
 
-def a_stale_token_writes_late(s: Story) -> None:
+def a_stale_token_writes_late(s: LockHistory) -> None:
     s.increments[20] = changed(s.increments[20], token=s.increments[10].token, worker=s.increments[10].worker)
 
 
-def the_stale_write_is_accepted(s: Story) -> None:
+def the_stale_write_is_accepted(s: LockHistory) -> None:
     s.stale[0] = msgspec.structs.replace(s.stale[0], applied=True)
 
 
-def nobody_held_the_lock_meanwhile(s: Story) -> None:
+def nobody_held_the_lock_meanwhile(s: LockHistory) -> None:
     s.stale[0] = msgspec.structs.replace(s.stale[0], counter_token=s.stale[0].token)
 
 
-def the_old_token_goes_on_after_the_pause(s: Story) -> None:
+def the_old_token_goes_on_after_the_pause(s: LockHistory) -> None:
     s.stale[0] = msgspec.structs.replace(s.stale[0], token=s.increments[30].token, counter_token=9_999)
 
 
-def nobody_was_paused(s: Story) -> None:
+def nobody_was_paused(s: LockHistory) -> None:
     s.stale.clear()
 
 
-def commits_in_another_order(s: Story) -> None:
+def commits_in_another_order(s: LockHistory) -> None:
     s.increments[5] = changed(s.increments[5], mzxid=s.increments[6].mzxid + 1)
 
 
-def a_value_is_lost(s: Story) -> None:
+def a_value_is_lost(s: LockHistory) -> None:
     del s.increments[17]
 
 
-def a_value_is_made_twice(s: Story) -> None:
+def a_value_is_made_twice(s: LockHistory) -> None:
     s.increments.append(changed(s.increments[17], sequence=1_000, at=18.5))
 
 
-def one_write_is_counted_twice(s: Story) -> None:
+def one_write_is_counted_twice(s: LockHistory) -> None:
     s.increments[18] = changed(s.increments[18], sequence=s.increments[17].sequence)
 
 
-def a_value_beyond_the_total(s: Story) -> None:
+def a_value_beyond_the_total(s: LockHistory) -> None:
     s.increments.append(changed(s.increments[-1], before=TOTAL, after=TOTAL + 1, sequence=1_000))
 
 
-def a_step_of_two(s: Story) -> None:
+def a_step_of_two(s: LockHistory) -> None:
     s.increments[17] = changed(s.increments[17], before=16)
 
 
-def a_node_holds_less(s: Story) -> None:
+def a_node_holds_less(s: LockHistory) -> None:
     s.replicas[1] = msgspec.structs.replace(s.replicas[1], value=TOTAL - 1)
 
 
-def one_write_more_than_counted(s: Story) -> None:
+def one_write_more_than_counted(s: LockHistory) -> None:
     s.replicas[:] = [msgspec.structs.replace(replica, version=TOTAL + 1) for replica in s.replicas]
 
 
-def two_workers_share_a_token(s: Story) -> None:
+def two_workers_share_a_token(s: LockHistory) -> None:
     s.increments[9] = changed(s.increments[9], worker=1)
 
 
-def a_token_is_given_again(s: Story) -> None:
+def a_token_is_given_again(s: LockHistory) -> None:
     for place in range(8, 12):
         s.increments[place] = changed(s.increments[place], token=s.increments[4].token, worker=s.increments[4].worker + 1)
 
 
-def a_holder_gets_an_older_token(s: Story) -> None:
+def a_holder_gets_an_older_token(s: LockHistory) -> None:
     for place in range(8, 12):
         s.increments[place] = changed(s.increments[place], token=105)
 
 
-def a_digest_differs(s: Story) -> None:
+def a_digest_differs(s: LockHistory) -> None:
     s.replicas[2] = msgspec.structs.replace(s.replicas[2], digest="deadbeef")
 
 
-def a_full_digest_differs(s: Story) -> None:
+def a_full_digest_differs(s: LockHistory) -> None:
     s.replicas[1] = msgspec.structs.replace(s.replicas[1], full_digest="badc0ffee")
 
 
-def full_digests_of_different_slots(s: Story) -> None:
+def full_digests_of_different_slots(s: LockHistory) -> None:
     s.replicas[0] = msgspec.structs.replace(s.replicas[0], full_slot=57)
 
 
-def nobody_made_a_full_digest(s: Story) -> None:
+def nobody_made_a_full_digest(s: LockHistory) -> None:
     s.replicas[:] = [msgspec.structs.replace(replica, full_slot=0, full_digest="") for replica in s.replicas]
 
 
-def an_index_differs(s: Story) -> None:
+def an_index_differs(s: LockHistory) -> None:
     s.replicas[0] = msgspec.structs.replace(s.replicas[0], index=89)
 
 
-def a_node_is_missing(s: Story) -> None:
+def a_node_is_missing(s: LockHistory) -> None:
     del s.replicas[2]
 
 
-def a_kill_is_missing(s: Story) -> None:
+def a_kill_is_missing(s: LockHistory) -> None:
     del s.faults[0]
 
 
-def a_fault_after_the_work(s: Story) -> None:
+def a_fault_after_the_work(s: LockHistory) -> None:
     s.faults[3] = msgspec.structs.replace(s.faults[3], at=99.0)
 
 
-def the_leader_stays(s: Story) -> None:
+def the_leader_stays(s: LockHistory) -> None:
     s.faults[2] = msgspec.structs.replace(s.faults[2], leader_after=1)
 
 
@@ -172,4 +172,4 @@ def test_a_planted_wrong_is_found(spoil: Spoil, proof: int, says: str) -> None:
 
 
 def test_an_empty_story_proves_nothing() -> None:
-    assert not any(proof.holds for proof in prove(Story(total=10, workers=2)))
+    assert not any(proof.holds for proof in prove(LockHistory(total=10, workers=2)))

@@ -6,10 +6,10 @@ import re
 from html.parser import HTMLParser
 
 from loggos.app.tour.proofs import prove
-from loggos.app.tour.records import Story
+from loggos.app.tour.records import LockHistory
 from loggos.app.tour.report import lock_body, render
 from loggos.app.tour.stream_report import stream_body
-from loggos.app.tour.stream_story import StreamStory, Struck
+from loggos.app.tour.stream_story import StreamHistory, BrokerFault
 from loggos.app.tour.stream_story import prove as prove_streams
 from tests.tour.stories import story
 
@@ -39,7 +39,7 @@ class Balance(HTMLParser):
         assert self.open.pop() == tag
 
 
-def page(told: Story, facts: dict[str, str] | None = None) -> str:
+def page(told: LockHistory, facts: dict[str, str] | None = None) -> str:
     return render([lock_body(told, prove(told))], facts or {"machine": "2 cores"}, ["loggos tour"])
 
 
@@ -89,8 +89,8 @@ def test_a_story_without_increments_still_renders() -> None:
 
 
 def test_the_streams_chapter_shows_its_faults_and_what_was_proven() -> None:
-    faults = [Struck("node 1 killed", 0.35, 1.0, 2.5), Struck("node <2> paused", 7.0, 3.0, 11.0)]
-    story = StreamStory(total=2, seconds=4.0, acked_s=[0.1, 3.9], read={(0, 0): 0, (0, 1): 1}, faults=faults, copier_kills=2)
+    faults = [BrokerFault("node 1 killed", 0.35, 1.0, 2.5), BrokerFault("node <2> paused", 7.0, 3.0, 11.0)]
+    story = StreamHistory(total=2, seconds=4.0, acked_s=[0.1, 3.9], read={(0, 0): 0, (0, 1): 1}, faults=faults, copier_kills=2)
     body = stream_body(story, prove_streams(story))
     for words in (
         "node 1 killed",

@@ -13,9 +13,9 @@ import psutil
 import pytest
 
 from loggos.app.processes import child_environment
-from loggos.app.tour.lock_chapter import Options
-from loggos.app.tour.main import Sizes, run
-from loggos.app.tour.unequal import Load
+from loggos.app.tour.lock_chapter import LockOptions
+from loggos.app.tour.main import TourSizes, run
+from loggos.app.tour.unequal import LoadSpec
 from loggos.base.errors import ConfigError
 
 DEADLINE_S = 300
@@ -29,7 +29,7 @@ def descendants(pid: int) -> list[psutil.Process]:
 def test_text_goes_through_a_topic_while_brokers_fail(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("confluent_kafka")
     (tmp_path / "text").write_text("\n".join(f"line {number}" for number in range(6_000)), "utf-8")
-    code = run(chapter=3, report=tmp_path / "report.html", sizes=Sizes(source=tmp_path / "text"))
+    code = run(chapter=3, report=tmp_path / "report.html", sizes=TourSizes(source=tmp_path / "text"))
     said = capsys.readouterr().out
     assert code == 0, said
     assert said.count("✓") == 3 and "✗" not in said and "6,000 lines" in said
@@ -39,7 +39,7 @@ def test_text_goes_through_a_topic_while_brokers_fail(tmp_path: Path, capsys: py
 def test_a_small_tour_proves_itself_and_leaves_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     report = tmp_path / "report.html"
     before = {process.pid for process in descendants(os.getpid())}
-    code = run(chapter=1, report=report, sizes=Sizes(lock=Options(total=240, workers=4, holding_max=3)))
+    code = run(chapter=1, report=report, sizes=TourSizes(lock=LockOptions(total=240, workers=4, holding_max=3)))
     said = capsys.readouterr().out
     assert code == 0, said
     assert said.count("✓") == 5 and "✗" not in said
@@ -51,7 +51,7 @@ def test_a_small_tour_proves_itself_and_leaves_nothing(tmp_path: Path, capsys: p
 @pytest.mark.process
 def test_a_small_chapter_of_decisions_proves_itself(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     report = tmp_path / "report.html"
-    code = run(chapter=2, report=report, sizes=Sizes(load=Load(seconds=1.0, clients=3)))
+    code = run(chapter=2, report=report, sizes=TourSizes(load=LoadSpec(seconds=1.0, clients=3)))
     said = capsys.readouterr().out
     assert code == 0, said
     assert said.count("✓") == 4 and "✗" not in said and "Prequal" in said

@@ -57,7 +57,7 @@ class Tried(Worker):
         super().__init__(client, 1, 100, SimpleNamespace(), 5)  # type: ignore[arg-type]
         self.server, self.told = server, list[Record]()
 
-    def tell(self, record: Record) -> None:
+    def report(self, record: Record) -> None:
         self.told.append(record)
 
     def read(self) -> tuple[Counter, Any]:

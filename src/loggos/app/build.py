@@ -11,30 +11,30 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from loggos import __version__
-from loggos.app.coordinating import Coordinating
-from loggos.app.members import Members
-from loggos.app.room import Room
+from loggos.app.coordinating import CoordinationNodeService
+from loggos.app.members import MembersNodeService
+from loggos.app.room import ConnectionLimits
 from loggos.app.served import SERVICES
-from loggos.app.services import DataService, Service, Site
-from loggos.base.ports import World
-from loggos.coordination.machine import CoordinationMachine
+from loggos.app.services import DataService, NodeService, ServiceContext
+from loggos.base.ports import Environment
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import CoordinationService
-from loggos.coordination.zookeeper.server import ZooKeeperDoor
+from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
-from loggos.node.member import CellMember, MemberParts
-from loggos.node.members.machine import MembersMachine
+from loggos.node.member import ClusterMember, MemberComponents
+from loggos.node.members.machine import MembersStateMachine
 from loggos.node.replica import Logger, Replica
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class Components:
     """What a node is made of. `services`: the same ones on all nodes of a release, whatever their configurations name."""
 
-    member: MemberParts = field(default_factory=MemberParts)
-    member_type: type[CellMember] = CellMember
-    machine: type[CoordinationMachine] = CoordinationMachine
+    member: MemberComponents = field(default_factory=MemberComponents)
+    member_type: type[ClusterMember] = ClusterMember
+    machine: type[CoordinationStateMachine] = CoordinationStateMachine
     service: type[CoordinationService] = CoordinationService
-    door: type[ZooKeeperDoor] = ZooKeeperDoor
+    listener: type[ZooKeeperServer] = ZooKeeperServer
     services: tuple[type[DataService], ...] = SERVICES
 
 
@@ -44,28 +44,28 @@ class Node:
     def __init__(
         self,
         config: NodeConfig,
-        world: World,
+        env: Environment,
         log: Logger,
         fatal: Callable[[BaseException], None],
-        parts: Parts,
-        room: Room = Room(),
+        components: Components,
+        limits: ConnectionLimits = ConnectionLimits(),
     ) -> None:
-        self.config, self.world, self.log = config, world, log
+        self.config, self.env, self.log = config, env, log
         machines = lambda: [service.machine for service in self.services if service.machine is not None]
-        self.member = parts.member_type(config, world, machines, log, fatal, parts.member, room.newcomers)
-        self.members = MembersMachine()
+        self.member = components.member_type(config, env, machines, log, fatal, components.member, limits.peer_handshakes)
+        self.members = MembersStateMachine()
         member = self.member
-        others = member.client_addresses, member.mesh.has_ended
-        site = Site(config, world, log, member.metrics, room, self.members, *others, lambda: self.crash_loop)
-        self.coordination = Coordinating(site, parts.machine(), parts.service, parts.door)
-        further = [kind(site) for kind in parts.services]
-        members = Members(site)
-        self.services: list[Service] = [self.coordination, members, *further]
-        served = [service for service in further if service.NAME in config.services]
+        others = member.client_addresses, member.mesh.is_process_down
+        context = ServiceContext(config, env, log, member.metrics, limits, self.members, *others, lambda: self.crash_loop)
+        self.coordination = CoordinationNodeService(context, components.machine(), components.service, components.listener)
+        data_services = [kind(context) for kind in components.services]
+        members = MembersNodeService(context)
+        self.services: list[NodeService] = [self.coordination, members, *data_services]
+        served = [service for service in data_services if service.NAME in config.services]
         if served:
-            from loggos.app.data_side import DataSide  # here: most nodes have none, and start sooner without
+            from loggos.app.data_side import DataProcessService  # here: most nodes have none, and start sooner without
 
-            self.services.append(DataSide(site, served, members))
+            self.services.append(DataProcessService(context, served, members))
 
     async def start(self) -> None:
         """Returns when clients can connect; a leader may not be known yet. ConfigError, DamageError: nothing was
@@ -80,11 +80,11 @@ class Node:
         metrics = self.member.metrics
         metrics.gauge("log_index", "Operations applied", lambda: replica.index)
         metrics.gauge("log_slot", "Slots applied", lambda: replica.registry.slot)
-        metrics.gauge("writes_refused", "1 while writes are refused: /status says why", lambda: bool(replica.refuses_writes))
+        metrics.gauge("writes_refused", "1 while writes are refused: /status says why", lambda: bool(replica.write_rejection_reason))
         metrics.gauge("leader", "Whom this node believes to lead; 0 for none", lambda: replica.leader)
 
     @property
-    def machine(self) -> CoordinationMachine:
+    def machine(self) -> CoordinationStateMachine:
         return self.coordination.machine
 
     @property
@@ -97,15 +97,15 @@ class Node:
         return self.coordination.port
 
     @property
-    def serves(self) -> bool:
+    def is_serving(self) -> bool:
         """A leader is known, and this node is a member in good standing that has applied what it knows to be chosen."""
         replica = self.member.replica
-        return self.coordination.door is not None and replica is not None and bool(replica.leader)
+        return self.coordination.listener is not None and replica is not None and bool(replica.leader)
 
     @property
     def is_open(self) -> bool:
         """Does it serve all that its configuration names?"""
-        return self.serves and all(service.serves for service in self.services)
+        return self.is_serving and all(service.is_serving for service in self.services)
 
     @property
     def crash_loop(self) -> str:
@@ -116,7 +116,7 @@ class Node:
     def refuses_writes(self) -> str:
         """Why; "" while it takes them."""
         replica = self.member.replica
-        return replica.refuses_writes if replica is not None else ""
+        return replica.write_rejection_reason if replica is not None else ""
 
     @property
     def is_leader(self) -> bool:
@@ -129,7 +129,7 @@ class Node:
         replica = self.member.replica
         if replica is None:
             return {"node": self.config.id, "cell": self.config.cell, "role": "starting", "leader": 0}
-        status, agreement = replica.status, replica.agreement
+        status, agreement = replica.status, replica.consistency
         return {
             "node": self.config.id,
             "cell": self.config.cell,
@@ -145,16 +145,16 @@ class Node:
             "agreed_slot": int(agreement.rolling.agreed_slot),
             **self.full_digest(),
             "writes_stopped": replica.writes_stopped,
-            "writes_refused": replica.refuses_writes,
+            "writes_refused": replica.write_rejection_reason,
             **{name: value for service in self.services for name, value in service.status().items()},
             "nodes": {str(int(node)): address for node, address in self.member.client_addresses().items()},
-            "away": self.member.away(),
+            "away": self.member.disconnected_peers(),
         }
 
     def full_digest(self) -> dict[str, Any]:
         """The newest digest of the whole state that this node has made, its slot, and the newest slot that a quorum agreed on."""
         replica = self.member.replica
-        full = replica.agreement.full if replica is not None else None
+        full = replica.consistency.full if replica is not None else None
         slot, digest = (full and full.newest) or (0, 0)
         shown = f"{digest:016x}" if slot else ""
         return {"full_digest": shown, "full_slot": int(slot), "full_agreed_slot": int(full.agreed_slot) if full else 0}
@@ -165,7 +165,7 @@ class Node:
         replica = self.member.replica
         if replica is None or replica.stopped:
             return {"slot": 0, **self.full_digest()}
-        replica.agreement.scrub()
+        replica.consistency.scrub()
         return {"slot": int(replica.registry.slot), **self.full_digest()}
 
     async def stop(self, grace_s: float = 0.3) -> None:
@@ -181,9 +181,9 @@ class Node:
 
 
 async def start_node(
-    config: NodeConfig, world: World, log: Logger, fatal: Callable[[BaseException], None], parts: Parts | None = None
+    config: NodeConfig, env: Environment, log: Logger, fatal: Callable[[BaseException], None], components: Components | None = None
 ) -> Node:
     """A node that serves clients (see Node.start for what it raises)."""
-    node = Node(config, world, log, fatal, parts or Parts())
+    node = Node(config, env, log, fatal, components or Components())
     await node.start()
     return node

@@ -7,19 +7,19 @@ from functools import partial
 from typing import Any
 
 from loggos import __released__, __version__
-from loggos.app.facts import members_text, monitored
-from loggos.app.room import Room
-from loggos.app.served import doors
-from loggos.app.services import Service, Site
+from loggos.app.facts import members_text, extra_monitor_values
+from loggos.app.room import ConnectionLimits
+from loggos.app.served import client_ports
+from loggos.app.services import NodeService, ServiceContext
 from loggos.coordination import figures
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import ZOOKEEPER_VERSION, CoordinationService, ServiceOptions
-from loggos.coordination.zookeeper.server import ZooKeeperDoor
+from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
 from loggos.node.replica import Replica
 
 
-def service_options(config: NodeConfig, room: Room = Room()) -> ServiceOptions:
+def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLimits()) -> ServiceOptions:
     """What the coordination service is told. The version that monitoring reads is the ZooKeeper release whose protocol is spoken,
     then ours; its date is that of our release."""
     shown = (
@@ -29,14 +29,14 @@ def service_options(config: NodeConfig, room: Room = Room()) -> ServiceOptions:
         ("serverId", str(config.id)),
         ("cell", config.cell),
         ("consolePort", str(config.ports.console)),
-        *((name, config.address_of(port)) for name, port in doors(config.services).items()),
+        *((name, config.address_of(port)) for name, port in client_ports(config.services).items()),
     )
     return ServiceOptions(
         super_digest=config.coordination.superuser_digest.encode() or None,
         tick_ms=config.coordination.tick_ms,
         container_check_ms=config.coordination.container_check_ms,
-        connections_max=room.clients,
-        connections_per_address_max=config.coordination.connections_per_address_max or room.clients_per_address,
+        connections_max=limits.clients,
+        connections_per_address_max=config.coordination.connections_per_address_max or limits.clients_per_address,
         version=f"{ZOOKEEPER_VERSION}-loggos-{__version__}",
         built_on=f"{__released__} 00:00 UTC",
         environment=(("loggos.version", __version__), ("host.name", config.host)),
@@ -46,55 +46,55 @@ def service_options(config: NodeConfig, room: Room = Room()) -> ServiceOptions:
     )
 
 
-class Coordinating(Service):
+class CoordinationNodeService(NodeService):
     """`port`: the door's real one, once it is open."""
 
-    machine: CoordinationMachine
+    machine: CoordinationStateMachine
 
     def __init__(
-        self, site: Site, machine: CoordinationMachine, service: type[CoordinationService], door: type[ZooKeeperDoor]
+        self, context: ServiceContext, machine: CoordinationStateMachine, service: type[CoordinationService], listener: type[ZooKeeperServer]
     ) -> None:
-        self._site, self.machine = site, machine
-        self._service_type, self._door_type = service, door
+        self._context, self.machine = context, machine
+        self._service_type, self._listener_type = service, listener
         self.service: CoordinationService | None = None
-        self.door: ZooKeeperDoor | None = None
-        self.port = site.config.ports.zookeeper
+        self.listener: ZooKeeperServer | None = None
+        self.port = context.config.ports.zookeeper
 
     def attach(self, replica: Replica) -> None:
-        site, world = self._site, self._site.world
-        facts = partial(monitored, site.config, world, replica)
+        context, env = self._context, self._context.env
+        extra_stats = partial(extra_monitor_values, context.config, env, replica)
         options = replace(
-            service_options(site.config, site.room),
-            facts=facts,
-            members=lambda: members_text(site.config, site.client_addresses()),
-            refuses_writes=lambda: replica.refuses_writes,
-            crash_loop=site.crash_loop,
+            service_options(context.config, context.limits),
+            extra_stats=extra_stats,
+            members=lambda: members_text(context.config, context.client_addresses()),
+            refuses_writes=lambda: replica.write_rejection_reason,
+            crash_loop=context.crash_loop,
         )
-        node = site.config.node
+        node = context.config.node
         self.service = self._service_type(
-            replica, self.machine, world.clock, world.entropy, world.spawner, node=node, options=options
+            replica, self.machine, env.clock, env.entropy, env.spawner, node=node, options=options
         )
         self.service.start()
-        figures.register(self.service, site.metrics)
+        figures.register(self.service, context.metrics)
 
     async def open(self) -> None:
         assert self.service is not None
-        site, config = self._site, self._site.config
-        self.door = self._door_type(self.service, lambda: site.metrics.count("client_connections_refused"))
-        server = await self.door.listen(site.world.network, config.host, config.ports.zookeeper)
+        context, config = self._context, self._context.config
+        self.listener = self._listener_type(self.service, lambda: context.metrics.count("client_connections_refused"))
+        server = await self.listener.listen(context.env.network, config.host, config.ports.zookeeper)
         self.port = server.port
-        figures.register_door(self.door, site.metrics)
-        site.log("serves", zookeeper=f"{config.host}:{self.port}")
+        figures.register_server(self.listener, context.metrics)
+        context.log("serves", zookeeper=f"{config.host}:{self.port}")
 
     def status(self) -> dict[str, Any]:
         return {
             "sessions": len(self.machine.sessions),
             "znodes": len(self.machine.tree.nodes),
-            "zookeeper": f"{self._site.config.host}:{self.port}",
+            "zookeeper": f"{self._context.config.host}:{self.port}",
         }
 
     async def stop(self) -> None:
-        if self.door is not None:
-            self.door.close()
+        if self.listener is not None:
+            self.listener.close()
         if self.service is not None:
             self.service.stop()

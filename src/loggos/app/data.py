@@ -16,19 +16,19 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.app.locks import COORDINATION, FOLLOWED, Locks
-from loggos.app.room import shares
-from loggos.app.services import DataService, DataSite
-from loggos.base.limits import FIGURES_MS
-from loggos.base.machine import Outcomes, TableMachine
-from loggos.base.ports import Log, World
+from loggos.app.locks import COORDINATION, FOLLOWED, LockBinder
+from loggos.app.room import data_process_limits
+from loggos.app.services import DataService, DataServiceContext
+from loggos.base.limits import METRICS_REPORT_MS
+from loggos.base.machine import TableOutcomeCodec, TableStateMachine
+from loggos.base.ports import Log, Environment
 from loggos.node.config import NodeConfig
-from loggos.node.members.machine import MEMBERS, Address, MembersMachine, Place
-from loggos.node.members.notes import Measured, encode
-from loggos.node.members.registration import Registration
-from loggos.node.metrics import Figures
+from loggos.node.members.machine import MEMBERS, Address, MembersStateMachine, Location
+from loggos.node.members.notes import MetricsReport, encode
+from loggos.node.members.registration import RegistrationManager
+from loggos.node.metrics import MetricSet
 from loggos.node.remote.client import RemoteLog
-from loggos.node.remote.mirror import Followed, MachineMirror
+from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 
 logger = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ DIRECTORY_ID: Final = "directory.id"
 _ID_BYTES: Final = 8
 
 
-class Given(msgspec.Struct, frozen=True):
+class DataProcessArguments(msgspec.Struct, frozen=True):
     """What the data process is told. `services`: classes by "module:name"."""
 
     config: NodeConfig
@@ -46,7 +46,7 @@ class Given(msgspec.Struct, frozen=True):
     services: list[str]
 
 
-def name_of(kind: type[DataService]) -> str:
+def import_name(kind: type[DataService]) -> str:
     return f"{kind.__module__}:{kind.__qualname__}"
 
 
@@ -56,72 +56,72 @@ def _service(name: str) -> type[DataService]:
     return found
 
 
-async def data_process(world: World, given: bytes) -> None:
+async def data_process(env: Environment, encoded: bytes) -> None:
     """The program (ports.Program)."""
-    await DataProcess(world, msgspec.json.decode(given, type=Given)).run()
+    await DataProcess(env, msgspec.json.decode(encoded, type=DataProcessArguments)).run()
 
 
 class DataProcess:
     """One life of it."""
 
-    def __init__(self, world: World, told: Given) -> None:
-        self._world, self._told = world, told
-        self._failed: asyncio.Future[None] = world.loop.create_future()
+    def __init__(self, env: Environment, arguments: DataProcessArguments) -> None:
+        self._env, self._arguments = env, arguments
+        self._failed: asyncio.Future[None] = env.loop.create_future()
 
     async def run(self) -> None:
-        config, services = self._told.config, [_service(name) for name in self._told.services]
-        members, machines = MembersMachine(), [service.MACHINE() for service in services]
-        log = self._log([members, *machines])
-        directory = await directory_id(self._world)
-        place = None if config.place == Place() else config.place
-        registration = Registration(
-            self._world, log, members, config.node, KIND, self._told.life, directory=directory, place=place
+        config, services = self._arguments.config, [_service(name) for name in self._arguments.services]
+        members, machines = MembersStateMachine(), [service.MACHINE() for service in services]
+        log = self._make_log([members, *machines])
+        directory = await directory_id(self._env)
+        place = None if config.place == Location() else config.place
+        registration = RegistrationManager(
+            self._env, log, members, config.node, KIND, self._arguments.life, directory=directory, location=place
         )
-        locks = Locks(log)
+        locks = LockBinder(log)
         await log.start()
-        room = self._room(services)
-        addresses, leaving = list[Address](), AsyncExitStack()
-        figures = {service.NAME: Figures(f"{service.NAME}_") for service in services}
+        limits = self._connection_limits(services)
+        addresses, shutdown = list[Address](), AsyncExitStack()
+        metrics = {service.NAME: MetricSet(f"{service.NAME}_") for service in services}
         for service, machine in zip(services, machines, strict=True):
             section = msgspec.convert(config.services[service.NAME], service.SECTION)
-            own = figures[service.NAME], leaving, room[service.NAME]
-            site = DataSite(config, section, self._world, log, machine, members, registration, locks, *own)
-            addresses += await service.serve(site)
+            own = metrics[service.NAME], shutdown, limits[service.NAME]
+            context = DataServiceContext(config, section, self._env, log, machine, members, registration, locks, *own)
+            addresses += await service.serve(context)
         registration.serve(tuple(addresses))
-        self._world.spawner.spawn(self._measure(log, registration, tuple(figures.values())), "figures")
+        self._env.spawner.spawn(self._report_metrics(log, registration, tuple(metrics.values())), "figures")
         try:
             await self._failed
         except asyncio.CancelledError:
             registration.drain()
-            await leaving.aclose()
+            await shutdown.aclose()
             raise
         finally:
             registration.stop()
 
-    async def _measure(self, log: Log, registration: Registration, figures: Sequence[Figures]) -> None:
+    async def _report_metrics(self, log: Log, registration: RegistrationManager, metrics: Sequence[MetricSet]) -> None:
         """Tell the node's own process what the services here measure."""
-        node = self._told.config.node
+        node = self._arguments.config.node
         while True:
-            read = tuple(figure for each in figures for figure in each.read())
-            sent_ms = int(self._world.clock.monotonic() * 1000)
-            log.tell(node, MEMBERS, encode(Measured(int(node), KIND, registration.epoch, sent_ms, read)))
-            await asyncio.sleep(FIGURES_MS / 1000)
+            read = tuple(metric for each in metrics for metric in each.read())
+            sent_ms = int(self._env.clock.monotonic() * 1000)
+            log.send_to_peer(node, MEMBERS, encode(MetricsReport(int(node), KIND, registration.epoch, sent_ms, read)))
+            await asyncio.sleep(METRICS_REPORT_MS / 1000)
 
-    def _room(self, services: Sequence[type[DataService]]) -> dict[str, int]:
+    def _connection_limits(self, services: Sequence[type[DataService]]) -> dict[str, int]:
         """How many connections each service may have."""
-        descriptors = self._world.descriptors()
-        files = sum([service.files_max(self._world) for service in services])
+        descriptors = self._env.descriptors()
+        files = sum([service.files_max(self._env) for service in services])
         wanted = {service.NAME: service.CONNECTIONS_MAX for service in services}
-        return shares(None if descriptors is None else descriptors[1], wanted, files)
+        return data_process_limits(None if descriptors is None else descriptors[1], wanted, files)
 
-    def _log(self, machines: Sequence[TableMachine]) -> RemoteLog:
-        config = self._told.config
-        copies = {machine.ID: Followed(Outcomes(), MachineMirror(machine), replies=False) for machine in machines}
+    def _make_log(self, machines: Sequence[TableStateMachine]) -> RemoteLog:
+        config = self._arguments.config
+        copies = {machine.ID: FollowedMachine(TableOutcomeCodec(), StateMachineMirror(machine), replies=False) for machine in machines}
         return RemoteLog(
-            self._world,
-            self._told.log_path,
+            self._env,
+            self._arguments.log_path,
             {**copies, COORDINATION: FOLLOWED},
-            cell=config.cell,
+            cluster=config.cell,
             node=config.node,
             name=KIND,
             log=lambda event, **fields: logger.info(event, fields),
@@ -133,25 +133,25 @@ class DataProcess:
             self._failed.set_exception(error)
 
 
-async def directory_id(world: World) -> int:
+async def directory_id(env: Environment) -> int:
     """What this process's data directory is known by: drawn when it is new, so one that was lost and made anew has another."""
-    names = await world.disk.list("")
-    file = await world.disk.open(DIRECTORY_ID, create=DIRECTORY_ID not in names)
+    names = await env.disk.list("")
+    file = await env.disk.open(DIRECTORY_ID, create=DIRECTORY_ID not in names)
     stored = await file.read(0, _ID_BYTES)
     if len(stored) < _ID_BYTES:  # new, or it was not finished
-        stored = world.entropy.token(_ID_BYTES)
+        stored = env.entropy.token(_ID_BYTES)
         await file.write_sync(0, [stored])
-        await world.disk.sync_dir("")
+        await env.disk.sync_dir("")
     await file.close()
     return int.from_bytes(stored, "big") >> 1
 
 
-async def forget_directory(world: World) -> None:
+async def reset_directory_id(env: Environment) -> None:
     """The next process is known by another id: whoever counted on what lies here does so no more."""
-    await world.disk.remove(DIRECTORY_ID)
-    await world.disk.sync_dir("")
+    await env.disk.remove(DIRECTORY_ID)
+    await env.disk.sync_dir("")
 
 
-def told(**fields: Any) -> bytes:
+def arguments(**fields: Any) -> bytes:
     """What `data_process` is given."""
-    return msgspec.json.encode(Given(**fields))
+    return msgspec.json.encode(DataProcessArguments(**fields))

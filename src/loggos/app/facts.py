@@ -7,7 +7,7 @@ from typing import Final
 
 from loggos.base.ids import NodeId
 from loggos.base.limits import WINDOW_SLOTS
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.node.config import NodeConfig
 from loggos.node.replica import Replica
 
@@ -32,10 +32,10 @@ def bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def monitored(config: NodeConfig, world: World, replica: Replica) -> dict[str, object]:
+def extra_monitor_values(config: NodeConfig, env: Environment, replica: Replica) -> dict[str, object]:
     """Further lines of mntr, under ZooKeeper's names: descriptors of this process, and on a leader who follows it."""
     found: dict[str, object] = {}
-    descriptors = world.descriptors()
+    descriptors = env.descriptors()
     if descriptors is not None:
         found["open_file_descriptor_count"], found["max_file_descriptor_count"] = descriptors
     found["quorum_size"] = len(config.voters)
@@ -44,7 +44,7 @@ def monitored(config: NodeConfig, world: World, replica: Replica) -> dict[str, o
         synced = [node for node in following if is_synced(replica, node)]
         found["learners"] = len(following)
         found["followers"] = sum(str(node) in config.voters for node in following)  # what releases up to 3.5 said
-        found["leader_uptime"] = int(replica.leading.leads_s * 1000)
+        found["leader_uptime"] = int(replica.leader_tracker.term_elapsed_s * 1000)
         found["synced_non_voting_followers"] = 0
         found["synced_followers"] = sum(str(node) in config.voters for node in synced)
         found["synced_observers"] = sum(str(node) in config.learners for node in synced)

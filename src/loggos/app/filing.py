@@ -5,98 +5,98 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, cast
 
 from loggos.app import ports
-from loggos.app.services import DataService, DataSite
-from loggos.base.ports import World
-from loggos.base.users import own_user
-from loggos.files.commands import Sweep
+from loggos.app.services import DataService, DataServiceContext
+from loggos.base.ports import Environment
+from loggos.base.users import process_user
+from loggos.files.commands import SweepDeleted
 from loggos.files.limits import HANDLES_MAX, HTTP_CONNECTIONS_MAX
-from loggos.files.machine import FILES, FilesMachine
-from loggos.files.replay import ReplayBound
-from loggos.files.site import BLOCKS, WEBHDFS, Section
+from loggos.files.machine import FILES, FilesStateMachine
+from loggos.files.replay import SnapshotTrigger
+from loggos.files.site import BLOCKS, WEBHDFS, FilesConfig
 from loggos.node.config import Ports
 from loggos.node.controller import Controller
 from loggos.node.members.machine import Address
-from loggos.node.metrics import Figures
+from loggos.node.metrics import MetricSet
 from loggos.node.replica import Replica
 
 if TYPE_CHECKING:  # the cell's process does without them
     from loggos.files.service import FileService
-    from loggos.files.upkeep.keeper import Keeper
-    from loggos.files.webhdfs.door import Door
+    from loggos.files.upkeep.keeper import BlockReconciler
+    from loggos.files.webhdfs.door import WebHdfsServer
 
 
-class Files(DataService):
+class FilesNodeService(DataService):
     NAME = "files"
-    SECTION = Section
-    MACHINE = FilesMachine
+    SECTION = FilesConfig
+    MACHINE = FilesStateMachine
     CONNECTIONS_MAX = HTTP_CONNECTIONS_MAX
 
     def attach(self, replica: Replica) -> None:
-        machine = cast(FilesMachine, self.machine)
-        replica.follow(FILES, ReplayBound(self.site.world.loop, machine, replica.keeper.maker.make))
-        unreferred = machine.tree.unreferred
-        sweep = lambda changed, cell_ms: ([Sweep()] if len(unreferred) else [], None)
-        self._controller = Controller(self.site.world, replica, FILES, (unreferred,), sweep)
+        machine = cast(FilesStateMachine, self.machine)
+        replica.subscribe(FILES, SnapshotTrigger(self.context.env.loop, machine, replica.snapshots.creator.request))
+        unreferred = machine.tree.deleted
+        sweep = lambda changed, cluster_ms: ([SweepDeleted()] if len(unreferred) else [], None)
+        self._controller = Controller(self.context.env, replica, FILES, (unreferred,), sweep)
 
     async def stop(self) -> None:
         self._controller.stop()
 
     @classmethod
-    def local(cls, first_port: int) -> Section:
+    def local_section(cls, first_port: int) -> FilesConfig:
         """The first node on standard ports takes Hadoop's own, if that is free."""
-        is_first = first_port == Ports().zookeeper - ports.ZOOKEEPER and ports.is_free("127.0.0.1", Section().port)
-        return Section(Section().port if is_first else first_port + ports.WEBHDFS, gone_after_s=10)
+        is_first = first_port == Ports().zookeeper - ports.ZOOKEEPER and ports.is_free("127.0.0.1", FilesConfig().port)
+        return FilesConfig(FilesConfig().port if is_first else first_port + ports.WEBHDFS, gone_after_s=10)
 
     @classmethod
-    def files_max(cls, world: World) -> int:
+    def files_max(cls, env: Environment) -> int:
         return HANDLES_MAX
 
     @classmethod
-    def doors(cls, section: Section) -> dict[str, int]:
+    def client_ports(cls, section: FilesConfig) -> dict[str, int]:
         return {WEBHDFS: section.port}
 
     @classmethod
-    def load(cls) -> None:
+    def import_modules(cls) -> None:
         import loggos.files.upkeep.keeper
         import loggos.files.upkeep.scrubber
         import loggos.files.webhdfs.door  # noqa: F401
 
     @classmethod
-    def parts(cls, site: DataSite) -> tuple[FileService, Keeper]:
+    def parts(cls, context: DataServiceContext) -> tuple[FileService, BlockReconciler]:
         from loggos.files.service import FileService
-        from loggos.files.upkeep.keeper import Keeper
+        from loggos.files.upkeep.keeper import BlockReconciler
 
-        files = FileService(site, site.section.superuser or own_user())
-        return files, Keeper(files)
+        files = FileService(context, context.section.superuser or process_user())
+        return files, BlockReconciler(files)
 
     @classmethod
-    async def serve(cls, site: DataSite) -> tuple[Address, ...]:
+    async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         from loggos.files.upkeep import repacking, scrubber, trash
-        from loggos.files.webhdfs.door import Door
+        from loggos.files.webhdfs.door import WebHdfsServer
 
-        files, keeper = cls.parts(site)
-        await files.shelf.open()
-        door = Door(files, site.room)
-        _measure(site.figures, files, keeper, door)
-        host, network = site.config.host, site.world.network
-        web = await network.listen(host, site.section.port, door.connection)
-        blocks = await network.listen(host, site.section.block_port, files.nodes.connection)
-        upkeep = keeper.join(), keeper.run(), scrubber.scrub(files), repacking.repack(files), trash.empty(files)
-        for work in (*upkeep, door.close_silent()):
-            site.world.spawner.spawn(work, "files")
-        return site.address(WEBHDFS, web.port), site.address(BLOCKS, blocks.port)
+        files, reconciler = cls.parts(context)
+        await files.block_store.open()
+        listener = WebHdfsServer(files, context.connections_max)
+        _register_metrics(context.metrics, files, reconciler, listener)
+        host, network = context.config.host, context.env.network
+        web = await network.listen(host, context.section.port, listener.connection)
+        blocks = await network.listen(host, context.section.block_port, files.peers.accept)
+        upkeep = reconciler.join(), reconciler.run(), scrubber.scrub(files), repacking.repack(files), trash.run_emptier(files)
+        for work in (*upkeep, listener.close_idle_connections()):
+            context.env.spawner.spawn(work, "files")
+        return context.address(WEBHDFS, web.port), context.address(BLOCKS, blocks.port)
 
 
-def _measure(figures: Figures, files: FileService, keeper: Keeper, door: Door) -> None:
-    status = files.nodes.status
-    figures.gauge("connections", "WebHDFS clients' connections to this node", lambda: len(door.connections))
-    figures.counters_by("op", "calls", "Requests by operation", lambda: door.calls)
-    figures.counters_by("exception", "refusals", "Requests that were refused", lambda: door.refusals)
-    figures.gauge("replicas", "Replicas on this node's disk", lambda: len(files.shelf.held))
-    figures.gauge("free_bytes", "Room for further replicas on this node", lambda: files.shelf.free)
-    figures.gauge("blocks_lacking", "The cluster's blocks with fewer live replicas than asked for", lambda: len(keeper.lacking))
-    figures.gauge("blocks_missing", "The cluster's blocks without a live replica", lambda: [*keeper.lacking.values()].count(0))
-    figures.counter("scrubbed_bytes", "Read and verified by the scrubber", lambda: status.scrubbed_bytes)
-    figures.counter("scrub_passes", "Passes over all replicas of this node", lambda: status.scrub_passes)
-    figures.counter("damage_found", "Damaged or lost replicas that this node reported", lambda: status.damage_found)
-    figures.counter("repaired", "Replicas that this node fetched for blocks that lacked one", lambda: status.repaired)
+def _register_metrics(metrics: MetricSet, files: FileService, reconciler: BlockReconciler, listener: WebHdfsServer) -> None:
+    status = files.peers.status
+    metrics.gauge("connections", "WebHDFS clients' connections to this node", lambda: len(listener.connections))
+    metrics.counters_by("op", "calls", "Requests by operation", lambda: listener.calls)
+    metrics.counters_by("exception", "refusals", "Requests that were refused", lambda: listener.errors)
+    metrics.gauge("replicas", "Replicas on this node's disk", lambda: len(files.block_store.held))
+    metrics.gauge("free_bytes", "Room for further replicas on this node", lambda: files.block_store.free)
+    metrics.gauge("blocks_lacking", "The cluster's blocks with fewer live replicas than asked for", lambda: len(reconciler.under_replicated))
+    metrics.gauge("blocks_missing", "The cluster's blocks without a live replica", lambda: [*reconciler.under_replicated.values()].count(0))
+    metrics.counter("scrubbed_bytes", "Read and verified by the scrubber", lambda: status.scrubbed_bytes)
+    metrics.counter("scrub_passes", "Passes over all replicas of this node", lambda: status.scrub_passes)
+    metrics.counter("damage_found", "Damaged or lost replicas that this node reported", lambda: status.damage_found)
+    metrics.counter("repaired", "Replicas that this node fetched for blocks that lacked one", lambda: status.repaired)

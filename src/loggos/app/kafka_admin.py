@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from loggos.base.errors import ClientError
 from loggos.streams.errors import Code
-from loggos.streams.kafka.caller import Kafka, KafkaFailure, refuse
+from loggos.streams.kafka.caller import Kafka, KafkaFailure, raise_for_error
 from loggos.streams.topics.settings import NO_EFFECT
 
 Rows = list[dict[str, Any]]
@@ -33,10 +33,10 @@ def _metadata(kafka: Kafka, names: Sequence[str] | None) -> list[Any]:
     return list(kafka.any().ask("Metadata", {"topics": wanted, "allow_auto_topic_creation": False}).topics)
 
 
-def _described(kafka: Kafka, names: Sequence[str] | None) -> list[Any]:
+def _describe_topics(kafka: Kafka, names: Sequence[str] | None) -> list[Any]:
     topics = _metadata(kafka, names)
     for topic in topics if names is not None else ():
-        refuse(topic.error_code, f"topic {topic.name}")
+        raise_for_error(topic.error_code, f"topic {topic.name}")
     return sorted(topics, key=lambda topic: str(topic.name))
 
 
@@ -50,16 +50,16 @@ def topics(kafka: Kafka) -> Rows:
             "without_leader": sum(1 for one in topic.partitions if one.leader_id < 0),
             "behind": sum(1 for one in topic.partitions if len(one.isr_nodes) < len(one.replica_nodes)),
         }
-        for topic in _described(kafka, None)
+        for topic in _describe_topics(kafka, None)
     ]
 
 
 def topic(kafka: Kafka, name: str) -> dict[str, Any]:
     """One topic: its partitions with their first offset and the one after their last, the settings that are its own, and why some
     of them have no effect."""
-    (found,) = _described(kafka, [name])
-    places = [(name, one.partition_index) for one in found.partitions]
-    first, last = offsets(kafka, places, EARLIEST), offsets(kafka, places, LATEST)
+    (found,) = _describe_topics(kafka, [name])
+    keys = [(name, one.partition_index) for one in found.partitions]
+    first, last = offsets(kafka, keys, EARLIEST), offsets(kafka, keys, LATEST)
     partitions = [
         {
             "partition": one.partition_index,
@@ -72,9 +72,9 @@ def topic(kafka: Kafka, name: str) -> dict[str, Any]:
         for one in sorted(found.partitions, key=lambda one: int(one.partition_index))
     ]
     resource = {"resource_type": _TOPIC, "resource_name": name, "configuration_keys": None}
-    (told,) = kafka.any().ask("DescribeConfigs", {"resources": [resource], "include_documentation": True}).results
-    refuse(told.error_code, f"settings of {name}", told.error_message)
-    own = [one for one in told.configs if one.config_source == _SET_BY_TOPIC]
+    (response,) = kafka.any().ask("DescribeConfigs", {"resources": [resource], "include_documentation": True}).results
+    raise_for_error(response.error_code, f"settings of {name}", response.error_message)
+    own = [one for one in response.configs if one.config_source == _SET_BY_TOPIC]
     idle = {one.name: one.documentation for one in own if (one.documentation or "").startswith(NO_EFFECT)}
     return {"topic": name, "partitions": partitions, "settings": {one.name: one.value for one in own}, "without_effect": idle}
 
@@ -92,7 +92,7 @@ def _await_partitions(kafka: Kafka, name: str, count: int) -> None:
     """Wait until the brokers serve a topic's new partitions. Apache Kafka's controller answers before they do."""
 
     def check() -> None:
-        (found,) = _described(kafka, [name])
+        (found,) = _describe_topics(kafka, [name])
         led = [(name, one.partition_index) for one in found.partitions if one.leader_id >= 0]
         if len(found.partitions) < count or len(offsets(kafka, led, EARLIEST)) < len(led):
             raise KafkaFailure(f"topic {name} is not served yet", Code.LEADER_NOT_AVAILABLE)
@@ -121,9 +121,9 @@ def alter(kafka: Kafka, name: str, partitions: int, settings: Mapping[str, str],
 
 def _on_controller(kafka: Kafka, api: str, message: Mapping[str, Any], answers: str, what: str) -> None:
     controller = kafka.any().ask("Metadata", {"topics": []}).controller_id
-    caller = kafka.broker(controller) if controller in kafka.brokers() else kafka.any()
-    (answer,) = getattr(caller.ask(api, message), answers)
-    refuse(answer.error_code, what, getattr(answer, "error_message", None))
+    connection = kafka.broker(controller) if controller in kafka.brokers() else kafka.any()
+    (answer,) = getattr(connection.ask(api, message), answers)
+    raise_for_error(answer.error_code, what, getattr(answer, "error_message", None))
 
 
 def offsets(kafka: Kafka, places: Iterable[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
@@ -133,7 +133,7 @@ def offsets(kafka: Kafka, places: Iterable[tuple[str, int]], timestamp: int) -> 
     by_leader: dict[int, list[tuple[str, int]]] = {}
     for topic in _metadata(kafka, sorted({name for name, _ in wanted})) if wanted else ():
         if topic.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
-            refuse(topic.error_code, f"topic {topic.name}")
+            raise_for_error(topic.error_code, f"topic {topic.name}")
         for one in topic.partitions:
             if (topic.name, one.partition_index) in wanted and one.leader_id >= 0:
                 by_leader.setdefault(one.leader_id, []).append((topic.name, one.partition_index))
@@ -149,7 +149,7 @@ def offsets(kafka: Kafka, places: Iterable[tuple[str, int]], timestamp: int) -> 
 
 def explain_partition(kafka: Kafka, name: str, number: str) -> list[str]:
     """Describe a partition's leader and replicas, as far as Kafka's protocol reveals them."""
-    (found,) = _described(kafka, [name])
+    (found,) = _describe_topics(kafka, [name])
     one = next((one for one in found.partitions if str(one.partition_index) == number), None)
     if one is None:
         raise KafkaFailure(f"topic {name} has no partition {number}: name one from 0 to {len(found.partitions) - 1}")
@@ -174,9 +174,9 @@ def groups(kafka: Kafka) -> Rows:
 def _groups(kafka: Kafka) -> Rows:
     found = []
     for node in kafka.brokers():
-        told = kafka.broker(node).ask("ListGroups", {})
-        refuse(told.error_code, f"broker {node} does not list its groups")
-        found += [{"group": one.group_id, "state": one.group_state, "broker": node} for one in told.groups]
+        response = kafka.broker(node).ask("ListGroups", {})
+        raise_for_error(response.error_code, f"broker {node} does not list its groups")
+        found += [{"group": one.group_id, "state": one.group_state, "broker": node} for one in response.groups]
     return sorted(found, key=lambda group: str(group["group"]))
 
 
@@ -194,30 +194,30 @@ def explain_group(kafka: Kafka, name: str) -> list[str]:
 
 def _group(kafka: Kafka, name: str) -> dict[str, Any]:
     coordinator = kafka.coordinator(name)
-    (told,) = coordinator.ask("DescribeGroups", {"groups": [name]}).groups
-    if told.error_code and told.error_code != Code.GROUP_ID_NOT_FOUND:
-        refuse(told.error_code, f"group {name}", told.error_message)
-    if told.error_code or told.group_state == "Dead":
-        told = _consumer_group(coordinator, name) or told
+    (response,) = coordinator.ask("DescribeGroups", {"groups": [name]}).groups
+    if response.error_code and response.error_code != Code.GROUP_ID_NOT_FOUND:
+        raise_for_error(response.error_code, f"group {name}", response.error_message)
+    if response.error_code or response.group_state == "Dead":
+        response = _consumer_group(coordinator, name) or response
     committed = _committed(coordinator, name)
-    if not committed and (told.error_code or told.group_state == "Dead"):
+    if not committed and (response.error_code or response.group_state == "Dead"):
         raise KafkaFailure(f"there is no group {name}", Code.GROUP_ID_NOT_FOUND)
     ends = offsets(kafka, committed, LATEST)
     positions = [
         {"topic": place[0], "partition": place[1], "offset": offset, "end": ends.get(place), "lag": _lag(ends.get(place), offset)}
         for place, offset in sorted(committed.items())
     ]
-    members = [{"member": one.member_id, "client": one.client_id, "host": one.client_host} for one in told.members]
-    return {"group": name, "state": told.group_state, "members": members, "positions": positions}
+    members = [{"member": one.member_id, "client": one.client_id, "host": one.client_host} for one in response.members]
+    return {"group": name, "state": response.group_state, "members": members, "positions": positions}
 
 
 def _consumer_group(coordinator: Any, name: str) -> Any:
     """Groups with group.protocol=consumer are described by a request of their own; None: it is none."""
     try:
-        (told,) = coordinator.ask("ConsumerGroupDescribe", {"group_ids": [name]}).groups
+        (response,) = coordinator.ask("ConsumerGroupDescribe", {"group_ids": [name]}).groups
     except KafkaFailure:  # a broker that has no such groups
         return None
-    return None if told.error_code else told
+    return None if response.error_code else response
 
 
 def positions(kafka: Kafka, name: str) -> dict[tuple[str, int], int]:
@@ -230,9 +230,9 @@ def _lag(end: int | None, offset: int) -> int | None:
 
 
 def _committed(coordinator: Any, name: str) -> dict[tuple[str, int], int]:
-    told = coordinator.ask("OffsetFetch", {"group_id": name, "topics": None, "groups": [{"group_id": name, "topics": None}]})
-    answer = told.groups[0] if told.groups else told
-    refuse(answer.error_code, f"positions of group {name}")
+    response = coordinator.ask("OffsetFetch", {"group_id": name, "topics": None, "groups": [{"group_id": name, "topics": None}]})
+    answer = response.groups[0] if response.groups else response
+    raise_for_error(answer.error_code, f"positions of group {name}")
     return {
         (topic.name, one.partition_index): one.committed_offset
         for topic in answer.topics
@@ -243,29 +243,29 @@ def _committed(coordinator: Any, name: str) -> dict[tuple[str, int], int]:
 
 def reset(kafka: Kafka, name: str, topic_name: str, to: str) -> Rows:
     """Put a group that has no members elsewhere in a topic: earliest, latest, an offset, or a time. Gives the positions."""
-    (found,) = _described(kafka, [topic_name])
-    places = [(topic_name, one.partition_index) for one in found.partitions]
-    first = _all_offsets(kafka, places, EARLIEST)
-    last = _all_offsets(kafka, places, LATEST)
+    (found,) = _describe_topics(kafka, [topic_name])
+    keys = [(topic_name, one.partition_index) for one in found.partitions]
+    first = _all_offsets(kafka, keys, EARLIEST)
+    last = _all_offsets(kafka, keys, LATEST)
     if to.isdecimal():
         wanted = {place: min(max(int(to), first[place]), last[place]) for place in last}
     elif to in ("earliest", "latest"):
         wanted = first if to == "earliest" else last
     else:
-        at = _all_offsets(kafka, places, _milliseconds(to))
+        at = _all_offsets(kafka, keys, _parse_time_ms(to))
         wanted = {place: at[place] if at[place] >= 0 else last[place] for place in last}
     place(kafka, name, wanted)
     return [{"partition": number, "offset": offset} for (_, number), offset in sorted(wanted.items())]
 
 
-def _all_offsets(kafka: Kafka, places: Sequence[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
+def _all_offsets(kafka: Kafka, keys: Sequence[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
     """As `offsets`, but raises KafkaFailure unless every partition answers, so that no group is reset in part."""
 
     def ask() -> dict[tuple[str, int], int]:
-        found = offsets(kafka, places, timestamp)
-        if missing := ", ".join(f"{name}/{number}" for name, number in places if (name, number) not in found):
-            why = f"no offset was changed, because no leader answers for {missing}: try again when `loggos topic show` lists one"
-            raise KafkaFailure(why, Code.LEADER_NOT_AVAILABLE)
+        found = offsets(kafka, keys, timestamp)
+        if missing := ", ".join(f"{name}/{number}" for name, number in keys if (name, number) not in found):
+            reason = f"no offset was changed, because no leader answers for {missing}: try again when `loggos topic show` lists one"
+            raise KafkaFailure(reason, Code.LEADER_NOT_AVAILABLE)
         return found
 
     return kafka.retry(ask, (Code.LEADER_NOT_AVAILABLE,))
@@ -284,10 +284,10 @@ def _commit(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -
     for answer in kafka.coordinator(name).ask("OffsetCommit", message).topics:
         for one in answer.partitions:
             in_use = "it has members: stop them first" if one.error_code == Code.UNKNOWN_MEMBER_ID else None
-            refuse(one.error_code, f"group {name} stays where it is in {answer.name}/{one.partition_index}", in_use)
+            raise_for_error(one.error_code, f"group {name} stays where it is in {answer.name}/{one.partition_index}", in_use)
 
 
-def _milliseconds(text: str) -> int:
+def _parse_time_ms(text: str) -> int:
     try:
         since_epoch_s = datetime.fromisoformat(re.sub(r"Z$", "+00:00", text)).timestamp()
         return max(int(since_epoch_s * 1000), 0)  # ListOffsets gives negative timestamps other meanings

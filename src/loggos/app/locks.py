@@ -10,27 +10,27 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from loggos.coordination.binding import Codes
+from loggos.coordination.binding import ResultCodesCodec
 from loggos.coordination.commands import MACHINE_ID, encode_bind
 from loggos.node.remote.client import RemoteLog
-from loggos.node.remote.mirror import Followed
+from loggos.node.remote.mirror import FollowedMachine
 
 COORDINATION: Final = MACHINE_ID
-CODEC: Final = Codes()
-FOLLOWED: Final = Followed(CODEC, None, replies=False)
+CODEC: Final = ResultCodesCodec()
+FOLLOWED: Final = FollowedMachine(CODEC, None, replies=False)
 _BOUND: Final = [0]
 
-Answer = Callable[[bool | None], None]
+BindCallback = Callable[[bool | None], None]
 
 
-class Locks:
+class LockBinder:
     """Of one data process, for all its services."""
 
     def __init__(self, log: RemoteLog) -> None:
         self._log = log
 
-    def bind(self, path: bytes, token: int, holder: bytes, answer: Answer) -> None:
+    def bind(self, path: bytes, token: int, holder: bytes, on_done: BindCallback) -> None:
         """`answer(True)`: it is bound, and the service's machine here has heard it. `answer(False)`: that lock is gone.
         `answer(None)`: it is unknown which, ask again. OverloadedError, NotReadyError: nothing was asked."""
-        told = lambda outcome: answer(None if outcome is None else outcome.codes == _BOUND)
-        self._log.propose(COORDINATION, encode_bind(path, token, holder), told)
+        on_outcome = lambda outcome: on_done(None if outcome is None else outcome.codes == _BOUND)
+        self._log.propose(COORDINATION, encode_bind(path, token, holder), on_outcome)

@@ -5,32 +5,32 @@ from __future__ import annotations
 
 from typing import Any
 
-from loggos.app.services import Service, Site
-from loggos.node.members.judge import Judge
-from loggos.node.members.machine import Part
+from loggos.app.services import NodeService, ServiceContext
+from loggos.node.members.judge import FailureDetector
+from loggos.node.members.machine import Registration
 from loggos.node.replica import Replica
 
 
-class Members(Service):
+class MembersNodeService(NodeService):
     """On every node."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
-        self.machine = site.members
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self.machine = context.members
 
     def attach(self, replica: Replica) -> None:
-        self.judge = Judge(self._site.world, replica, self._site.members, self._site.config.node, self._site.has_ended)
+        self.failure_detector = FailureDetector(self._context.env, replica, self._context.members, self._context.config.node, self._context.has_ended)
 
     def status(self) -> dict[str, Any]:
-        parts = [shown(part) for part in self._site.members.parts]
-        return {"parts": parts} if parts else {}
+        registrations = [describe_registration(registration) for registration in self._context.members.registrations]
+        return {"parts": registrations} if registrations else {}
 
     async def stop(self) -> None:
-        if self._site.members.parts:
-            await self.judge.known()  # so others take over at once from what has ended here
-        self.judge.stop()
+        if self._context.members.registrations:
+            await self.failure_detector.wait_until_recorded()  # so others take over at once from what has ended here
+        self.failure_detector.stop()
 
 
-def shown(part: Part) -> dict[str, Any]:
-    addresses = {address.protocol: address.at for address in part.addresses}
-    return {"node": part.node, "kind": part.kind, "state": part.state.name.lower(), "epoch": part.epoch, "addresses": addresses}
+def describe_registration(registration: Registration) -> dict[str, Any]:
+    addresses = {address.protocol: address.at for address in registration.addresses}
+    return {"node": registration.node, "kind": registration.kind, "state": registration.state.name.lower(), "epoch": registration.epoch, "addresses": addresses}

@@ -55,7 +55,7 @@ def tree_bytes(pid: int) -> int:
 
 
 def peak_bytes(process: psutil.Process) -> int:
-    """The most resident memory that it has had since its start, or since `forget_peak`; 0 where the system does not tell."""
+    """The most resident memory that it has had since its start, or since `reset_peak`; 0 where the system does not tell."""
     try:
         status = Path(f"/proc/{process.pid}/status").read_text()
     except OSError:
@@ -64,7 +64,7 @@ def peak_bytes(process: psutil.Process) -> int:
     return 1024 * int(found[1]) if found else 0
 
 
-def forget_peak(process: psutil.Process) -> None:
+def reset_peak(process: psutil.Process) -> None:
     """Count the peak of its memory anew from now on, where the system can."""
     with suppress(OSError):
         Path(f"/proc/{process.pid}/clear_refs").write_text("5")

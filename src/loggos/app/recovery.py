@@ -16,34 +16,34 @@ from typing import Any
 
 import msgspec
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.data import DIRECTORY_ID, KIND, directory_id
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import NO_NODE, Slot
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.base.recovery_floor import RecoveryFloor
 from loggos.coordination.commands import MACHINE_ID, ExpireItem, encode_expire
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.files.disaster_recovery import recover_files
-from loggos.files.machine import FilesMachine
-from loggos.files.store.shelf import FOLDER as BLOCKS_FOLDER
+from loggos.files.machine import FilesStateMachine
+from loggos.files.store.shelf import DIRECTORY as BLOCKS_FOLDER
 from loggos.host.loop import run
-from loggos.host.world import HostWorld
+from loggos.host.world import HostEnvironment
 from loggos.node.batch import encode_batch, encode_run
-from loggos.node.members.machine import MEMBERS, Fence, MembersMachine, Why
-from loggos.node.refounding import REFOUNDED, found_anew, new_identity, read_state, retire_log, take_its_place
-from loggos.node.registry import Registry
+from loggos.node.members.machine import MEMBERS, Fence, MembersStateMachine, FenceReason
+from loggos.node.refounding import RECOVERED_INCARNATION, write_recovered_state, new_identity, read_state, retire_log, install_recovered_state
+from loggos.node.registry import StateMachineRegistry
 from loggos.storage import identity as identities
 from loggos.storage.identity import Identity
 from loggos.streams.disaster_recovery import recover_topics, retire_transactional_producers
-from loggos.streams.log.store import FOLDER as PARTITIONS_FOLDER
+from loggos.streams.log.store import DIRECTORY as PARTITIONS_FOLDER
 from loggos.streams.machine import StreamsMachine
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
+class RecoverySummary:
     """What an operator should know first."""
 
     identity: Identity  # of the node, as it will be
@@ -55,21 +55,21 @@ class Left:
     blocks_elsewhere: int = 0  # of which this node has no replica
 
 
-def recover(data: Path, agree: Callable[[Left], bool], **told: Any) -> Path | None:
+def recover(data: Path, confirm: Callable[[RecoverySummary], bool], **overrides: Any) -> Path | None:
     """Where the old data lies now; None: `agree` said no, and nothing was changed. `told`: `cell`, `node` and `voters`, where
     they are not as the directory's identity says, or that is lost. ConfigError: it cannot be done, as while the node runs."""
     _check_directory(data)
-    return run(lambda: _recover(data, agree, told))
+    return run(lambda: _recover(data, confirm, overrides))
 
 
-def rejoin(data: Path, agree: Callable[[], bool]) -> Path | None:
+def rejoin(data: Path, confirm: Callable[[], bool]) -> Path | None:
     """Prepare a stopped node to join a cluster that was recovered on another node, with its blocks and partitions.
 
     Returns where its old log is kept, or None if `agree` declined. Raises ConfigError while the node runs, and on the
     recovered node itself.
     """
     _check_directory(data)
-    return run(lambda: _rejoin(data, agree))
+    return run(lambda: _rejoin(data, confirm))
 
 
 def _check_directory(data: Path) -> None:
@@ -77,29 +77,29 @@ def _check_directory(data: Path) -> None:
         raise ConfigError(f"there is no directory {data}: name the data directory of a node")
 
 
-async def _rejoin(data: Path, agree: Callable[[], bool]) -> Path | None:
-    world = HostWorld(data)
+async def _rejoin(data: Path, confirm: Callable[[], bool]) -> Path | None:
+    env = HostEnvironment(data)
     try:
-        if not {identities.PATH, KIND} & set(await world.disk.list("")):
+        if not {identities.PATH, KIND} & set(await env.disk.list("")):
             raise ConfigError(f"{data} holds no data of a node: name another directory, or start the node on it as it is")
-        if await _is_freshly_recovered(world):
+        if await _is_freshly_recovered(env):
             raise ConfigError(
                 f"{data} holds the recovered state, which --rejoin would set aside: run --rejoin on the other nodes only. "
                 "If you recovered two nodes and want to keep the other one, first move snapshots/ out of this directory"
             )
-        return _keep_replicas(data, data / await retire_log(world.disk)) if agree() else None
+        return _keep_replicas(data, data / await retire_log(env.disk)) if confirm() else None
     finally:
-        await world.close()
+        await env.close()
 
 
-async def _is_freshly_recovered(world: World) -> bool:
+async def _is_freshly_recovered(env: Environment) -> bool:
     """Whether the node was recovered and has not started since. Without its state the nodes would found an empty cluster."""
     try:
-        found = await identities.load(world.disk)
+        found = await identities.load(env.disk)
     except DamageError:
         return False
-    is_unused = found is not None and found.incarnation == REFOUNDED and not found.has_journal
-    return is_unused and await identities.has_data(world.disk)
+    is_unused = found is not None and found.incarnation == RECOVERED_INCARNATION and not found.has_journal
+    return is_unused and await identities.has_data(env.disk)
 
 
 def _keep_replicas(data: Path, aside: Path) -> Path:
@@ -114,33 +114,33 @@ def _keep_replicas(data: Path, aside: Path) -> Path:
     return aside
 
 
-async def _recover(data: Path, agree: Callable[[Left], bool], told: dict[str, Any]) -> Path | None:
-    world = HostWorld(data)
+async def _recover(data: Path, confirm: Callable[[RecoverySummary], bool], overrides: dict[str, Any]) -> Path | None:
+    env = HostEnvironment(data)
     try:
-        is_made = identities.PATH in await world.disk.list(identities.RECOVERED)  # and was interrupted then
-        if not is_made and not await _make(world, data, agree, told):
+        is_made = identities.PATH in await env.disk.list(identities.RECOVERED)  # and was interrupted then
+        if not is_made and not await _build_recovered(env, data, confirm, overrides):
             return None
-        return _keep_replicas(data, data / await take_its_place(world.disk))
+        return _keep_replicas(data, data / await install_recovered_state(env.disk))
     finally:
-        await world.close()
+        await env.close()
 
 
-async def _make(world: World, data: Path, agree: Callable[[Left], bool], told: dict[str, Any]) -> bool:
+async def _build_recovered(env: Environment, data: Path, confirm: Callable[[RecoverySummary], bool], overrides: dict[str, Any]) -> bool:
     """The new directory, beside the old data. False: not agreed."""
-    identity = new_identity(await _identity(world, told), world.entropy)
+    identity = new_identity(await _identity(env, overrides), env.entropy)
     if identity.node not in identity.voters:  # the voters would not ask it for the state, and start an empty cluster
         raise ConfigError(f"this is the data of node {identity.node}, which is not among the new voters: add it to --voters")
-    parts = Parts()
-    machine, others = parts.machine(), [service.MACHINE() for service in parts.services]
-    members = MembersMachine()
-    registry = Registry([machine, members, *others], lambda origin, epoch: False)
-    damages = await read_state(world.disk, registry)
-    for name in await identities.set_aside(world.disk):
+    components = Components()
+    machine, others = components.machine(), [service.MACHINE() for service in components.services]
+    members = MembersStateMachine()
+    registry = StateMachineRegistry([machine, members, *others], lambda origin, epoch: False)
+    damages = await read_state(env.disk, registry)
+    for name in await identities.quarantine_directories(env.disk):
         if not registry.slot:  # a node whose files are damaged puts them there and begins anew
             damages = await _read_aside(data / name, registry)
     if not registry.slot:
         raise ConfigError(f"nothing can be read in {data}: {damages[0] if damages else 'it holds no data'}")
-    left = Left(identity, len(machine.tree.nodes), registry.index, registry.stamps.wall_ms, damages)
+    summary = RecoverySummary(identity, len(machine.tree.nodes), registry.index, registry.stamps.wall_ms, damages)
     end_sessions(registry, machine)
     _fence_data_processes(registry, members)
     floor = RecoveryFloor(time.time_ns() // 1_000_000)
@@ -149,51 +149,51 @@ async def _make(world: World, data: Path, agree: Callable[[Left], bool], told: d
         if isinstance(service, StreamsMachine) and registry.stamps.level >= service.LEVEL:
             retire_transactional_producers(service.transactions)
             partitions = recover_topics(service.topics, identity.node, directory, identity.voters, floor)
-            left = replace(left, partitions_elsewhere=partitions)
-        elif isinstance(service, FilesMachine) and registry.stamps.level >= service.LEVEL:
-            left = replace(left, blocks_elsewhere=recover_files(service, identity.node, identity.voters, floor))
-    if not agree(left):
+            summary = replace(summary, partitions_elsewhere=partitions)
+        elif isinstance(service, FilesStateMachine) and registry.stamps.level >= service.LEVEL:
+            summary = replace(summary, blocks_elsewhere=recover_files(service, identity.node, identity.voters, floor))
+    if not confirm(summary):
         return False
-    place = HostWorld(data / identities.RECOVERED)
+    target = HostEnvironment(data / identities.RECOVERED)
     try:
-        await found_anew(place.disk, registry, identity, floor)
+        await write_recovered_state(target.disk, registry, identity, floor)
     finally:
-        await place.close()
+        await target.close()
     return True
 
 
-async def _directory_id(place: Path) -> int:
+async def _directory_id(directory: Path) -> int:
     """Return the id of the data process's directory, or 0 if the node has none."""
-    if not (place / DIRECTORY_ID).exists():
+    if not (directory / DIRECTORY_ID).exists():
         return 0
-    world = HostWorld(place)
+    env = HostEnvironment(directory)
     try:
-        return await directory_id(world)
+        return await directory_id(env)
     finally:
-        await world.close()
+        await env.close()
 
 
-async def _read_aside(place: Path, registry: Registry) -> list[DamageError]:
-    world = HostWorld(place)
+async def _read_aside(directory: Path, registry: StateMachineRegistry) -> list[DamageError]:
+    env = HostEnvironment(directory)
     try:
-        return await read_state(world.disk, registry)
+        return await read_state(env.disk, registry)
     finally:
-        await world.close()
+        await env.close()
 
 
-async def _identity(world: World, told: dict[str, Any]) -> Identity:
+async def _identity(env: Environment, overrides: dict[str, Any]) -> Identity:
     try:
-        found = await identities.load(world.disk)
+        found = await identities.load(env.disk)
     except DamageError as damage:
-        if missing := sorted({"cell", "node", "voters"} - told.keys()):
+        if missing := sorted({"cell", "node", "voters"} - overrides.keys()):
             raise ConfigError(f"{damage}: say whose data it is, as the node's configuration does: {', '.join(missing)}") from None
-        return Identity(incarnation=REFOUNDED, **told)
+        return Identity(incarnation=RECOVERED_INCARNATION, **overrides)
     if found is None:
         raise ConfigError("the directory holds no data of a node: name another; below that of `loggos up` each node has one")
-    return msgspec.structs.replace(found, **told)
+    return msgspec.structs.replace(found, **overrides)
 
 
-def end_sessions(registry: Registry, machine: CoordinationMachine) -> None:
+def end_sessions(registry: StateMachineRegistry, machine: CoordinationStateMachine) -> None:
     """As if all had expired: what they own goes."""
     items = [ExpireItem(session.id, session.last_seen) for session in machine.sessions.values()]
     if items:
@@ -201,9 +201,9 @@ def end_sessions(registry: Registry, machine: CoordinationMachine) -> None:
         registry.apply(Slot(registry.slot + 1), encode_batch(registry.stamps, [run]))
 
 
-def _fence_data_processes(registry: Registry, members: MembersMachine) -> None:
+def _fence_data_processes(registry: StateMachineRegistry, members: MembersStateMachine) -> None:
     """End every registration, so that streams and files count no node as live before it has registered again."""
-    fences = [Fence(part.node, part.kind, part.epoch, Why.ENDED) for part in members.parts if not part.is_fenced]
+    fences = [Fence(registration.node, registration.kind, registration.epoch, FenceReason.ENDED) for registration in members.registrations if not registration.is_fenced]
     runs = [encode_run(MEMBERS, NO_NODE, 0, msgspec.msgpack.encode(fence)) for fence in fences]
     if runs:
         registry.apply(Slot(registry.slot + 1), encode_batch(registry.stamps, runs))

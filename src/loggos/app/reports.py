@@ -13,7 +13,7 @@ from pathlib import Path
 from loggos.base.errors import ConfigError
 
 
-def check_report_path(report: Path, may: Callable[[str, int], bool] = os.access, option: str = "--report") -> None:
+def check_report_path(report: Path, can_access: Callable[[str, int], bool] = os.access, option: str = "--report") -> None:
     """ConfigError before anything is started, if the report cannot be written. `may`: whether a path can be used in a mode;
     `option`: what the user gave the path with."""
     if os.path.isdir(report):
@@ -26,8 +26,8 @@ def check_report_path(report: Path, may: Callable[[str, int], bool] = os.access,
         if not os.path.isdir(target):
             raise ConfigError(f"{option} {report}: there is no directory {target}: make it, or name another") from None
     except OSError as error:
-        raise refusal(report, error, option) from None
-    if not may(target, os.W_OK):
+        raise write_error(report, error, option) from None
+    if not can_access(target, os.W_OK):
         raise ConfigError(f"{option} {report}: you may not write to {target}: change its permissions, or name another file")
 
 
@@ -36,8 +36,8 @@ def write_report(report: Path, text: str, option: str = "--report") -> None:
     try:
         report.write_text(text, encoding="utf-8")
     except OSError as error:
-        raise refusal(report, error, option) from None
+        raise write_error(report, error, option) from None
 
 
-def refusal(report: Path, error: OSError, option: str) -> ConfigError:
+def write_error(report: Path, error: OSError, option: str) -> ConfigError:
     return ConfigError(f"{option} {report} cannot be written: {error.strerror or error}: mend that, or name another file")

@@ -18,43 +18,43 @@ from loggos.base.limits import (
     CONSOLE_CONNECTIONS_MAX,
     DESCRIPTORS_PER_PEER,
     DESCRIPTORS_RESERVED,
-    PEER_NEWCOMERS_MAX,
-    SMALL_DOOR_SHARE,
+    PEER_HANDSHAKES_MAX,
+    MINOR_LISTENER_SHARE,
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class ConnectionLimits:
     """`clients`: of the ZooKeeper port, `clients_per_address` of them from one address. `newcomers`: of the peer port, that have
     not said who they are."""
 
     clients: int = CONNECTIONS_MAX
     clients_per_address: int = CONNECTIONS_PER_ADDRESS_MAX
     console: int = CONSOLE_CONNECTIONS_MAX
-    newcomers: int = PEER_NEWCOMERS_MAX
+    peer_handshakes: int = PEER_HANDSHAKES_MAX
 
 
-def room_for(descriptors: int, peers: int) -> Room:
+def connection_limits(descriptors: int, peers: int) -> ConnectionLimits:
     """The shares of a process that may have so many descriptors. ConfigError: too few for a node."""
-    least = math.ceil((_own(peers) + CONNECTIONS_MIN) / (1 - 2 / SMALL_DOOR_SHARE))
+    least = math.ceil((_reserved_descriptors(peers) + CONNECTIONS_MIN) / (1 - 2 / MINOR_LISTENER_SHARE))
     if descriptors < least:
         raise ConfigError(
             f"this process may have {descriptors} files and connections open; a node with {peers} peers needs {least}, and "
             f"{descriptors_for_all(peers)} for all the clients that it can take: raise the hard limit "
             "(ulimit -Hn, LimitNOFILE of a systemd unit, --ulimit nofile of a container)"
         )
-    small = descriptors // SMALL_DOOR_SHARE
-    console, newcomers = min(CONSOLE_CONNECTIONS_MAX, small), min(PEER_NEWCOMERS_MAX, small)
-    clients = min(CONNECTIONS_MAX, descriptors - _own(peers) - console - newcomers)
-    return Room(clients, min(CONNECTIONS_PER_ADDRESS_MAX, clients // 2), console, newcomers)
+    small = descriptors // MINOR_LISTENER_SHARE
+    console, peer_handshakes = min(CONSOLE_CONNECTIONS_MAX, small), min(PEER_HANDSHAKES_MAX, small)
+    clients = min(CONNECTIONS_MAX, descriptors - _reserved_descriptors(peers) - console - peer_handshakes)
+    return ConnectionLimits(clients, min(CONNECTIONS_PER_ADDRESS_MAX, clients // 2), console, peer_handshakes)
 
 
 def descriptors_for_all(peers: int) -> int:
     """How many descriptors leave every door all the room that it can use."""
-    return _own(peers) + CONSOLE_CONNECTIONS_MAX + PEER_NEWCOMERS_MAX + CONNECTIONS_MAX
+    return _reserved_descriptors(peers) + CONSOLE_CONNECTIONS_MAX + PEER_HANDSHAKES_MAX + CONNECTIONS_MAX
 
 
-def shares(descriptors: int | None, wanted: Mapping[str, int], files: int = 0) -> dict[str, int]:
+def data_process_limits(descriptors: int | None, wanted: Mapping[str, int], files: int = 0) -> dict[str, int]:
     """Of a data process that may have so many (None: as many as it likes), for the doors of its services: each gets what it can
     use, or as large a part of that as all others. `files`: so many may be open, too."""
     total = sum(wanted.values())
@@ -64,5 +64,5 @@ def shares(descriptors: int | None, wanted: Mapping[str, int], files: int = 0) -
     return {name: max(count * descriptors // total, 1) for name, count in wanted.items()}
 
 
-def _own(peers: int) -> int:
+def _reserved_descriptors(peers: int) -> int:
     return DESCRIPTORS_RESERVED + DESCRIPTORS_PER_PEER * peers

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.app.filing import Files
+from loggos.app.filing import FilesNodeService
 from loggos.app.services import DataService
-from loggos.app.streaming import Streams
+from loggos.app.streaming import StreamsNodeService
 from loggos.node.config import Sections
 
-SERVICES: Final[tuple[type[DataService], ...]] = (Streams, Files)  # of this release, beside coordination
+SERVICES: Final[tuple[type[DataService], ...]] = (StreamsNodeService, FilesNodeService)  # of this release, beside coordination
 
 
 def sections() -> Sections:
@@ -24,20 +24,20 @@ def local_sections(
     first_port: int, services: Iterable[type[DataService]] = SERVICES, advertised: str = ""
 ) -> dict[str, dict[str, Any]]:
     """The sections of a node of a local cluster. `advertised`: the host at which clients reach it; "": where they come to."""
-    found = {service.NAME: (service, service.local(first_port)) for service in services}
+    found = {service.NAME: (service, service.local_section(first_port)) for service in services}
     there = {name: (service, section) for name, (service, section) in found.items() if section is not None}
     return {
-        name: msgspec.to_builtins(service.advertising(section, advertised) if advertised else section)
+        name: msgspec.to_builtins(service.with_advertised_host(section, advertised) if advertised else section)
         for name, (service, section) in there.items()
     }
 
 
-def doors(services: Mapping[str, Any], kinds: Iterable[type[DataService]] = SERVICES) -> dict[str, int]:
+def client_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]] = SERVICES) -> dict[str, int]:
     """The ports by protocol, of the sections of a configuration."""
     found: dict[str, int] = {}
     for kind in kinds:
         if kind.NAME in services:
-            found |= kind.doors(msgspec.convert(services[kind.NAME], kind.SECTION))
+            found |= kind.client_ports(msgspec.convert(services[kind.NAME], kind.SECTION))
     return found
 
 
@@ -55,4 +55,4 @@ def load_services(names: Iterable[str], kinds: Iterable[type[DataService]] = SER
     """Import what their data process needs, so that those that are forked have it."""
     for kind in kinds:
         if kind.NAME in names:
-            kind.load()
+            kind.import_modules()

@@ -16,44 +16,44 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 
-from loggos.app.room import Room
+from loggos.app.room import ConnectionLimits
 from loggos.base.ids import NodeId
 from loggos.base.limits import CONNECTIONS_MAX
-from loggos.base.machine import Command, Outcome, TableMachine
-from loggos.base.ports import Urgency, World
+from loggos.base.machine import Command, Outcome, TableStateMachine
+from loggos.base.ports import Priority, Environment
 from loggos.node.config import NodeConfig
-from loggos.node.members.machine import Address, MembersMachine
-from loggos.node.members.registration import Registration
-from loggos.node.metrics import Figures, Metrics
-from loggos.node.registry import Machine
+from loggos.node.members.machine import Address, MembersStateMachine
+from loggos.node.members.registration import RegistrationManager
+from loggos.node.metrics import MetricSet, Metrics
+from loggos.node.registry import StateMachine
 from loggos.node.replica import Logger, Replica
 
 if TYPE_CHECKING:  # most nodes have no data process, and start sooner without what it needs
-    from loggos.app.locks import Locks
+    from loggos.app.locks import LockBinder
     from loggos.node.remote.client import RemoteLog
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
+class ServiceContext:
     """A node's cell process, as services find it. `members`: who is there. `client_addresses`: where ZooKeeper's clients reach
     each node, as far as that is known. `has_ended`: whether a node's own process has, as far as this one can tell.
     `crash_loop`: why the node's data process keeps exiting, or "" if it does not."""
 
     config: NodeConfig
-    world: World
+    env: Environment
     log: Logger
     metrics: Metrics
-    room: Room
-    members: MembersMachine
+    limits: ConnectionLimits
+    members: MembersStateMachine
     client_addresses: Callable[[], dict[NodeId, str]]
     has_ended: Callable[[NodeId], bool]
     crash_loop: Callable[[], str] = str
 
 
-class Service:
+class NodeService:
     """One service in the cell's process of one node. `machine`: its own on the log, if it has one. `attach` comes first."""
 
-    machine: Machine | None = None
+    machine: StateMachine | None = None
 
     def attach(self, replica: Replica) -> None:
         """Follow the log, and register figures: nothing is applied yet."""
@@ -62,7 +62,7 @@ class Service:
         """Open the doors that the cell's process has. OSError: a port is taken."""
 
     @property
-    def serves(self) -> bool:
+    def is_serving(self) -> bool:
         """Is open whatever is opened after that?"""
         return True
 
@@ -75,7 +75,7 @@ class Service:
         """For `loggos status` and the console: JSON-able."""
         return {}
 
-    def why(self, what: list[str]) -> list[str]:
+    def explain(self, what: list[str]) -> list[str]:
         """Why something of this service is as it is, in words; empty: it knows nothing of that."""
         return []
 
@@ -84,7 +84,7 @@ class Service:
 
 
 @dataclass(frozen=True, slots=True)
-class DataSite:
+class DataServiceContext:
     """A node's data process, as one service finds it.
 
     `section`: its part of the configuration. `machine`: its own copy, kept up with `log`. `locks`: what ties its work to them.
@@ -94,22 +94,22 @@ class DataSite:
 
     config: NodeConfig
     section: Any
-    world: World
+    env: Environment
     log: RemoteLog
     machine: Any
-    members: MembersMachine
-    registration: Registration
-    locks: Locks
-    figures: Figures
-    leaving: AsyncExitStack
-    room: int
+    members: MembersStateMachine
+    registration: RegistrationManager
+    locks: LockBinder
+    metrics: MetricSet
+    shutdown: AsyncExitStack
+    connections_max: int
 
-    async def ask(self, command: Command, *, urgency: Urgency = Urgency.METADATA, until_ms: int = 0) -> Outcome | None:
+    async def propose(self, command: Command, *, urgency: Priority = Priority.METADATA, until_ms: int = 0) -> Outcome | None:
         """What a command to this service's machine did, or why not; None: its fate is unknown. OverloadedError, NotReadyError: it
         was not taken."""
-        done: asyncio.Future[Outcome | None] = self.world.loop.create_future()
+        done: asyncio.Future[Outcome | None] = self.env.loop.create_future()
         answer = lambda outcome: None if done.done() else done.set_result(outcome)
-        self.log.propose(self.machine.ID, command.encoded(), answer, urgency=urgency, until_ms=until_ms)
+        self.log.propose(self.machine.ID, command.encoded(), answer, priority=urgency, until_ms=until_ms)
         return await done
 
     def address(self, protocol: str, port: int) -> Address:
@@ -117,44 +117,44 @@ class DataSite:
         return Address(protocol, self.config.address_of(port))
 
 
-class DataService(Service, ABC):
+class DataService(NodeService, ABC):
     """A service with a part in the data process. Such a class stands at the top of a module: the process finds it by its name."""
 
     NAME: ClassVar[str]  # of its section in the configuration
     SECTION: ClassVar[type[msgspec.Struct]]
-    MACHINE: ClassVar[Callable[[], TableMachine]]
+    MACHINE: ClassVar[Callable[[], TableStateMachine]]
     CONNECTIONS_MAX: ClassVar[int] = CONNECTIONS_MAX  # as many as it can use
 
-    def __init__(self, site: Site) -> None:
-        self.site = site
-        self.machine: TableMachine = type(self).MACHINE()
+    def __init__(self, context: ServiceContext) -> None:
+        self.context = context
+        self.machine: TableStateMachine = type(self).MACHINE()
 
     @classmethod
-    def local(cls, first_port: int) -> msgspec.Struct | None:
+    def local_section(cls, first_port: int) -> msgspec.Struct | None:
         """Its section on a node of a cluster that `loggos up` or loggos.testing makes, whose PORTS_PER_NODE begin with this one
         (app/ports.py). None: such nodes do not serve it."""
         return None
 
     @classmethod
-    def load(cls) -> None:
+    def import_modules(cls) -> None:
         """Import what `serve` needs and nobody else."""
 
     @classmethod
-    def files_max(cls, world: World) -> int:
+    def files_max(cls, env: Environment) -> int:
         """How many files it keeps open in the data process, which is as many connections less."""
         return 0
 
     @classmethod
-    def advertising(cls, section: Any, host: str) -> Any:
+    def with_advertised_host(cls, section: Any, host: str) -> Any:
         """The same section, for clients that reach the node at this host."""
         return section
 
     @classmethod
-    def doors(cls, section: Any) -> dict[str, int]:
+    def client_ports(cls, section: Any) -> dict[str, int]:
         """The ports for clients that this section names, by protocol."""
         return {}
 
     @classmethod
     @abstractmethod
-    async def serve(cls, site: DataSite) -> tuple[Address, ...]:
+    async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         """Open doors in the data process. Gives where they are."""

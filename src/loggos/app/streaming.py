@@ -9,10 +9,10 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.app.ports import DATA, KAFKA, ZOOKEEPER, is_free
-from loggos.app.services import DataService, DataSite
+from loggos.app.services import DataService, DataServiceContext
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.limits import GROUP_SESSION_MS
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.node.config import Ports, is_host, parse_address
 from loggos.node.controller import Controller
 from loggos.node.members.machine import Address
@@ -20,7 +20,7 @@ from loggos.node.replica import Replica
 from loggos.streams import why
 from loggos.streams.log.files import files_max
 from loggos.streams.machine import STREAMS, StreamsMachine
-from loggos.streams.topics.controller import Balancing, elections
+from loggos.streams.topics.controller import LeaderBalancer, elections
 from loggos.streams.transactions.controller import overdue
 
 if TYPE_CHECKING:
@@ -65,29 +65,29 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.advertised
 
 
-class Streams(DataService):
+class StreamsNodeService(DataService):
     NAME = "streams"
     SECTION = Section
     MACHINE = StreamsMachine
 
     def attach(self, replica: Replica) -> None:
-        machine, world = cast(StreamsMachine, self.machine), self.site.world
+        machine, env = cast(StreamsMachine, self.machine), self.context.env
         topics, transactions = machine.topics, machine.transactions
-        elect = lambda changed, cell_ms: (elections(topics, changed), None)
-        end_late = lambda changed, cell_ms: overdue(transactions, changed, cell_ms)
+        elect = lambda changed, cluster_ms: (elections(topics, changed), None)
+        end_late = lambda changed, cluster_ms: overdue(transactions, changed, cluster_ms)
         self._controllers = (
-            Controller(world, replica, STREAMS, (topics.brokers, topics.partitions, topics.topics, topics.told), elect),
-            Controller(world, replica, STREAMS, (transactions.ids,), end_late),
-            Controller(world, replica, STREAMS, (), Balancing(topics).steps),
+            Controller(env, replica, STREAMS, (topics.brokers, topics.partitions, topics.topics, topics.broker_settings), elect),
+            Controller(env, replica, STREAMS, (transactions.ids,), end_late),
+            Controller(env, replica, STREAMS, (), LeaderBalancer(topics).steps),
         )
 
-    def why(self, what: list[str]) -> list[str]:
+    def explain(self, what: list[str]) -> list[str]:
         """["group", name], or ["topic", name, number]."""
         machine = cast(StreamsMachine, self.machine)
         if len(what) == 2 and what[0] == "group":
-            return why.of_group(machine, what[1])
+            return why.explain_group(machine, what[1])
         if len(what) == 3 and what[0] == "topic" and what[2].isdecimal():
-            return why.of_partition(machine, what[1], int(what[2]))
+            return why.explain_partition(machine, what[1], int(what[2]))
         return []
 
     async def stop(self) -> None:
@@ -95,7 +95,7 @@ class Streams(DataService):
             controller.stop()
 
     @classmethod
-    def local(cls, first_port: int) -> Section:
+    def local_section(cls, first_port: int) -> Section:
         """The first node on standard ports takes Kafka's own, if that is free. A group waits a moment for its first rebalance:
         kafka-python may never take its assignment if it comes to lead before it knows the topic."""
         is_first = first_port == Ports().zookeeper - ZOOKEEPER and is_free("127.0.0.1", Section().port)
@@ -103,49 +103,49 @@ class Streams(DataService):
         return Section(port, first_port + DATA, first_rebalance_ms=200, consumer_heartbeat_ms=200)
 
     @classmethod
-    def files_max(cls, world: World) -> int:
-        return files_max(world)
+    def files_max(cls, env: Environment) -> int:
+        return files_max(env)
 
     @classmethod
-    def advertising(cls, section: Section, host: str) -> Section:
+    def with_advertised_host(cls, section: Section, host: str) -> Section:
         return replace(section, advertised=host)
 
     @classmethod
-    def doors(cls, section: Section) -> dict[str, int]:
+    def client_ports(cls, section: Section) -> dict[str, int]:
         return {"kafka": section.port}
 
     @classmethod
-    def load(cls) -> None:
+    def import_modules(cls) -> None:
         import loggos.streams.kafka.door  # noqa: F401
 
     @classmethod
-    def broker(cls, site: DataSite) -> Broker:
+    def broker(cls, context: DataServiceContext) -> Broker:
         from loggos.streams.broker import Broker
 
-        return Broker(site)
+        return Broker(context)
 
     @classmethod
-    async def serve(cls, site: DataSite) -> tuple[Address, ...]:
+    async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         from loggos.streams.broker import REPLICAS  # here: the cell's process does without it
         from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL
-        from loggos.streams.kafka.door import Door
+        from loggos.streams.kafka.door import KafkaServer
 
-        broker = cls.broker(site)
+        broker = cls.broker(context)
         try:
             await broker.open()
         except DamageError:
-            from loggos.app.data import forget_directory
+            from loggos.app.data import reset_directory_id
 
             logger.error("records on this disk are damaged: what is whole is compared with other nodes, and the rest copied")
-            await forget_directory(site.world)
-            await broker.store.give_up_damaged()
+            await reset_directory_id(context.env)
+            await broker.store.truncate_damaged()
             raise
-        site.leaving.push_async_callback(broker.store.close)
-        door = Door(broker, connections_max=site.room)
-        site.figures.gauge("connections", "Kafka clients' connections to this node", lambda: len(door.connections))
-        site.figures.counter("connections_displaced", "Closed, silent for longest, to make way", lambda: door.displaced)
-        host, network = site.config.host, site.world.network
-        kafka = await network.listen(host, site.section.port, door.connection)
-        replicas = await network.listen(host, site.section.replica_port, broker.following)
-        told = (Address(ADVERTISED, site.section.advertised_at(kafka.port)),) if site.section.advertised else ()
-        return site.address(PROTOCOL, kafka.port), site.address(REPLICAS, replicas.port), *told
+        context.shutdown.push_async_callback(broker.store.close)
+        listener = KafkaServer(broker, connections_max=context.connections_max)
+        context.metrics.gauge("connections", "Kafka clients' connections to this node", lambda: len(listener.connections))
+        context.metrics.counter("connections_displaced", "Closed, silent for longest, to make way", lambda: listener.displaced)
+        host, network = context.config.host, context.env.network
+        kafka = await network.listen(host, context.section.port, listener.connection)
+        replicas = await network.listen(host, context.section.replica_port, broker.accept_leader)
+        advertised = (Address(ADVERTISED, context.section.advertised_at(kafka.port)),) if context.section.advertised else ()
+        return context.address(PROTOCOL, kafka.port), context.address(REPLICAS, replicas.port), *advertised

@@ -21,13 +21,13 @@ from enum import Enum
 from math import inf, isfinite
 
 from loggos.balance.filters.breakers import Breakers
-from loggos.balance.filters.filter import Chain, Filter
-from loggos.balance.filters.health import Health, Panic
+from loggos.balance.filters.filter import FilterChain, Filter
+from loggos.balance.filters.health import HealthFilter, PanicThreshold
 from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.filters.slow_start import SlowStart
-from loggos.balance.filters.zone import Part, ZoneAware
+from loggos.balance.filters.zone import ZoneSplit, ZoneAware
 from loggos.balance.guards.budget import RetryBudget
-from loggos.balance.guards.concurrency import Limit
+from loggos.balance.guards.concurrency import ConcurrencyLimit
 from loggos.balance.guards.deadline import Deadline
 from loggos.balance.guards.hedging import Hedging
 from loggos.balance.policies.quantile import WindowQuantile
@@ -36,7 +36,7 @@ from loggos.base import limits
 from loggos.base.errors import ConfigError
 
 
-class Refusal(Enum):
+class SendRejection(Enum):
     """Why a request should not be sent."""
 
     OVER_LIMIT = "as many requests are on their way as the concurrency limit allows"
@@ -49,7 +49,7 @@ class Balancer:
     def __init__(
         self,
         policy: Policy,
-        dice: Dice,
+        rng: Dice,
         *,
         panic_below: float = 0.5,
         outliers: OutlierEjection | None = None,
@@ -58,17 +58,17 @@ class Balancer:
         zones: ZoneAware | None = None,
         retries: RetryBudget | None = None,
         hedging: Hedging | None = None,
-        limit: Limit | None = None,
+        limit: ConcurrencyLimit | None = None,
     ) -> None:
-        self._policy, self._dice = policy, dice
-        self._health = Health()
-        self._panic = Panic([self._health, *_given(outliers)], below=panic_below)
-        self._filters = Chain([self._panic, *_given(breakers), *_given(slow_start)])
+        self._policy, self._rng = policy, rng
+        self._health = HealthFilter()
+        self._panic = PanicThreshold([self._health, *_as_list(outliers)], below=panic_below)
+        self._filters = FilterChain([self._panic, *_as_list(breakers), *_as_list(slow_start)])
         self._zones = zones
         self._retries, self._hedging, self._limit = retries, hedging, limit
         self._endpoints: tuple[Endpoint, ...] = ()
-        self._through: tuple[Endpoint, ...] = ()
-        self._parts: tuple[Part, ...] = ()
+        self._eligible: tuple[Endpoint, ...] = ()
+        self._splits: tuple[ZoneSplit, ...] = ()
         self._stale_at_s = -inf
         self._in_flight = 0
         self._latencies = WindowQuantile(limits.LATENCIES_KEPT) if hedging is None else hedging.latencies
@@ -86,20 +86,20 @@ class Balancer:
             self._zones.update(self._endpoints)
         self._stale_at_s = -inf
 
-    def mark(self, name: str, well: bool) -> None:
+    def set_health(self, name: str, healthy: bool) -> None:
         """The owner's verdict on an end point (a health check, a drain). Everybody is well until marked."""
-        if self._health.mark(name, well):
+        if self._health.set_health(name, healthy):
             self._stale_at_s = -inf
 
-    def parts(self, now_s: float) -> tuple[Part, ...]:
+    def splits(self, now_s: float) -> tuple[ZoneSplit, ...]:
         """Who may be chosen now, and for which share of the requests."""
         if now_s >= self._stale_at_s:
-            self._through = through = self._filters.apply(self._endpoints, now_s)
-            parts = (Part(1.0, through),) if self._zones is None else self._zones.split(through)
-            if parts != self._parts:  # the same tuples while they are equal: the policy keeps its tables
-                self._parts = parts
+            self._eligible = eligible = self._filters.apply(self._endpoints, now_s)
+            splits = (ZoneSplit(1.0, eligible),) if self._zones is None else self._zones.split(eligible)
+            if splits != self._splits:  # the same tuples while they are equal: the policy keeps its tables
+                self._splits = splits
             self._stale_at_s = self._filters.changes_at_s()
-        return self._parts
+        return self._splits
 
     @property
     def panicking(self) -> bool:
@@ -113,32 +113,32 @@ class Balancer:
 
     # --- a request ---------------------------------------------------------------------------------------------------------
 
-    def may_send(self, now_s: float, deadline: Deadline | None = None) -> Refusal | None:
+    def may_send(self, now_s: float, deadline: Deadline | None = None) -> SendRejection | None:
         """Why a request should not be sent now; None: it may."""
-        if deadline is not None and not deadline.leaves(self._usual_s(), now_s):
-            return Refusal.TOO_LATE
+        if deadline is not None and not deadline.has_time_for(self._median_latency_s(), now_s):
+            return SendRejection.TOO_LATE
         if self._limit is not None and not self._limit.allows(self._in_flight):
-            return Refusal.OVER_LIMIT
+            return SendRejection.OVER_LIMIT
         return None
 
     def choose(self, now_s: float, key: bytes | None = None, avoid: Collection[str] = ()) -> Endpoint | None:
         """Who gets it; not one of `avoid` if there is anybody else. None: there is nobody."""
-        among = self._among(now_s)
+        among = self._candidates(now_s)
         chosen = self._policy.pick(now_s, among, key)
         if chosen is None or chosen.name not in avoid:
             return chosen
         others = [endpoint for endpoint in among if endpoint.name not in avoid]
         if not others:  # the whole zone was tried
-            others = [endpoint for endpoint in self._through if endpoint.name not in avoid]
+            others = [endpoint for endpoint in self._eligible if endpoint.name not in avoid]
         return self._policy.pick(now_s, others, key) or chosen
 
-    def started(self, name: str, now_s: float, *, again: bool = False) -> None:
+    def started(self, name: str, now_s: float, *, is_repeat: bool = False) -> None:
         """It was sent. `again`: it is a retry or a second copy."""
         self._in_flight += 1
         self._policy.started(name, now_s)
         if self._filters.started(name, now_s):
             self._stale_at_s = -inf
-        if not again:
+        if not is_repeat:
             for guard in (self._retries, self._hedging):
                 if guard is not None:
                     guard.request(now_s)
@@ -179,18 +179,18 @@ class Balancer:
         """Takes a second copy from the budget. False: send none."""
         return self._hedging is not None and self.may_send(now_s, deadline) is None and self._hedging.take(now_s)
 
-    def _among(self, now_s: float) -> tuple[Endpoint, ...]:
-        parts = self.parts(now_s)
-        if len(parts) == 1:
-            return parts[0].endpoints
-        point = self._dice.random()
-        for part in parts:
-            point -= part.share
+    def _candidates(self, now_s: float) -> tuple[Endpoint, ...]:
+        splits = self.splits(now_s)
+        if len(splits) == 1:
+            return splits[0].endpoints
+        point = self._rng.random()
+        for split in splits:
+            point -= split.share
             if point < 0:
-                return part.endpoints
-        return parts[-1].endpoints
+                return split.endpoints
+        return splits[-1].endpoints
 
-    def _usual_s(self) -> float:
+    def _median_latency_s(self) -> float:
         """What half of the answers took at the most; 0 before there was any."""
         return self._latencies.quantile(0.5) if self._latencies else 0.0
 
@@ -208,5 +208,5 @@ def check_endpoints(endpoints: Sequence[Endpoint]) -> None:
         seen[endpoint.name] = None
 
 
-def _given(one: Filter | None) -> list[Filter]:
+def _as_list(one: Filter | None) -> list[Filter]:
     return [] if one is None else [one]

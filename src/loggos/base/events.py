@@ -20,7 +20,7 @@ class Event(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The base of all events. An event's tag and field names are sent between processes, so they must never change."""
 
 
-Kind = type[Event]
+EventType = type[Event]
 
 
 class LockBound(Event, frozen=True, tag="LockBound"):
@@ -31,7 +31,7 @@ class LockBound(Event, frozen=True, tag="LockBound"):
     holder: bytes  # for whom, in the words of the service that asked
 
 
-class LockGone(Event, frozen=True, tag="LockGone"):
+class LockReleased(Event, frozen=True, tag="LockGone"):
     """A node is gone, and with it the lock that it may have been."""
 
     path: bytes
@@ -44,7 +44,7 @@ class SessionEnded(Event, frozen=True, tag="SessionEnded"):
     session: int
 
 
-class PartLive(Event, frozen=True, tag="PartLive"):
+class RegistrationLive(Event, frozen=True, tag="PartLive"):
     """A part of a node serves from now on; `epoch`: what it was given when it registered. `directory`: of its data, a number."""
 
     node: int
@@ -53,7 +53,7 @@ class PartLive(Event, frozen=True, tag="PartLive"):
     directory: int
 
 
-class PartDraining(Event, frozen=True, tag="PartDraining"):
+class RegistrationDraining(Event, frozen=True, tag="PartDraining"):
     """A part is about to leave: give it nothing more, and take over what it has."""
 
     node: int
@@ -61,7 +61,7 @@ class PartDraining(Event, frozen=True, tag="PartDraining"):
     epoch: int
 
 
-class PartFenced(Event, frozen=True, tag="PartFenced"):
+class RegistrationFenced(Event, frozen=True, tag="PartFenced"):
     """A part is gone, or counts as gone: whatever it says under this epoch is refused."""
 
     node: int
@@ -69,13 +69,13 @@ class PartFenced(Event, frozen=True, tag="PartFenced"):
     epoch: int
 
 
-def signature(kind: Kind) -> str:
+def signature(kind: EventType) -> str:
     """Name and fields: equal where two releases mean the same by it."""
     types = get_type_hints(kind)
     return f"{kind.__struct_config__.tag}({', '.join(f'{name}: {types[name].__name__}' for name in kind.__struct_fields__)})"
 
 
-def signatures(kinds: Iterable[Kind]) -> tuple[str, ...]:
+def signatures(kinds: Iterable[EventType]) -> tuple[str, ...]:
     """Of several kinds, in an order that does not depend on theirs."""
     return tuple(sorted(signature(kind) for kind in kinds))
 
@@ -84,7 +84,7 @@ def encode(event: Event) -> bytes:
     return msgspec.msgpack.encode(event)
 
 
-def decoder(kinds: Iterable[Kind]) -> Callable[[bytes], Event]:
+def decoder(kinds: Iterable[EventType]) -> Callable[[bytes], Event]:
     """Of events of these kinds. msgspec.MsgspecError: it is none of them."""
-    every: Any = Union[tuple(kinds) or Event]  # noqa: UP007 - made of values
-    return msgspec.msgpack.Decoder(every).decode
+    union: Any = Union[tuple(kinds) or Event]  # noqa: UP007 - made of values
+    return msgspec.msgpack.Decoder(union).decode

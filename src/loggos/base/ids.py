@@ -43,5 +43,5 @@ class Stamps(NamedTuple):
     feature level, which says by what rules it is applied (rule 15; node/levels.py)."""
 
     wall_ms: int
-    cell_ms: int
+    cluster_ms: int
     level: int

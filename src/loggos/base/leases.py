@@ -19,31 +19,31 @@ from loggos.base.limits import HEARTBEAT_MS, LOOP_STALL_MS, SESSION_BUCKET_MS
 Holder = TypeVar("Holder")
 
 
-class Lasting(Protocol):
+class HasTimeout(Protocol):
     """Who has a lease."""
 
     @property
     def timeout_ms(self) -> int: ...
 
 
-class CellTime(Protocol):
+class ClusterClock(Protocol):
     """Where the cell's clock is read: the Log port."""
 
     @property
-    def cell_ms(self) -> int: ...
+    def cluster_ms(self) -> int: ...
 
 
 class LeaseClock:
     """Cell time as far as it may count against somebody. `tick` every HEARTBEAT_MS with the monotonic clock."""
 
-    def __init__(self, log: CellTime) -> None:
+    def __init__(self, log: ClusterClock) -> None:
         self._log = log
         self._stalled_ms = 0
         self._last_tick_ms: int | None = None
         self.stalls = 0
 
     def now_ms(self) -> int:
-        return self._log.cell_ms - self._stalled_ms
+        return self._log.cluster_ms - self._stalled_ms
 
     def tick(self, monotonic_ms: int) -> None:
         """One that comes much too late means that this process stood still."""
@@ -71,7 +71,7 @@ class Leases(Generic[Holder]):
         if old == bucket:
             return
         if old is not None:
-            self._leave(holder, old)
+            self._remove_from_bucket(holder, old)
         self._bucket_of[holder] = bucket
         holders = self._buckets.get(bucket)
         if holders is None:
@@ -79,7 +79,7 @@ class Leases(Generic[Holder]):
         else:
             holders[holder] = None
 
-    def grant_all(self, holders: Mapping[Holder, Lasting], now_ms: int) -> None:
+    def grant_all(self, holders: Mapping[Holder, HasTimeout], now_ms: int) -> None:
         """A full lease for each of these, and for no other."""
         buckets: dict[int, dict[Holder, None]] = {}
         bucket_of: dict[Holder, int] = {}
@@ -94,15 +94,15 @@ class Leases(Generic[Holder]):
     def drop(self, holder: Holder) -> None:
         bucket = self._bucket_of.pop(holder, None)
         if bucket is not None:
-            self._leave(holder, bucket)
+            self._remove_from_bucket(holder, bucket)
 
-    def _leave(self, holder: Holder, bucket: int) -> None:
+    def _remove_from_bucket(self, holder: Holder, bucket: int) -> None:
         holders = self._buckets[bucket]
         del holders[holder]
         if not holders:
             del self._buckets[bucket]
 
-    def due(self, now_ms: int, count_max: int) -> list[Holder]:
+    def pop_expired(self, now_ms: int, count_max: int) -> list[Holder]:
         """Up to `count_max` whose lease ended, the oldest first; they are no longer held here."""
         current = now_ms // self._bucket_ms
         found: list[Holder] = []
@@ -115,7 +115,7 @@ class Leases(Generic[Holder]):
                 self.drop(holder)
         return found
 
-    def ends_ms(self, holder: Holder) -> int | None:
+    def deadline_ms(self, holder: Holder) -> int | None:
         """When its lease ends, for people."""
         bucket = self._bucket_of.get(holder)
         return None if bucket is None else bucket * self._bucket_ms

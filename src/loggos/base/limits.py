@@ -12,7 +12,7 @@ HEARTBEAT_MS: Final = 50  # how often a leader proves itself; also the touch rel
 ELECTION_TIMEOUT_MS: Final = 500  # silence before a follower suspects a leader whose connection still stands (paused, cut off)
 ELECTION_JITTER_MS: Final = 250  # added at random, so that two candidates seldom start together
 # a follower that is told so is cut off only if it is told so again after this long: after a pause its answers are on their way
-UNHEARD_GRACE_MS: Final = 150
+UNREACHABLE_GRACE_MS: Final = 150
 PRE_VOTE_RETRY_MS: Final = 50  # how soon a candidate without an answer asks again
 RETRANSMIT_MS: Final = 100  # unacknowledged Accepts are sent again after this long
 RETRANSMIT_BACKOFF_MS_MAX: Final = 2_000  # or later: on ways seen to be slow, and doubling while the follower gets no further
@@ -20,7 +20,7 @@ RETRANSMIT_BYTES_MAX: Final = 512 << 10  # entries sent again at a time, unless 
 IN_FLIGHT_SLOTS_MAX: Final = 8  # slots proposed and not yet chosen
 # of the time between two ticks of a node, so much counts as waiting for others: more is its own standstill, and answers lie
 # unread. Far above a tick (10 ms), so that a busy node still notices the silence of others
-STANDSTILL_COUNTED_MS: Final = 100
+PAUSE_COUNTED_MS_MAX: Final = 100
 TURN_MS_MAX: Final = 20  # of one turn of a node, looked at after each Ready: the rest of a long log is for the next turn
 # while a slot is in flight the next waits for it and so gathers more, unless it has this much already, or the last one left this
 # long ago when the loop next turns (a tick later at most): disks and links near by are served best by few large slots, far
@@ -29,9 +29,9 @@ EARLY_SLOT_BYTES: Final = 16 << 10
 EARLY_SLOT_MS: Final = 2
 # when a slot is chosen, its clients come back: the next one waits for them until this share of all that were in that slot or
 # behind it is there again, but not for longer than this
-GATHER_SHARE: Final = 0.75
-GATHER_MS: Final = 1
-GATHERS_LEFT_OUT_MAX: Final = 63  # slots that wait for nobody after a wait that was in vain: 1, 3, 7, … of them
+GROUP_COMMIT_WAIT_SHARE: Final = 0.75
+GROUP_COMMIT_WAIT_MS: Final = 1
+GROUP_COMMIT_SKIPS_MAX: Final = 63  # slots that wait for nobody after a wait that was in vain: 1, 3, 7, … of them
 WINDOW_SLOTS: Final = 64  # alpha: a proposer works only on slots up to its chosen prefix plus this (rule 4)
 BATCH_BYTES_MAX: Final = 1 << 20  # payload of one slot, unless a single command is larger; bounds one disk write
 COMMAND_BYTES_MAX: Final = (1 << 20) + 4096  # one client frame with its run header
@@ -40,7 +40,7 @@ MESSAGE_ENTRIES_BYTES_MAX: Final = 4 << 20  # entries in one peer message
 # at 6 MB/s; one such answer a round trip is still 5 MB/s at 100 ms
 LEARN_BYTES_MAX: Final = 512 << 10
 FETCH_BACKOFF_MS_MAX: Final = 2_000  # an unanswered Fetch is repeated after RETRANSMIT_MS, doubling up to this
-FETCH_PATIENCE_MS_MAX: Final = 10_000  # and later on ways that have been seen to be slow, but not later than this
+FETCH_TIMEOUT_MS_MAX: Final = 10_000  # and later on ways that have been seen to be slow, but not later than this
 LOG_TAIL_BYTES: Final = 8 << 20  # applied entries kept in memory for followers that lag a little
 LOG_TAIL_PINNED_BYTES_MAX: Final = 256 << 20  # the same while a snapshot travels; beyond it the transfer starts again
 # a lost connection starts elections in voter order, this far apart: duels are rare and fail-over stays quick
@@ -53,11 +53,11 @@ READ_WAITING_MAX: Final = 4_096  # barriers of one node that wait for a round, a
 
 # --- storage -------------------------------------------------------------------------------------------------------------
 SEGMENT_BYTES: Final = 16 << 20  # one journal file, preallocated with zeros
-SHELVED_TOGETHER_BYTES: Final = 1 << 20  # chosen entries that a start lets go, or applies, at a time
+REPLAY_BATCH_BYTES: Final = 1 << 20  # chosen entries that a start lets go, or applies, at a time
 FIRST_SEGMENT_BYTES: Final = 1 << 20  # the very first one: a new node serves before 16 MB of zeros are on its disk
 # a snapshot is made after the journal grew by this much (or by the last snapshot's size)
 SNAPSHOT_JOURNAL_BYTES: Final = 64 << 20
-SNAPSHOT_DRAW_STEPS: Final = 1_000  # moments between half of that and all of it, of which each node draws its own
+SNAPSHOT_JITTER_STEPS: Final = 1_000  # moments between half of that and all of it, of which each node draws its own
 SNAPSHOT_LOW_DIVISOR: Final = 8  # on a disk that is nearly full snapshots are made after this part of SNAPSHOT_JOURNAL_BYTES
 SNAPSHOT_SLICE_BYTES: Final = 256 << 10  # one slice: about 2 ms of encoding
 SNAPSHOTS_KEPT: Final = 2
@@ -99,7 +99,7 @@ DISK_LOW_RESIGN_MS: Final = 10_000  # a leader without room gives up leadership 
 JOURNAL_HOLD_BYTES_MAX: Final = 4 << 10  # a batch up to this waits for the end of the turn; larger ones come with long turns
 DISK_CLOSE_TIMEOUT_MS: Final = 5_000  # at closing, writes that the disk has not confirmed by then are abandoned
 CACHE_DROPPED_BYTES: Final = 128 << 10  # of a file that nobody reads leave the page cache at a time, while a processor has them
-SYNCS_TOGETHER_MAX: Final = 8  # files that are synced at the same time: more gain nothing on the disks that were measured
+PARALLEL_SYNCS_MAX: Final = 8  # files that are synced at the same time: more gain nothing on the disks that were measured
 
 # --- node ----------------------------------------------------------------------------------------------------------------
 PEER_FRAME_BYTES_MAX: Final = 16 << 20
@@ -110,9 +110,9 @@ PEER_REFUSALS_KNOWN_MAX: Final = 100  # reasons remembered; beyond them none is 
 # an attempt to dial a peer is given up after this long: the system alone would repeat its first packet after 1, 2, 4, 8, … s, and
 # a peer that came back would wait for the next one; far above a round trip between regions
 PEER_DIAL_MS: Final = 1_000
-PEER_ASK_MS: Final = 1_000  # how often a peer that has not said its hello, or counted as lost since, is asked for it
+PEER_HELLO_RETRY_MS: Final = 1_000  # how often a peer that has not said its hello, or counted as lost since, is asked for it
 PEER_SUSPECT_MS: Final = 1_000  # a connection older than this is dialled anew once the peer turns out to have been away
-PEER_NEWCOMERS_MAX: Final = 64  # connections to the peer port without a hello so far; beyond it the oldest of them is closed
+PEER_HANDSHAKES_MAX: Final = 64  # connections to the peer port without a hello so far; beyond it the oldest of them is closed
 PEER_HELLO_DEADLINE_MS: Final = 5_000  # and one that has said none by then: a peer says it at once
 PEER_HELLO_BYTES_MAX: Final = 64 << 10  # that such a connection may send: a hello has some hundred bytes
 # bytes that a peer's machine does not confirm for this long end the connection: by itself TCP would wait up to 120 s between
@@ -133,12 +133,12 @@ NO_LEADER_LOG_MS: Final = 5_000  # how often a running node looks whether it sho
 # is written there: four synced writes, of 3 s on a slow disk. Whoever is cut off sends its clients away long before
 BARRIER_TIMEOUT_MS: Final = 15_000
 
-LEVEL_ASK_MS: Final = 1_000  # how often a follower asks for a batch that brings the feature level it waits for
-PART_LEASE_MS: Final = 6_000  # a part of the cell that was not heard for this long counts as gone
-PART_TOUCHES_PER_LEASE: Final = 20  # so many may be lost before it stops by itself, less a third
-PART_ADDRESSES_MAX: Final = 32  # end points of one part, one for each protocol
-PART_RETRY_MS: Final = 2_000  # what was proposed about a part and not seen applied by then is proposed again
-PARTS_FENCED_PER_TICK_MAX: Final = 64  # each is a command (rule 16)
+LEVEL_REQUEST_MS: Final = 1_000  # how often a follower asks for a batch that brings the feature level it waits for
+REGISTRATION_LEASE_MS: Final = 6_000  # a part of the cell that was not heard for this long counts as gone
+HEARTBEATS_PER_LEASE: Final = 20  # so many may be lost before it stops by itself, less a third
+REGISTRATION_ADDRESSES_MAX: Final = 32  # end points of one part, one for each protocol
+REGISTRATION_RETRY_MS: Final = 2_000  # what was proposed about a part and not seen applied by then is proposed again
+FENCES_PER_TICK_MAX: Final = 64  # each is a command (rule 16)
 CONTROLLER_COMMANDS_MAX: Final = 256  # of one service, before it sees what they did
 CONTROLLER_RETRY_MS: Final = 200  # after what it proposed was lost, or not taken
 
@@ -149,10 +149,10 @@ PROCESS_STEADY_MS: Final = 60_000
 PROCESS_CRASH_LOOP_EXITS: Final = 3  # this many exits without a steady run between them are a crash loop
 PROCESS_STOP_MS: Final = 3_000  # that it has to put its things in order when the node stops
 PROCESS_HANG_MS: Final = 10_000  # one that counts as gone, runs, and does not register anew within this time is ended
-PROCESS_LOOK_MS: Final = 1_000  # how often that is looked at
-PART_LEAVE_MS: Final = 1_000  # that a node which stops waits for the cell to know that its processes have ended
-FIGURES_MS: Final = 1_000  # how often a data process tells its node what it measures
-FIGURES_AGE_MS_MAX: Final = 5_000  # what it has not told anew by then is not shown: it hangs, or has ended
+PROCESS_CHECK_MS: Final = 1_000  # how often that is looked at
+DEREGISTER_WAIT_MS: Final = 1_000  # that a node which stops waits for the cell to know that its processes have ended
+METRICS_REPORT_MS: Final = 1_000  # how often a data process tells its node what it measures
+METRICS_AGE_MS_MAX: Final = 5_000  # what it has not told anew by then is not shown: it hangs, or has ended
 CHILD_OUTPUT_BYTES_KEPT: Final = 4 << 10  # the end of what a child process says: its last line tells why it ended
 CHILD_LOCK_WAIT_MS: Final = 10_000  # for an earlier life on the same directory, after it was killed
 
@@ -160,7 +160,7 @@ CHILD_LOCK_WAIT_MS: Final = 10_000  # for an earlier life on the same directory,
 # that are accepted in one turn and not yet refused up to 96 where the loop is asyncio's own
 DESCRIPTORS_RESERVED: Final = 128
 DESCRIPTORS_PER_PEER: Final = 4  # one connection each way, and each once more while it is replaced
-SMALL_DOOR_SHARE: Final = 16  # the console and newcomers at the peer port get at most one in so many descriptors each
+MINOR_LISTENER_SHARE: Final = 16  # the console and newcomers at the peer port get at most one in so many descriptors each
 
 REMOTE_CREDIT_BYTES: Final = 4 << 20  # commands that one following process has proposed and not seen applied
 REMOTE_QUEUE_BYTES_MAX: Final = 32 << 20  # unsent bytes to one following process; beyond it it is cut off and syncs again
@@ -181,7 +181,7 @@ SESSION_TICK_MS_MIN: Final = 50  # a shorter tick would end sessions between two
 SESSION_TICK_MS_MAX: Final = (2**31 - 1) // 20  # a session timeout of 20 ticks travels in a signed 32-bit field
 CONNECTIONS_MAX: Final = 20_000  # of clients; fewer where the process may not have so many descriptors (app/room.py)
 CONNECTIONS_MIN: Final = 16  # a process that has no room for so many clients is no node
-SILENT_LOOKED_AT_MAX: Final = 1_024  # connections without a session, oldest first, of which a silent one is to make room
+IDLE_CONNECTION_SCAN_MAX: Final = 1_024  # connections without a session, oldest first, of which a silent one is to make room
 CONNECT_DEADLINE_MS: Final = 10_000  # a connection that has not sent its connect request by then is closed
 # unread replies of one client; beyond it the connection is closed: room for the longest listing, and 16 MiB behind it
 CLIENT_OUTPUT_BYTES_MAX: Final = 48 << 20
@@ -190,7 +190,7 @@ CLIENT_PIPELINE_MAX: Final = 10_000  # unanswered requests of one connection; be
 # most are disconnected: room for two that read nothing at all, four of the longest listings, or 128 of the longest requests
 CLIENTS_HELD_BYTES_MAX: Final = 128 << 20
 CLIENTS_HELD_PAUSE_BYTES: Final = 64 << 20  # the same; beyond it nothing more is read from those who hold most
-CLIENTS_HELD_LOOK_MS: Final = 1_000  # how often they are looked for: 20,000 are sorted in about 10 ms
+CLIENTS_HELD_CHECK_MS: Final = 1_000  # how often they are looked for: 20,000 are sorted in about 10 ms
 # from a request's first byte to its last, unless the longest session timeout is longer: 1 MiB at 280 kbit/s. In ZooKeeper only
 # whole requests keep a session alive
 FRAME_DEADLINE_MS: Final = 30_000
@@ -217,7 +217,7 @@ WATCHES_PER_CONNECTION_MAX: Final = 200_000
 TOPIC_NAME_CHARACTERS_MAX: Final = 249  # as Apache Kafka has it: with a partition's number it is still a file's name
 LEADERS_REVIEW_MS: Final = 60_000  # how often partitions go back to their preferred leaders
 ELECTIONS_PER_COMMAND_MAX: Final = 200  # partitions that get a leader by one entry: about 2 ms to apply
-GROUP_COMMIT_BYTES_MAX: Final = 100 << 10  # offsets committed by one entry: about 1,000
+OFFSET_COMMIT_BYTES_MAX: Final = 100 << 10  # offsets committed by one entry: about 1,000
 GROUP_OFFSETS_PER_COMMAND_MAX: Final = 1_000  # forgotten by one entry
 GROUP_REVIEW_MS: Final = 600_000  # how often a coordinator looks for offsets that nobody needs any more
 GROUP_REBALANCES_KEPT: Final = 8  # of each group, with their reasons
@@ -228,8 +228,8 @@ PATTERN_CHARACTERS_MAX: Final = 16 << 10  # of what a member says about the topi
 PATTERN_MEMORY_BYTES: Final = 128 << 10  # of one, compiled: then the worst takes about 1 ms for a name, and most take 10 µs
 PATTERN_NAMES: Final = 20  # matched before others run again
 GROUP_REASON_CHARACTERS_MAX: Final = 255  # of what a member says about a rebalance
-GROUP_PROMISED_MAX: Final = 10_000  # ids that a group has given out to those who have not joined yet
-GROUP_PATIENCE_MS: Final = 1_000  # how long a request waits for a broker that has just become its group's coordinator
+GROUP_PENDING_MEMBERS_MAX: Final = 10_000  # ids that a group has given out to those who have not joined yet
+GROUP_COORDINATOR_WAIT_MS: Final = 1_000  # how long a request waits for a broker that has just become its group's coordinator
 GROUP_TICK_MS: Final = 20  # no clock of a group is looked at sooner again
 GROUP_SESSION_MS: Final = range(6_000, 1_800_001)  # what a member may ask for, as Apache Kafka has it
 OFFSET_METADATA_BYTES_MAX: Final = 4_096  # what a consumer may note beside an offset, as Apache Kafka has it
@@ -247,12 +247,12 @@ KAFKA_FETCH_BYTES_MAX: Final = 55 << 20  # of records in one Fetch response, as 
 KAFKA_FETCH_DISCARDED_BYTES_MAX: Final = 4 << 20  # of batches that one Fetch reads and finds too large; then it reads no more
 KAFKA_STRING_BYTES_MAX: Final = 32_767  # a name or any other text in a request, as Apache Kafka has it
 KAFKA_INPUT_BYTES: Final = 256 << 10  # read from a connection at a time
-KAFKA_BEGUN_BYTES: Final = 16 << 10  # the first buffer of a request that has not come whole; it grows with what comes
+KAFKA_INITIAL_BUFFER_BYTES: Final = 16 << 10  # the first buffer of a request that has not come whole; it grows with what comes
 KAFKA_HELD_BYTES_MAX: Final = 256 << 20  # requests and answers of all clients of a broker: two of the largest requests
-KAFKA_LITTLE_BYTES: Final = 16 << 10  # that every client may hold, however much others do
-KAFKA_ROOM_WAIT_MS: Final = 10_000  # for others to give memory back, before the one that holds most is disconnected
+KAFKA_GUARANTEED_BYTES: Final = 16 << 10  # that every client may hold, however much others do
+KAFKA_MEMORY_WAIT_MS: Final = 10_000  # for others to give memory back, before the one that holds most is disconnected
 KAFKA_ITEMS_MAX: Final = 500_000  # in all arrays of one request: more than a cell has partitions; about 100 MB once they are read
-KAFKA_TAKEN_MAX: Final = 32  # requests of one connection before others have their turn: about 2 ms
+KAFKA_REQUESTS_PER_TURN_MAX: Final = 32  # requests of one connection before others have their turn: about 2 ms
 KAFKA_UNANSWERED_MAX: Final = 1_000  # requests of one connection; beyond it nothing more is read from it
 KAFKA_OUTPUT_BYTES_MAX: Final = 64 << 10  # unread answers of one connection; beyond it no more of its requests is taken
 STREAMS_BATCH_BYTES_MAX: Final = KAFKA_FRAME_BYTES_MAX  # one stored batch, also after a broker has recompressed it
@@ -261,22 +261,22 @@ REPLICA_WINDOW_BYTES: Final = 8 << 20  # of records on their way to one other br
 REPLICA_PIECE_BYTES: Final = 1 << 20  # of one partition in one frame, unless a single batch is larger
 REPLICA_CATCH_UP_PARTITIONS: Final = 2  # read from files for one other broker at a time; each has two pieces in flight
 REPLICA_CATCH_UP_RUN: Final = 64  # pieces of one partition in a row, before another partition has its turn
-REPLICA_IDLE_LOOKS_MAX: Final = 20  # in a row with nothing on a replica's disk: it hangs; 10 s, less than clients wait
+REPLICA_STALL_CHECKS_MAX: Final = 20  # in a row with nothing on a replica's disk: it hangs; 10 s, less than clients wait
 REPLICA_LAG_CHECKS_MAX: Final = 60  # for a follower to reach where the leader's log ended: 30 s, Kafka's replica.lag.time.max.ms
 REPLICA_QUIET_CHECKS: Final = 4  # without an append, before followers are sent the final high watermark and log start offset
 REPLICA_CONNECT_MS: Final = 5_000  # to connect to another broker and receive its hello
 REPLICA_RECONNECT_MS: Final = 50
 LEADER_CHANGE_MS: Final = 1_000  # after a broker is lost: so long whoever asks who leads waits for its successor
-LEADER_LOOK_MS: Final = 10
+LEADER_POLL_MS: Final = 10
 FIRST_BROKER_WAIT_MS: Final = 3_000  # how long a request for metadata waits while no broker is registered
-REPLICA_LANDING_BYTES: Final = 64 << 10  # to read from another broker what is not the rest of a long frame
+REPLICA_READ_BUFFER_BYTES: Final = 64 << 10  # to read from another broker what is not the rest of a long frame
 PARTITION_REVIEW_MS: Final = 500  # how often a leader looks again at who should be in sync
 STREAMS_RECENT_BYTES: Final = 16 << 20  # the newest records of all partitions, kept in memory for readers that are up to date
-STREAMS_UNSAFE_TIMES: Final = 8  # as much, where other replicas still lack some of them
+STREAMS_UNREPLICATED_FACTOR: Final = 8  # as much, where other replicas still lack some of them
 STREAMS_INDEX_BYTES: Final = 64 << 10  # of a partition's file between two entries of its index
 STREAMS_READ_BYTES: Final = 1 << 20  # of a partition's file, read at a time
 TRANSACTION_OFFSETS_MAX: Final = 5_000  # that one transaction gives to groups: they get them by one entry
-TRANSACTIONS_UNSAFE_MAX: Final = 1_000  # of one partition that have ended, and are followed one by one until that is safe
+TRANSACTIONS_UNREPLICATED_MAX: Final = 1_000  # of one partition that have ended, and are followed one by one until that is safe
 MARKERS_PER_COMMAND_MAX: Final = 1_000  # that one entry says are written
 TRANSACTION_MS_MAX: Final = 900_000  # as Apache Kafka's transaction.max.timeout.ms
 TRANSACTION_END_WAIT_MS: Final = 5_000  # for the markers of a transaction, before its producer is told to come again
@@ -284,15 +284,15 @@ TRANSACTIONS_PER_COMMAND_MAX: Final = 100  # that one entry ends or forgets, wit
 TRANSACTIONAL_ID_IDLE_MS: Final = 7 * 86_400_000  # then it is forgotten, as Apache Kafka does
 STREAMS_JOURNAL_BYTES: Final = 16 << 20  # of small writes that partitions share, until they are in the partitions' files
 STREAMS_JOURNALED_BYTES: Final = 64 << 10  # a partition with more to write at a time does so in its own file
-STREAMS_FILED_TOGETHER: Final = 16  # partitions whose files get what the journal has
-STREAMS_REMOVED_TOGETHER: Final = 256  # partitions whose removal shares one checkpoint write and its directory syncs
-STREAMS_WRITTEN_TOGETHER: Final = 64  # partitions with much to write, whose files are open for that at a time
+STREAMS_FLUSH_PARTITIONS: Final = 16  # partitions whose files get what the journal has
+STREAMS_REMOVE_PARTITIONS: Final = 256  # partitions whose removal shares one checkpoint write and its directory syncs
+STREAMS_WRITE_PARTITIONS: Final = 64  # partitions with much to write, whose files are open for that at a time
 STREAMS_FILES_MAX: Final = 512  # of partitions that stay open when nobody uses them
-STREAMS_FILES_PART: Final = 4  # or one in so many of the descriptors that the process may have, if that is less
+STREAMS_FILES_DIVISOR: Final = 4  # or one in so many of the descriptors that the process may have, if that is less
 BULK_RESERVE_BYTES: Final = 1 << 30  # of the volume stay free, for the log by which topics and files are deleted or moved
-BULK_RESERVE_PART: Final = 6  # or one part in so many, if that is less; more than the cell's log stops at
-STREAMS_ROOM_MS: Final = 1_000  # how often the free space is looked at; less than the reserve is written in that time
-STREAMS_FULL_MS: Final = 500  # until a write is tried again for which the disk had no room
+BULK_RESERVE_DIVISOR: Final = 6  # or one part in so many, if that is less; more than the cell's log stops at
+STREAMS_SPACE_CHECK_MS: Final = 1_000  # how often the free space is looked at; less than the reserve is written in that time
+STREAMS_FULL_RETRY_MS: Final = 500  # until a write is tried again for which the disk had no room
 UNSYNCED_BYTES_MAX: Final = 16 << 20  # of one partition, acknowledged from memory before they are on the disk
 UNSYNCED_BATCHES_MAX: Final = 1_000  # the same; they are counted whenever somebody asks
 STREAMS_RETENTION_MS: Final = 30_000  # how often old segments are looked for
@@ -306,8 +306,8 @@ CHECKED_RECORDS_MAX: Final = 50_000  # of one batch, where a topic asks somethin
 COMPACTED_RECORDS: Final = 200  # before others run again: less than 1 ms
 STREAMS_CHECKPOINT_MS: Final = 10_000  # after a crash, what was written since the last one is read again
 ABORTED_INLINE_MAX: Final = 256  # aborted transactions of one partition in the checkpoint; more go to a file of their own
-ABORTED_SPILLED_TOGETHER: Final = 8_192  # of them in one write, so that encoding them holds up the event loop only briefly
-STREAMS_RECOVERED_TOGETHER: Final = 16  # partitions at a start: each has up to STREAMS_READ_BYTES in memory, or one larger batch
+ABORTED_PER_WRITE: Final = 8_192  # of them in one write, so that encoding them holds up the event loop only briefly
+STREAMS_RECOVERY_PARTITIONS: Final = 16  # partitions at a start: each has up to STREAMS_READ_BYTES in memory, or one larger batch
 PRODUCER_IDLE_MS: Final = 86_400_000  # then a partition forgets him, as Apache Kafka does
 PRODUCER_CHANGES_MAX: Final = 1_000  # batches of one partition that can be cut and forgotten without reading the log again
 
@@ -322,22 +322,22 @@ BENCH_POLL_S: Final = 0.02  # how often a starting or recovering node is asked; 
 LOCKS_ABANDONED_MAX: Final = 10_000
 VALUE_BYTES_MAX: Final = 1_000_000  # of a user's data in one node: a server takes requests of 1 MiB, path and header included
 BARRIER_PARTIES_MAX: Final = 10_000  # their names lie in one node, with about 55 bytes each
-QUEUE_PLAN_MAX: Final = 100  # entries that a consumer notes at one look: newer ones of a higher priority wait for so many
+QUEUE_CANDIDATES_MAX: Final = 100  # entries that a consumer notes at one look: newer ones of a higher priority wait for so many
 QUEUE_SPREAD_MAX: Final = 32  # of them, among which it chooses where others are faster
-READS_TOGETHER_MAX: Final = 256  # reads of one listing under way at once: ZooKeeper throttles a server at 1,000 for all clients
+PARALLEL_READS_MAX: Final = 256  # reads of one listing under way at once: ZooKeeper throttles a server at 1,000 for all clients
 FOLLOW_RETRY_S: Final = 5.0  # after the server refused to show what is followed: permissions may be mended
 CONNECT_TRIES_SHORT: Final = 8  # tries of a client to reach a server before it is patient: twice all nodes of most cells
-OUTAGE_TOLD_S: Final = 3.0  # an outage is logged when it has lasted this long; a fail-over takes less
-OUTAGE_TOLD_FACTOR: Final = 5  # and again after 15 s, 75 s, …
+OUTAGE_LOG_S: Final = 3.0  # an outage is logged when it has lasted this long; a fail-over takes less
+OUTAGE_LOG_FACTOR: Final = 5  # and again after 15 s, 75 s, …
 CLOSE_S: Final = 3.0  # closing a session waits this long for the answer: the server has the request, a slow disk takes a second
 IDENTIFIER_BYTES_MAX: Final = 512 << 10  # of who stands in a queue: servers end a connection that sends more than 1 MiB at once
-FOLDER_TRIES_MAX: Final = 5  # a container that goes each time before it is used; it goes seldom, so the second try is enough
-STRANGERS_ASKED_MAX: Final = 8  # numbered nodes of unknown makes beside a lock that are asked whether they are contenders
+CONTAINER_TRIES_MAX: Final = 5  # a container that goes each time before it is used; it goes seldom, so the second try is enough
+FOREIGN_NODES_CHECKED_MAX: Final = 8  # numbered nodes of unknown makes beside a lock that are asked whether they are contenders
 ACL_TABLE_MAX: Final = 4_096  # distinct access control lists shared between znodes; a cache, emptied when full
 RESTORE_STEP_ITEMS: Final = 500  # of a snapshot that is installed, between two turns of the loop: about 1 ms
 SNAPSHOT_SLICE_ITEMS: Final = 2_000  # items one snapshot slice looks at: about 2 ms, also where they take few bytes
-MIRROR_RECORDS_TOGETHER: Final = 2_000  # copied in one transaction: what a group may get again after it has moved
-TOPIC_UNHEARD_MAX: Final = 100_000  # records of one send_all that are on their way: as many as librdkafka queues
+MIRROR_TRANSACTION_RECORDS: Final = 2_000  # copied in one transaction: what a group may get again after it has moved
+TOPIC_IN_FLIGHT_MAX: Final = 100_000  # records of one send_all that are on their way: as many as librdkafka queues
 TABLE_PAGE_ROWS: Final = 682  # of a table: what a dict of 1,024 places takes; copied in 3 µs when it changes under a walk
 SCRUB_SLICE_ITEMS: Final = 250  # items that one step of a full digest looks at: about 0.3 ms
 SCRUB_PAUSE_MS: Final = 10  # between two such steps: a full digest takes 3 % of the loop, and 40 s for a million items
@@ -346,7 +346,7 @@ SCRUB_EVERY_MS: Final = 1 << 14
 SCRUB_ITEM_MS: Final = 1
 SCRUB_IDLE_MS: Final = 60_000  # a log that stands still for this long has its state compared where it stands
 # how often a node tells again the newest of its digests: to those that were away, and for what the network dropped
-DIGEST_AGAIN_MS: Final = 2_000
+DIGEST_RESEND_MS: Final = 2_000
 CONNECT_FRAME_BYTES_MAX: Final = 1_024  # the first frame of a connection: 44 or 45 bytes from every known client
 # half of all, so that one address cannot take every connection; of fewer where there is room for fewer
 CONNECTIONS_PER_ADDRESS_MAX: Final = 10_000
@@ -378,7 +378,7 @@ LEADERLESS_CLOSE_MS: Final = 1_500
 # without one for this long, clients that connect are sent on at once: an election after a crash is over sooner, and a node that
 # is cut off would only hold them up
 LEADERLESS_REFUSE_MS: Final = 150
-TOUCHES_PER_NOTE_MAX: Final = 8_192  # session ids in one note to the leader: 64 KB
+SESSIONS_PER_HEARTBEAT_MAX: Final = 8_192  # session ids in one note to the leader: 64 KB
 BENCH_RELAY_BYTES_MAX: Final = 16 << 20  # held back in one direction of one connection; beyond it the relay stops reading
 
 # --- console ---------------------------------------------------------------------------------------------------------------
@@ -389,7 +389,7 @@ CONSOLE_DEADLINE_MS: Final = 10_000  # from connecting to the end of the answer
 # --- command line ----------------------------------------------------------------------------------------------------------
 UP_START_TIMEOUT_MS: Final = 60_000  # nodes of a local cluster that do not serve by then are left out, if the others are a quorum
 # if they are not, so many times as long: a first start makes 30 synced writes one after another, of up to 3 s each on a slow disk
-UP_START_PATIENCE: Final = 3
+UP_START_TIMEOUT_FACTOR: Final = 3
 UP_STOP_TIMEOUT_MS: Final = 10_000  # a node that does not stop by then is killed
 STATUS_TIMEOUT_MS: Final = 3_000  # one node's answer to `loggos status`
 TESTING_START_TIMEOUT_MS: Final = 90_000  # a test cluster's answer to any order: more than it gives its nodes

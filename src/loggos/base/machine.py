@@ -37,16 +37,16 @@ from typing import Any, Final, Union
 import msgspec
 
 from loggos.base.errors import InternalError
-from loggos.base.events import Event, Kind
+from loggos.base.events import Event, EventType
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import RESTORE_STEP_ITEMS, SCRUB_SLICE_ITEMS, SNAPSHOT_SLICE_BYTES, SNAPSHOT_SLICE_ITEMS
-from loggos.base.steps import Digesting, Steps, all_steps
+from loggos.base.steps import DigestSteps, Steps, run_steps
 from loggos.base.table import Record, Table
 
 DONE: Final = 0
-REFUSED: Final = -1
+REJECTED: Final = -1
 MALFORMED: Final = -2
-LAPSED: Final = -3  # it came after its end
+EXPIRED: Final = -3  # it came after its end
 _CHUNK: Final = struct.Struct(">BBI")  # table, msgpack's array 32, rows
 _ARRAY_32: Final = 0xDD
 _COUNTS: Final = 0xFF  # in the place of the table: the end
@@ -60,7 +60,7 @@ class Command(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unk
         return _ENCODER.encode(self)
 
 
-class Refused(Exception):
+class CommandRejectedError(Exception):
     """A rule does not allow the command, and says why."""
 
 
@@ -69,14 +69,14 @@ class Outcome(msgspec.Struct, array_like=True):
 
     codes: list[int]
     marks: list[int]
-    why: str = ""
+    reason: str = ""
 
     @property
     def is_done(self) -> bool:
         return self.codes[0] == DONE
 
 
-class Outcomes:
+class TableOutcomeCodec:
     """How outcomes cross to other processes (node/remote/codec.py)."""
 
     def __init__(self) -> None:
@@ -89,41 +89,41 @@ class Outcomes:
         return self._decoder.decode(data)
 
 
-Rule = Callable[[Any, Index, Stamps], int]
+CommandHandler = Callable[[Any, Index, Stamps], int]
 
 
-class TableMachine:
+class TableStateMachine:
     """See the module. `tables`: in their places. `rules`: by kind of command. Make it whole in `__init__`, without arguments."""
 
     ID = 0
-    MAKES: Collection[Kind] = ()
+    MAKES: Collection[EventType] = ()
     slice_items = SNAPSHOT_SLICE_ITEMS  # the most rows in a chunk
 
-    def __init__(self, tables: Sequence[Table[Any, Any]], rules: Mapping[type[Command], Rule]) -> None:
+    def __init__(self, tables: Sequence[Table[Any, Any]], handlers: Mapping[type[Command], CommandHandler]) -> None:
         self.tables = tuple(tables)
-        self._rules = dict(rules)
-        every: Any = Union[tuple(rules)]  # noqa: UP007 (made of values)
-        self._decoder = msgspec.msgpack.Decoder(every)
-        self._told: list[Event] = []  # by the last command
+        self._handlers = dict(handlers)
+        union: Any = Union[tuple(handlers)]  # noqa: UP007 (made of values)
+        self._decoder = msgspec.msgpack.Decoder(union)
+        self._emitted: list[Event] = []  # by the last command
 
     def apply(self, first_index: Index, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        self._told.clear()
+        self._emitted.clear()
         try:
             decoded: Any = self._decoder.decode(command)
-            mark = self._rules[type(decoded)](decoded, first_index, stamps)
+            mark = self._handlers[type(decoded)](decoded, first_index, stamps)
         except msgspec.MsgspecError as error:
             return Outcome([MALFORMED], [MALFORMED], str(error))
-        except Refused as refused:
-            return Outcome([REFUSED], [REFUSED], str(refused))
+        except CommandRejectedError as rejection:
+            return Outcome([REJECTED], [REJECTED], str(rejection))
         return Outcome([DONE], [mark])
 
-    def tell(self, event: Event) -> None:
+    def emit(self, event: Event) -> None:
         """Other machines that hear its kind hear of it at this command's index."""
-        self._told.append(event)
+        self._emitted.append(event)
 
-    def events(self, outcome: Outcome, kinds: Collection[Kind]) -> list[Event]:
+    def events(self, outcome: Outcome, kinds: Collection[EventType]) -> list[Event]:
         """Of the command that was applied last."""
-        return [event for event in self._told if type(event) in kinds]
+        return [event for event in self._emitted if type(event) in kinds]
 
     # --- the state as bytes --------------------------------------------------------------------------------------------------
 
@@ -132,47 +132,47 @@ class TableMachine:
         walks = [table.walk() for table in self.tables]
         counts = [len(table) for table in self.tables]
         for number, walk in enumerate(walks):
-            while chunk := _encoded(walk, self.slice_items, number):
+            while chunk := _encode_chunk(walk, self.slice_items, number):
                 yield bytes(chunk)
         while counts and not counts[-1]:
             counts.pop()
         if counts:
             yield bytes((_COUNTS,)) + _ENCODER.encode(counts)
 
-    def restoring(self, chunks: Iterable[bytes]) -> Steps:
+    def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
         """Make a snapshot's state, of chunks as `snapshot` gave them, beside the present one. InternalError: it is not whole, or
         of another release."""
-        tables = [table.another() for table in self.tables]
+        tables = [table.empty_copy() for table in self.tables]
         try:
-            yield from _restoring(tables, iter(chunks))
+            yield from _load_chunks(tables, iter(chunks))
         except (msgspec.MsgspecError, IndexError) as error:
             what = f"a snapshot of machine {self.ID} holds what this release cannot read"
             raise InternalError(f"{what}: {error}: run the release that made it, or a newer one") from None
 
         def replace() -> None:
             for table, other in zip(self.tables, tables, strict=True):
-                table.become(other)
+                table.replace_contents(other)
 
         return replace
 
     def digest(self) -> int:
-        return all_steps(self._summing([iter(table) for table in self.tables]))
+        return run_steps(self._hash_rows([iter(table) for table in self.tables]))
 
-    def digesting(self) -> Digesting:
+    def digest_steps(self) -> DigestSteps:
         """The same in bounded steps, the first of which does nothing but fix the state."""
         walks = [table.walk() for table in self.tables]
         yield
-        return (yield from self._summing(walks))
+        return (yield from self._hash_rows(walks))
 
     def item_count(self) -> int:
         return sum(map(len, self.tables))
 
-    def _summing(self, walks: list[Iterator[Any]]) -> Generator[None, None, int]:
+    def _hash_rows(self, walks: list[Iterator[Any]]) -> Generator[None, None, int]:
         """The rows of all tables in their order: rules may go by it."""
         total = hashlib.blake2b(digest_size=8)
         for number, walk in enumerate(walks):
             has_rows = False
-            while chunk := _encoded(walk, min(self.slice_items, SCRUB_SLICE_ITEMS), number):
+            while chunk := _encode_chunk(walk, min(self.slice_items, SCRUB_SLICE_ITEMS), number):
                 if not has_rows:
                     total.update(bytes((number,)))
                     has_rows = True
@@ -181,7 +181,7 @@ class TableMachine:
         return int.from_bytes(total.digest(), "big")
 
 
-def _encoded(walk: Iterator[Record], items_max: int, table: int) -> bytearray:
+def _encode_chunk(walk: Iterator[Record], items_max: int, table: int) -> bytearray:
     """The next rows as a chunk, as many as a bounded piece of work; empty at the end."""
     chunk, count = bytearray(_CHUNK.size), 0
     encode_into = _ENCODER.encode_into
@@ -196,7 +196,7 @@ def _encoded(walk: Iterator[Record], items_max: int, table: int) -> bytearray:
     return chunk
 
 
-def _restoring(tables: list[Table[Any, Any]], chunks: Iterator[bytes]) -> Generator[None, None, None]:
+def _load_chunks(tables: list[Table[Any, Any]], chunks: Iterator[bytes]) -> Generator[None, None, None]:
     decoders = [msgspec.msgpack.Decoder(list[table.kind]) for table in tables]  # type: ignore[name-defined]
     counts: list[int] | None = None
     for chunk in chunks:

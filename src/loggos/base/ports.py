@@ -46,7 +46,7 @@ class File(Protocol):
     or OutOfSpaceError."""
 
     path: str
-    is_read: bool  # False: hardly anybody reads what is written, so memory need not keep it once it is durable
+    keep_cached: bool  # False: hardly anybody reads what is written, so memory need not keep it once it is durable
 
     async def size(self) -> int: ...
 
@@ -54,7 +54,7 @@ class File(Protocol):
         """Up to `size_bytes` from `offset`; shorter only at the end of the file."""
         ...
 
-    async def read_once(self, offset: int, size_bytes: int) -> Buffer:
+    async def read_uncached(self, offset: int, size_bytes: int) -> Buffer:
         """As `read`, but from the disk itself where the system can, and memory need not keep it."""
         ...
 
@@ -108,7 +108,7 @@ class Disk(Protocol):
         """Of the volume that the directory lies on, free or not."""
         ...
 
-    def place(self, size_bytes: int) -> memoryview:
+    def allocate_buffer(self, size_bytes: int) -> memoryview:
         """Memory of the caller's own, with anything in it. Whole pages at its end are written without a copy."""
         ...
 
@@ -155,10 +155,10 @@ class Spawner(Protocol):
     def spawn(self, coroutine: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]: ...
 
 
-class Child(Protocol):
+class ChildProcess(Protocol):
     """A process of this node that its own process has started."""
 
-    async def ended(self) -> str:
+    async def wait(self) -> str:
         """Waits for its end. Gives how it ended, in words."""
         ...
 
@@ -171,17 +171,17 @@ class Child(Protocol):
         ...
 
 
-class Children(Protocol):
+class ProcessLauncher(Protocol):
     """Processes of this node beside its own, each with a data directory under this one's."""
 
-    async def start(self, program: Program, given: bytes, directory: str) -> Child:
+    async def start(self, program: Program, arguments: bytes, directory: str) -> ChildProcess:
         """Run `program(world, given)`, a function at the top of a module, in a process of its own. It ends when the program ends,
         and when this process does, however that ends. What an earlier life left running on `directory` is ended first.
         OSError: there can be no further process."""
         ...
 
 
-class World(Protocol):
+class Environment(Protocol):
     """All ports of one process of a node, as the composition root hands them over."""
 
     clock: Clock
@@ -189,7 +189,7 @@ class World(Protocol):
     disk: Disk
     network: Network
     spawner: Spawner
-    children: Children
+    children: ProcessLauncher
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop: ...
@@ -199,27 +199,27 @@ class World(Protocol):
         ...
 
 
-Program = Callable[[World, bytes], Coroutine[Any, Any, None]]
+Program = Callable[[Environment, bytes], Coroutine[Any, Any, None]]
 
 
-class Follower(Protocol):
+class LogListener(Protocol):
     """What a service is told by the log. All calls come from the loop, in log order, and must return quickly."""
 
-    def wants(self, command: bytes) -> bool:
+    def wants_reply(self, command: bytes) -> bool:
         """Does a client of this node wait for the command's replies? Then the machine is asked to encode them."""
         ...
 
-    def is_attended(self) -> bool:
+    def has_waiters(self) -> bool:
         """Does anybody at this node wait for what the log says: a client, a watch? Asked now and then; if not, this node may hear
         a little later of what is chosen."""
         ...
 
-    def needs_all(self) -> bool:
+    def needs_every_command(self) -> bool:
         """Must it be told of every command, by `applied`? If not, it is not told of other nodes' commands of the plainest kind
-        that succeeded, and of its own by `applied_plainly`. Asked anew whenever it was told something."""
+        that succeeded, and of its own by `applied_fast`. Asked anew whenever it was told something."""
         ...
 
-    def applied_plainly(self, index: Index, plain: Any) -> None:
+    def applied_fast(self, index: Index, result: Any) -> None:
         """A command of this node was of the plainest kind and succeeded; `plain` is what the machine says of it."""
         ...
 
@@ -245,31 +245,31 @@ class Follower(Protocol):
         """The machine's state was replaced by a snapshot: indices were skipped, and events with them."""
         ...
 
-    def peer_note(self, sender: NodeId, note: bytes) -> None:
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
         """A note that this service's twin on another node sent with `Log.tell` (at most once, unordered with the log).
         Another process of this node gets it only if it keeps a copy of the machine."""
         ...
 
 
 @runtime_checkable
-class HearsEvents(Protocol):
+class EventListener(Protocol):
     """What a follower may have besides, if its machine hears others."""
 
-    def heard(self, index: Index, event: Event) -> None:
+    def on_event(self, index: Index, event: Event) -> None:
         """The machine heard this, and it changed something there."""
         ...
 
 
 @runtime_checkable
-class HearsLapses(Protocol):
+class ExpiryListener(Protocol):
     """What a follower may have besides, if its service proposes commands with an end (`until_ms`)."""
 
-    def lapsed(self, command: bytes) -> None:
+    def on_expired(self, command: bytes) -> None:
         """A command of this node's came after its end, and has done nothing."""
         ...
 
 
-class Urgency(IntEnum):
+class Priority(IntEnum):
     """Where commands wait for the log, the more urgent go first; and there is room for them when others are refused."""
 
     MEMBERS = 0  # who is there and who leads what: by this an overloaded cell helps itself
@@ -280,22 +280,22 @@ class Urgency(IntEnum):
 class Log(Protocol):
     """The replicated log as a service sees it; the same in one process and across a local socket."""
 
-    def propose(self, machine: int, command: bytes, *, urgency: Urgency = Urgency.METADATA, until_ms: int = 0) -> None:
+    def propose(self, machine: int, command: bytes, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> None:
         """Hand a command to the log, in order with this node's earlier ones of the same urgency. Nothing is returned: the outcome
         is seen in `applied`, or the follower is `interrupted`. `until_ms`: once the cell's clock has passed this the command does
-        nothing, and followers that hear lapses are told so. OverloadedError: nothing was taken (`when_room`). NotReadyError: nor
+        nothing, and followers that hear lapses are told so. OverloadedError: nothing was taken (`when_writable`). NotReadyError: nor
         was it, for the cell has not come to the feature level that this needs."""
         ...
 
-    def when_room(self, then: Callable[[], None], urgency: Urgency = Urgency.METADATA) -> None:
+    def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
         """Call `then` once, when the log takes more of this urgency: soon, unless there was an OverloadedError."""
         ...
 
-    def follow(self, machine: int, follower: Follower) -> None:
+    def subscribe(self, machine: int, listener: LogListener) -> None:
         """Tell `follower` of this machine. There may be several."""
         ...
 
-    def tell(self, node: NodeId, machine: int, note: bytes) -> None:
+    def send_to_peer(self, node: NodeId, machine: int, message: bytes) -> None:
         """Send a note to this service's twin on another node (or this one), outside the log; it may be lost."""
         ...
 
@@ -315,7 +315,7 @@ class Log(Protocol):
         ...
 
     @property
-    def cell_ms(self) -> int:
+    def cluster_ms(self) -> int:
         """The log's own clock now (rule 14): on the leader, what the next batch would be stamped with; elsewhere the
         last applied."""
         ...

@@ -1,7 +1,7 @@
 """Long work in steps: a generator that pauses where a loop may turn, and at last gives what puts its result in place.
 
 Whoever needs the result at once takes all steps; the loop's own tasks take a turn between them. What the work is made of may come
-bit by bit, through a `Feed`. Knows nothing of the work.
+bit by bit, through a `ChunkFeed`. Knows nothing of the work.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from loggos.base.errors import InternalError
 
 Result = TypeVar("Result")
 Steps = Generator[None, None, Callable[[], None]]
-Digesting = Generator[None, None, int | None]  # a digest, unless it had to give way to other work
+DigestSteps = Generator[None, None, int | None]  # a digest, unless it had to give way to other work
 
 
-def all_steps(steps: Generator[None, None, Result]) -> Result:
+def run_steps(steps: Generator[None, None, Result]) -> Result:
     """Take every step now."""
     while True:
         try:
@@ -26,7 +26,7 @@ def all_steps(steps: Generator[None, None, Result]) -> Result:
             return result
 
 
-class Feed(Iterator[bytes]):
+class ChunkFeed(Iterator[bytes]):
     """Chunks for steps that take at most one between two pauses: whoever drives them puts the next one in before it is needed, so
     that no more than two are ever held."""
 
@@ -54,13 +54,13 @@ class Feed(Iterator[bytes]):
         raise InternalError("a second chunk was taken in one step: pause after each")
 
 
-async def fed_steps(
+async def run_steps_on_chunks(
     make: Callable[[Iterator[bytes]], Generator[None, None, Result]],
     chunks: AsyncIterator[bytes],
     pause: Callable[[], Awaitable[None]],
 ) -> Result:
     """Take the steps of `make(feed)` while its chunks arrive, with a pause after each."""
-    feed = Feed()
+    feed = ChunkFeed()
     steps = make(feed)
     try:
         async for chunk in chunks:

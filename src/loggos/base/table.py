@@ -54,7 +54,7 @@ class _Page(Generic[Key, Row]):
         self.rows, self.walks = rows, walks
 
 
-class Groups(Generic[Group, Key]):
+class SecondaryIndex(Generic[Group, Key]):
     """The keys of a table's rows by something that the rows say (Table.group)."""
 
     def __init__(self, by: Callable[[Any], Group]) -> None:
@@ -68,7 +68,7 @@ class Groups(Generic[Group, Key]):
     def count(self, group: Group) -> int:
         return len(self._keys.get(group, ()))
 
-    def moved(self, key: Key, old: Record | None, new: Record | None) -> None:
+    def row_changed(self, key: Key, old: Record | None, new: Record | None) -> None:
         """The table has `new` in the place of `old`."""
         if old is not None and new is not None and self.by(old) == self.by(new):
             return
@@ -81,7 +81,7 @@ class Groups(Generic[Group, Key]):
         if new is not None:
             self._keys.setdefault(self.by(new), {})[key] = None
 
-    def take_over(self, other: Groups[Group, Key]) -> None:
+    def adopt(self, other: SecondaryIndex[Group, Key]) -> None:
         self._keys = other._keys
 
 
@@ -89,13 +89,13 @@ class Table(Generic[Key, Row]):
     """Records of one kind by key. `key`: what a row is found by, which no other row has; keys can be compared with each other."""
 
     def __init__(self, kind: type[Row], key: Callable[[Row], Key], page_rows: int = TABLE_PAGE_ROWS) -> None:
-        refuse_mutable(kind)
+        check_immutable(kind)
         self.kind, self._key, self._page_rows = kind, key, page_rows
         self._page_of: dict[Key, _Page[Key, Row]] = {}
         self._pages: list[_Page[Key, Row]] = []
         self._walks = 0
-        self._groups: list[Groups[Any, Key]] = []
-        self._watching: list[dict[Key, None]] = []
+        self._groups: list[SecondaryIndex[Any, Key]] = []
+        self._change_sets: list[dict[Key, None]] = []
 
     # --- reading -------------------------------------------------------------------------------------------------------------
 
@@ -125,10 +125,10 @@ class Table(Generic[Key, Row]):
         self._walks += 1
         return iter(self)
 
-    def group(self, by: Callable[[Row], Group]) -> Groups[Group, Key]:
+    def group(self, by: Callable[[Row], Group]) -> SecondaryIndex[Group, Key]:
         """Keep the keys of all rows by what `by` gives for them. Asked for when the table is made."""
         assert not self._page_of, "a table is grouped before it has rows"
-        groups: Groups[Group, Key] = Groups(by)
+        groups: SecondaryIndex[Group, Key] = SecondaryIndex(by)
         self._groups.append(groups)
         return groups
 
@@ -136,7 +136,7 @@ class Table(Generic[Key, Row]):
         """What gathers the keys of all rows that are put or dropped from now on; whoever asked for it takes them out. What a
         restore replaced is not in it."""
         changed: dict[Key, None] = {}
-        self._watching.append(changed)
+        self._change_sets.append(changed)
         return changed
 
     # --- changing ------------------------------------------------------------------------------------------------------------
@@ -146,13 +146,13 @@ class Table(Generic[Key, Row]):
         key = self._key(row)
         page = self._page_of.get(key)
         if page is None:
-            page = self._page_of[key] = self._youngest_page()
+            page = self._page_of[key] = self._last_page()
         if page.walks != self._walks:
             self._copy(page)
         if self._groups:
-            self._regroup(key, page.rows.get(key), row)
+            self._update_indexes(key, page.rows.get(key), row)
         page.rows[key] = row
-        for changed in self._watching:
+        for changed in self._change_sets:
             changed[key] = None
 
     def drop(self, key: Key) -> Row:
@@ -164,15 +164,15 @@ class Table(Generic[Key, Row]):
         if len(page.rows) == self._page_rows // 4 or not page.rows:
             self._merge(self._pages.index(page))
         if self._groups:
-            self._regroup(key, row, None)
-        for changed in self._watching:
+            self._update_indexes(key, row, None)
+        for changed in self._change_sets:
             changed[key] = None
         return row
 
     def _copy(self, page: _Page[Key, Row]) -> None:
         page.rows, page.walks = page.rows.copy(), self._walks
 
-    def _youngest_page(self) -> _Page[Key, Row]:
+    def _last_page(self) -> _Page[Key, Row]:
         if not self._pages or len(self._pages[-1].rows) >= self._page_rows:
             self._pages.append(_Page({}, self._walks))
         return self._pages[-1]
@@ -191,56 +191,56 @@ class Table(Generic[Key, Row]):
                 self._page_of.update(dict.fromkeys(after.rows, page))
                 del self._pages[first + 1]
 
-    def _regroup(self, key: Key, old: Row | None, new: Row | None) -> None:
+    def _update_indexes(self, key: Key, old: Row | None, new: Row | None) -> None:
         for groups in self._groups:
-            groups.moved(key, old, new)
+            groups.row_changed(key, old, new)
 
     # --- restoring -----------------------------------------------------------------------------------------------------------
 
-    def another(self) -> Table[Key, Row]:
+    def empty_copy(self) -> Table[Key, Row]:
         """An empty one of the same kind, with the same groups."""
         other = Table(self.kind, self._key, self._page_rows)
         for groups in self._groups:
             other.group(groups.by)
         return other
 
-    def become(self, other: Table[Key, Row]) -> None:
+    def replace_contents(self, other: Table[Key, Row]) -> None:
         """Have the rows of `other`, which is given up. Groups and watches go on."""
         self._page_of, self._pages, self._walks = other._page_of, other._pages, other._walks
         for groups, others in zip(self._groups, other._groups, strict=True):
-            groups.take_over(others)
-        for changed in self._watching:
+            groups.adopt(others)
+        for changed in self._change_sets:
             changed.clear()
 
 
 @cache  # a machine is made anew for each restore, and its tables with it
-def refuse_mutable(kind: type[Record]) -> None:
+def check_immutable(kind: type[Record]) -> None:
     """TypeError: a field may hold what can be changed in place, or has a default that is not always the same object, so that it
     would be stored by one node and not by another."""
     seen: list[type] = []
 
-    def look(what: inspect.Type, where: str) -> None:
+    def check(what: inspect.Type, where: str) -> None:
         if isinstance(what, inspect.UnionType):
             for one in what.types:
-                look(one, where)
+                check(one, where)
         elif isinstance(what, inspect.TupleType):
             for one in what.item_types:
-                look(one, where)
+                check(one, where)
         elif isinstance(what, inspect.VarTupleType):
-            look(what.item_type, where)
+            check(what.item_type, where)
         elif isinstance(what, inspect.StructType) and issubclass(what.cls, Record):
             if what.cls not in seen:
                 seen.append(what.cls)
                 for field in what.fields:
-                    look(field.type, f"{what.cls.__name__}.{field.name}")
-                    _refuse_default(field, f"{what.cls.__name__}.{field.name}")
+                    check(field.type, f"{what.cls.__name__}.{field.name}")
+                    _check_default(field, f"{what.cls.__name__}.{field.name}")
         elif not isinstance(what, _VALUES):
             raise TypeError(f"{where} may hold a {type(what).__name__}, which can change in place: use tuples and records")
 
-    look(inspect.type_info(kind), kind.__name__)
+    check(inspect.type_info(kind), kind.__name__)
 
 
-def _refuse_default(field: inspect.Field, where: str) -> None:
+def _check_default(field: inspect.Field, where: str) -> None:
     default = field.default
     if field.default_factory is not msgspec.NODEFAULT:
         raise TypeError(f"{where} makes its default anew each time: use (), or no default")

@@ -6,13 +6,13 @@ import os
 import pwd
 
 
-def own_user() -> str:
+def process_user() -> str:
     try:
         return pwd.getpwuid(os.getuid()).pw_name
     except KeyError:  # a container's user may have no name
         return f"uid{os.getuid()}"
 
 
-def files_user() -> str:
+def hadoop_user() -> str:
     """The name that a client of files gives, as Hadoop's does."""
-    return os.environ.get("HADOOP_USER_NAME") or own_user()
+    return os.environ.get("HADOOP_USER_NAME") or process_user()

@@ -184,7 +184,7 @@ def partition(calls: Sequence[Call]) -> dict[str, list[Call]]:
     return parts
 
 
-def useful(calls: Sequence[Call]) -> list[Call]:
+def without_unknown_reads(calls: Sequence[Call]) -> list[Call]:
     """Without reads of unknown outcome: they showed nothing and changed nothing."""
     return [call for call in calls if call.returned_at is not None or call.action != "read"]
 
@@ -192,7 +192,7 @@ def useful(calls: Sequence[Call]) -> list[Call]:
 def check_linearizable(calls: Sequence[Call], model: Model[S], steps_max: int = STEPS_MAX) -> list[Finding]:
     """One finding per key. The history is linearizable if every verdict is LEGAL."""
     findings = []
-    for key, part in partition(useful(calls)).items():
+    for key, part in partition(without_unknown_reads(calls)).items():
         search = _Search(model, part, steps_max)
         verdict = search.run()
         findings.append(Finding(key, verdict, len(part), search.longest, search.steps))

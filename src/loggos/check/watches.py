@@ -25,36 +25,36 @@ DATA_KINDS = ("created", "changed", "deleted")
 CHILD_KINDS = ("children", "deleted")
 
 
-class Change(NamedTuple):
+class WatchChange(NamedTuple):
     zxid: int
     kind: str
     path: str
 
 
-class Changes:
+class ChangeIndex:
     """Everything that watchers are told, from the log."""
 
     def __init__(self, log: Sequence[Applied], existing: Sequence[str]) -> None:
         tree = Tree()
         for path in existing:
             tree.add(path)
-        self.all: list[Change] = []
-        self._by_path: dict[str, list[Change]] = {}
+        self.all: list[WatchChange] = []
+        self._by_path: dict[str, list[WatchChange]] = {}
         for entry in log:
             if entry.code not in MODELLED_CODES or (entry.request.kind == "expire" and entry.code != OK):
                 continue
             tree.apply(entry.index, entry.session, entry.request)
             for kind, path in tree.events:
-                change = Change(entry.index, kind, path)
+                change = WatchChange(entry.index, kind, path)
                 self.all.append(change)
                 self._by_path.setdefault(path, []).append(change)
 
-    def first(self, path: str, kinds: tuple[str, ...], after: int) -> Change | None:
+    def first(self, path: str, kinds: tuple[str, ...], after: int) -> WatchChange | None:
         changes = self._by_path.get(path, [])
         start = bisect_right(changes, after, key=lambda change: change.zxid)
         return next((change for change in changes[start:] if change.kind in kinds), None)
 
-    def every(self, path: str, recursive: bool, after: int) -> list[Change]:
+    def every(self, path: str, recursive: bool, after: int) -> list[WatchChange]:
         """What a persistent watch is told, in order."""
         if not recursive:
             return [change for change in self._by_path.get(path, []) if change.zxid > after]
@@ -66,14 +66,14 @@ class Changes:
         ]
 
 
-class Persistent:
+class PersistentWatch:
     """A persistent watch: what it has yet to be told."""
 
-    def __init__(self, path: str, recursive: bool, due: list[Change]) -> None:
-        self.path, self.recursive, self.due, self.told = path, recursive, due, 0
+    def __init__(self, path: str, recursive: bool, due: list[WatchChange]) -> None:
+        self.path, self.recursive, self.due, self.delivered = path, recursive, due, 0
 
-    def next(self) -> Change | None:
-        return self.due[self.told] if self.told < len(self.due) else None
+    def next(self) -> WatchChange | None:
+        return self.due[self.delivered] if self.delivered < len(self.due) else None
 
     def covers(self, event: WatchEvent) -> bool:
         if not self.recursive:
@@ -81,13 +81,13 @@ class Persistent:
         return event.kind in DATA_KINDS and (event.path == self.path or event.path.startswith(self.path.rstrip("/") + "/"))
 
 
-class Connection:
+class ConnectionWatches:
     """One connection: walks over what it received. Each rule is a method of its own."""
 
-    def __init__(self, name: tuple[int, int], changes: Changes, violations: list[Violation]) -> None:
+    def __init__(self, name: tuple[int, int], changes: ChangeIndex, violations: list[Violation]) -> None:
         self.name, self.changes, self.violations = name, changes, violations
         self.one_shot: dict[tuple[str, tuple[str, ...]], int] = {}  # (path, kinds) -> index at registration
-        self.persistent: list[Persistent] = []
+        self.persistent: list[PersistentWatch] = []
 
     def report(self, rule: str, message: str) -> None:
         self.violations.append(Violation(rule, f"connection {self.name[1]} of session {self.name[0]}: {message}"))
@@ -104,7 +104,7 @@ class Connection:
             self.persistent = [watch for watch in self.persistent if watch.path != request.path]
         elif request.kind == "add_watch" and reply.code == OK and reply.zxid > 0:
             due = self.changes.every(request.path, request.recursive, reply.zxid)
-            self.persistent.append(Persistent(request.path, request.recursive, due))
+            self.persistent.append(PersistentWatch(request.path, request.recursive, due))
         elif request.watch and self.registers(operation) and reply.zxid > 0:
             kinds = CHILD_KINDS if request.kind == "children" else DATA_KINDS
             self.one_shot.setdefault((request.path, kinds), reply.zxid)
@@ -114,7 +114,7 @@ class Connection:
         assert operation.reply is not None
         return operation.reply.code == OK or (operation.request.kind == "exists" and operation.reply.code == NO_NODE)
 
-    def due_changes(self) -> list[Change]:
+    def due_changes(self) -> list[WatchChange]:
         """The next change that every watch has to tell."""
         due = [self.changes.first(path, kinds, index) for (path, kinds), index in self.one_shot.items()]
         due += [watch.next() for watch in self.persistent]
@@ -123,8 +123,8 @@ class Connection:
     def check_not_late(self, operation: Operation, zxid: int) -> None:
         for change in self.due_changes():
             if change.zxid <= zxid:
-                told = f"{operation.request.kind} {operation.request.path} (operation {operation.sequence})"
-                self.report("watch-late", f"the reply to {told} at {zxid} came before the event of {_told(change)}")
+                description = f"{operation.request.kind} {operation.request.path} (operation {operation.sequence})"
+                self.report("watch-late", f"the reply to {description} at {zxid} came before the event of {_describe(change)}")
                 self._forget(change)
 
     def received(self, event: WatchEvent) -> None:
@@ -133,16 +133,16 @@ class Connection:
             self.report("watch-unasked", f"no watch was waiting for {event.kind} {event.path} at zxid {event.zxid}")
             return
         for change in expected:
-            if change is None or not self.tells(event, change):
-                wanted = "nothing" if change is None else _told(change)
+            if change is None or not self.matches(event, change):
+                wanted = "nothing" if change is None else _describe(change)
                 self.report("watch-wrong", f"told {event.kind} {event.path} at zxid {event.zxid}, due was {wanted}")
 
-    def tells(self, event: WatchEvent, change: Change) -> bool:
+    def matches(self, event: WatchEvent, change: WatchChange) -> bool:
         return event.kind == change.kind and event.path == change.path and event.zxid in (0, change.zxid)
 
-    def _take(self, event: WatchEvent) -> list[Change | None]:
+    def _take(self, event: WatchEvent) -> list[WatchChange | None]:
         """The changes that the watches concerned were waiting for; one-shot ones are gone then."""
-        expected: list[Change | None] = []
+        expected: list[WatchChange | None] = []
         for kinds in (DATA_KINDS, CHILD_KINDS):
             key = (event.path, kinds)
             if event.kind in kinds and key in self.one_shot:
@@ -150,21 +150,21 @@ class Connection:
         for watch in self.persistent:
             if watch.covers(event):
                 expected.append(watch.next())
-                watch.told += 1
+                watch.delivered += 1
         return expected
 
-    def _forget(self, change: Change) -> None:
+    def _forget(self, change: WatchChange) -> None:
         """It is reported once; do not let it spoil what follows."""
         for key, index in list(self.one_shot.items()):
             if self.changes.first(*key, index) == change:
                 del self.one_shot[key]
         for watch in self.persistent:
             if watch.next() == change:
-                watch.told += 1
+                watch.delivered += 1
 
     def check_not_missed(self) -> None:
         for change in self.due_changes():
-            self.report("watch-missed", f"was never told of {_told(change)}")
+            self.report("watch-missed", f"was never told of {_describe(change)}")
 
 
 def check_watches(
@@ -172,7 +172,7 @@ def check_watches(
 ) -> list[Violation]:
     """`alive`: (session, connection) of those that stood, with nothing on its way, when the history ended."""
     violations: list[Violation] = []
-    changes = Changes(history.log, existing)
+    changes = ChangeIndex(history.log, existing)
     received: dict[tuple[int, int], list[Operation | WatchEvent]] = {}
     for operation in history.operations:
         if operation.returned_at is not None:
@@ -180,8 +180,8 @@ def check_watches(
     for event in history.events:
         received.setdefault((event.session, event.connection), []).append(event)
     for name, items in sorted(received.items(), key=lambda pair: pair[0]):
-        connection = Connection(name, changes, violations)
-        for item in sorted(items, key=_place):
+        connection = ConnectionWatches(name, changes, violations)
+        for item in sorted(items, key=_receive_order):
             if isinstance(item, WatchEvent):
                 connection.received(item)
             else:
@@ -191,7 +191,7 @@ def check_watches(
     return violations
 
 
-def _place(item: Operation | WatchEvent) -> tuple[int, float, bool]:
+def _receive_order(item: Operation | WatchEvent) -> tuple[int, float, bool]:
     """Where order is not recorded, time decides, and at one time the event counts as the first (the benefit of the doubt)."""
     if isinstance(item, WatchEvent):
         return item.order, item.at, False
@@ -199,5 +199,5 @@ def _place(item: Operation | WatchEvent) -> tuple[int, float, bool]:
     return item.order, item.returned_at, True
 
 
-def _told(change: Change) -> str:
+def _describe(change: WatchChange) -> str:
     return f"{change.kind} {change.path} at {change.zxid}"

@@ -135,7 +135,7 @@ def stat_agrees(shown: StatView, node: Node) -> bool:
     return all(seen is None or seen == real for seen, real in zip(shown, node.stat, strict=True))
 
 
-class Knowledge:
+class RealTimeBounds:
     """What had been acknowledged, and what had been asked for, at a time."""
 
     def __init__(self, pairs: Sequence[tuple[Operation, Applied]]) -> None:
@@ -166,7 +166,7 @@ def _running_maximum(values: list[T]) -> list[T]:
     return highest
 
 
-class Witness:
+class WitnessChecker:
     """One run of the check. Each rule is a method of its own."""
 
     def __init__(self, history: History, rules: WitnessRules) -> None:
@@ -180,7 +180,7 @@ class Witness:
             for operation in history.operations
             if (operation.session, operation.sequence) in self.entries
         ]
-        self.knowledge = Knowledge(self.pairs)
+        self.bounds = RealTimeBounds(self.pairs)
 
     def run(self) -> list[Violation]:
         self.check_log_order()
@@ -233,10 +233,10 @@ class Witness:
 
     def check_real_time(self) -> None:
         for operation, entry in self.pairs:
-            floor = self.knowledge.floor(operation.invoked_at)
+            floor = self.bounds.floor(operation.invoked_at)
             if floor >= entry.index:
                 self.report(
-                    "real-time", f"{_told(operation)} has index {entry.index}, but {floor} was acknowledged before it was invoked"
+                    "real-time", f"{_describe(operation)} has index {entry.index}, but {floor} was acknowledged before it was invoked"
                 )
 
     def check_after_end(self) -> None:
@@ -300,7 +300,7 @@ class Witness:
                 if found is not None:
                     if found[0].index <= last_written:
                         self.report(
-                            "session-order", f"{_told(operation)} has index {found[0].index}, an earlier one has {last_written}"
+                            "session-order", f"{_describe(operation)} has index {found[0].index}, an earlier one has {last_written}"
                         )
                     last_written = max(last_written, found[0].index)
                 self.check_write(operation, found)
@@ -317,9 +317,9 @@ class Witness:
         """What a sync promises. The server that answers it must have applied that itself, whatever is read behind it."""
         if reply.code != OK:
             return 0
-        floor = self.knowledge.floor(operation.invoked_at)
+        floor = self.bounds.floor(operation.invoked_at)
         if self.rules.zxids_are_positions and 0 < reply.zxid < floor:
-            what = f"{_told(operation)} was answered at {reply.zxid}"
+            what = f"{_describe(operation)} was answered at {reply.zxid}"
             self.report("read-fresh", f"{what}, but {floor} was acknowledged before it was invoked")
         return floor
 
@@ -329,21 +329,21 @@ class Witness:
             return
         last = zxids.get(operation.connection, 0)
         if reply.zxid < last:
-            self.report("reply-zxid", f"{_told(operation)} was answered at {reply.zxid} after {last} on the same connection")
+            self.report("reply-zxid", f"{_describe(operation)} was answered at {reply.zxid} after {last} on the same connection")
         if found is not None and self.rules.zxids_are_positions and reply.zxid < found[0].index and must_be_in_log(operation):
-            self.report("reply-zxid", f"{_told(operation)} has index {found[0].index}, its reply says {reply.zxid}")
+            self.report("reply-zxid", f"{_describe(operation)} has index {found[0].index}, its reply says {reply.zxid}")
         zxids[operation.connection] = max(last, reply.zxid)
 
     def check_write(self, operation: Operation, found: tuple[Applied, Result] | None) -> None:
         if found is None:
             if must_be_in_log(operation):
-                self.report("acknowledged", f"{_told(operation)} was answered, but is not in the log")
+                self.report("acknowledged", f"{_describe(operation)} was answered, but is not in the log")
             return
         entry, result = found
         if operation.outcome is Outcome.FAILED:
-            self.report("at-most-once", f"{_told(operation)} failed for certain, yet is in the log at {entry.index}")
+            self.report("at-most-once", f"{_describe(operation)} failed for certain, yet is in the log at {entry.index}")
         if entry.request != operation.request:
-            self.report("acknowledged", f"{_told(operation)} is in the log as {entry.request.kind} {entry.request.path}")
+            self.report("acknowledged", f"{_describe(operation)} is in the log as {entry.request.kind} {entry.request.path}")
         if must_be_in_log(operation) and operation.reply is not None:
             self.check_write_reply(operation, operation.reply, entry, result)
 
@@ -352,10 +352,10 @@ class Witness:
             self._check_multi_reply(operation, reply, entry, result)
         elif reply.code != entry.code:
             self.report(
-                "acknowledged", f"{_told(operation)} was answered {reply.code}, the log says {entry.code} at {entry.index}"
+                "acknowledged", f"{_describe(operation)} was answered {reply.code}, the log says {entry.code} at {entry.index}"
             )
         if reply.path is not None and result.path is not None and reply.path != result.path:
-            self.report("acknowledged", f"{_told(operation)} was answered {reply.path}, the log says {result.path}")
+            self.report("acknowledged", f"{_describe(operation)} was answered {reply.path}, the log says {result.path}")
         if reply.stat is not None and reply.code == OK:
             path = result.path or operation.request.path
             self._check_stat(operation, reply.stat, path, entry.index)
@@ -364,7 +364,7 @@ class Witness:
         history = self.timeline.paths.get(path)
         node = None if history is None else history.states[bisect_right(history.indices, index) - 1]
         if node is not None and path not in self.rules.ignored_stats and not stat_agrees(shown, node):
-            self.report("acknowledged", f"{_told(operation)} showed {shown}, the log at {index} gives {node.stat}")
+            self.report("acknowledged", f"{_describe(operation)} showed {shown}, the log at {index} gives {node.stat}")
 
     def _check_multi_reply(self, operation: Operation, reply: Reply, entry: Applied, result: Result) -> None:
         """A failed multi's header says 0; its parts say which one failed."""
@@ -372,7 +372,7 @@ class Witness:
             return
         if reply.codes and reply.codes != result.codes:
             self.report(
-                "acknowledged", f"{_told(operation)} was answered {reply.codes}, the log says {result.codes} at {entry.index}"
+                "acknowledged", f"{_describe(operation)} was answered {reply.codes}, the log says {result.codes} at {entry.index}"
             )
 
     def check_read(self, operation: Operation, reply: Reply, seen: int) -> int:
@@ -384,52 +384,52 @@ class Witness:
         matcher = _Matcher(operation, reply, path in self.rules.ignored_stats)
         if self.rules.reads_are_exact and reply.zxid > 0:
             low = max(low, reply.zxid)
-        fresh = self.knowledge.floor(operation.invoked_at) if operation.request.linearizable else 0
+        fresh = self.bounds.floor(operation.invoked_at) if operation.request.linearizable else 0
         index = self.timeline.first_index(path, matcher, max(low, fresh), high)
         if index is not None:
             return index
-        self.report(*self._why_not(operation, matcher, seen, fresh, high))
+        self.report(*self._explain_bad_read(operation, matcher, seen, fresh, high))
         return seen
 
     def read_ceiling(self, operation: Operation, reply: Reply) -> int:
         """No read shows what nobody had asked for, nor what comes after the server's last applied index or the session's end."""
         assert operation.returned_at is not None
-        high = self.knowledge.ceiling(operation.returned_at, self.timeline.last)
+        high = self.bounds.ceiling(operation.returned_at, self.timeline.last)
         if reply.zxid > 0 and self.rules.zxids_are_positions:
             high = min(high, reply.zxid)
         end = self.timeline.ends.get(operation.session)
         return high if end is None else min(high, end - 1)
 
-    def _why_not(self, operation: Operation, matcher: _Matcher, seen: int, fresh: int, high: int) -> tuple[str, str]:
+    def _explain_bad_read(self, operation: Operation, matcher: _Matcher, seen: int, fresh: int, high: int) -> tuple[str, str]:
         path = operation.request.path
-        told = f"{_told(operation)} showed {_shown(matcher.reply)}"
+        description = f"{_describe(operation)} showed {_describe_reply(matcher.reply)}"
         if self.timeline.first_index(path, matcher, seen, high) is not None and fresh > seen:
-            return "read-fresh", f"{told}: not the state at any index from {fresh}, acknowledged before it was invoked, to {high}"
+            return "read-fresh", f"{description}: not the state at any index from {fresh}, acknowledged before it was invoked, to {high}"
         if seen and self.timeline.first_index(path, matcher, 0, high) is not None:
-            return "read-monotonic", f"{told}: the state of an index before {seen}, which its session had seen or was promised"
+            return "read-monotonic", f"{description}: the state of an index before {seen}, which its session had seen or was promised"
         later = self.timeline.first_index(path, matcher, 0, self.timeline.last)
         if later is not None:
             end = self.timeline.ends.get(operation.session)
             if end is not None and later >= end:
-                return "session-end", f"{told}: the state at {later}, but the session ended at {end}"
-            return "read-state", f"{told}: the state at {later} at the earliest, but no index above {high} can have been applied"
-        return "read-state", f"{told}: not the state at any index"
+                return "session-end", f"{description}: the state at {later}, but the session ended at {end}"
+            return "read-state", f"{description}: the state at {later} at the earliest, but no index above {high} can have been applied"
+        return "read-state", f"{description}: not the state at any index"
 
 
 def check_witness(history: History, rules: WitnessRules | None = None) -> list[Violation]:
     """All violations found (at most VIOLATIONS_MAX). The log must be numbered: see matching.assign_sequences."""
-    return Witness(history, rules or WitnessRules()).run()
+    return WitnessChecker(history, rules or WitnessRules()).run()
 
 
 def _name(key: tuple[int, int]) -> str:
     return f"operation {key[1]} of session {key[0]}"
 
 
-def _told(operation: Operation) -> str:
+def _describe(operation: Operation) -> str:
     return f"{operation.request.kind} {operation.request.path} ({_name((operation.session, operation.sequence))})"
 
 
-def _shown(reply: Reply) -> str:
+def _describe_reply(reply: Reply) -> str:
     parts = [f"code {reply.code}"]
     if reply.value is not None:
         parts.append(f"value {reply.value[:40]!r}")

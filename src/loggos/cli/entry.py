@@ -6,15 +6,15 @@ from __future__ import annotations
 import gc
 import sys
 
-from loggos.host.signals import end_when_told
+from loggos.host.signals import exit_on_stop_signals
 
-SERVERS = ("node", "up")  # commands that run until they are told to stop
-BRIEF = ("job", "fs", "hadoop")  # often done in less time than their imports take, of which collections are a tenth
+SERVER_COMMANDS = ("node", "up")  # commands that run until they are told to stop
+SHORT_LIVED_COMMANDS = ("job", "fs", "hadoop")  # often done in less time than their imports take, of which collections are a tenth
 
 
 def main() -> None:
-    end_when_told(in_order=sys.argv[1:2] != [] and sys.argv[1] in SERVERS)
-    if sys.argv[1:2] and sys.argv[1] in BRIEF:
+    exit_on_stop_signals(is_graceful=sys.argv[1:2] != [] and sys.argv[1] in SERVER_COMMANDS)
+    if sys.argv[1:2] and sys.argv[1] in SHORT_LIVED_COMMANDS:
         gc.set_threshold(100_000)
     from loggos.cli.main import main as run
 

@@ -14,7 +14,7 @@ from loggos.app.ports import CONSOLE, ZOOKEEPER
 from loggos.base.errors import ConfigError
 
 
-def changes_of(
+def config_overrides(
     *,
     base_port: int | None = None,
     zookeeper_port: int | None = None,
@@ -28,19 +28,19 @@ def changes_of(
     """The keys that are given. `plain`: those of the first level, None where not given. ConfigError: not ID=HOST:PORT."""
     first = {} if base_port is None else {"zookeeper": base_port + ZOOKEEPER, "console": base_port + CONSOLE}
     tables = {
-        "ports": {**first, **given(zookeeper=zookeeper_port, console=console_port)},
-        "coordination": given(tick_ms=tick_ms, connections_per_address_max=connections_per_address_max),
-        "voters": members("--voter", voters),
-        "learners": members("--learner", learners),
+        "ports": {**first, **without_none(zookeeper=zookeeper_port, console=console_port)},
+        "coordination": without_none(tick_ms=tick_ms, connections_per_address_max=connections_per_address_max),
+        "voters": parse_members("--voter", voters),
+        "learners": parse_members("--learner", learners),
     }
-    return {**given(**plain), **{name: table for name, table in tables.items() if table}}
+    return {**without_none(**plain), **{name: table for name, table in tables.items() if table}}
 
 
-def given(**values: Any) -> dict[str, Any]:
+def without_none(**values: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None}
 
 
-def members(flag: str, words: Sequence[str]) -> dict[str, str]:
+def parse_members(flag: str, words: Sequence[str]) -> dict[str, str]:
     """Node id → address."""
     found: dict[str, str] = {}
     for word in words:

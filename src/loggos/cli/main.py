@@ -42,7 +42,7 @@ ClusterOption = Annotated[str, typer.Option("--cluster", envvar="LOGGOS_CLUSTER"
 JsonOption = Annotated[bool, typer.Option("--json", help="JSON for programs")]
 
 
-def say(line: str) -> None:
+def warn(line: str) -> None:
     try:
         print(f"loggos: {line}", file=sys.stderr, flush=True)
     except OSError:
@@ -84,7 +84,7 @@ def up(
 
             show_nodes(description)
 
-    raise typer.Exit(run_up(options, announce, say))
+    raise typer.Exit(run_up(options, announce, warn))
 
 
 @app.command(short_help="Run one node of a cluster")
@@ -107,11 +107,11 @@ def node(
 
     Its configuration is a file, flags, or both: a flag overrides the file's key."""
     from loggos.app.served import sections
-    from loggos.cli.flags import changes_of
+    from loggos.cli.flags import config_overrides
     from loggos.cli.process import run_node
     from loggos.node.config import load
 
-    changes = changes_of(
+    changes = config_overrides(
         id=number,
         cell=cell,
         data=data,
@@ -137,10 +137,10 @@ def status(
 ) -> None:
     """What each node says of itself: of one that is named the whole cell, of several just those. Exit code 3 if none answers,
     1 if some do not, or if a data process is in a crash loop."""
-    from loggos.cli.status import ask_all, exit_code
+    from loggos.cli.status import cluster_status, exit_code
     from loggos.cli.tables import show_status
 
-    answers = ask_all(cluster, STATUS_TIMEOUT_MS / 1000, only)
+    answers = cluster_status(cluster, STATUS_TIMEOUT_MS / 1000, only)
     if as_json:
         print(json.dumps({"nodes": answers}))
     else:
@@ -160,9 +160,9 @@ def recover(
     ] = False,
 ) -> None:
     """Go on with what one stopped node has, as a new cell, after a majority has lost its data. What it lacks is lost for good."""
-    from loggos.cli.recover import ids, run
+    from loggos.cli.recover import parse_voter_ids, run
 
-    raise typer.Exit(run(data, yes, rejoin, cell=cell, node=number, voters=None if voters is None else ids(voters)))
+    raise typer.Exit(run(data, yes, rejoin, cell=cell, node=number, voters=None if voters is None else parse_voter_ids(voters)))
 
 
 @app.command(short_help="Explore faults in the simulator", context_settings=PASS_ON, add_help_option=False)
@@ -182,10 +182,10 @@ def tour(
     ] = None,
 ) -> None:
     """The guided main job: a real three-node cluster on this machine, faults included."""
-    from loggos.app.tour.main import Sizes
+    from loggos.app.tour.main import TourSizes
     from loggos.app.tour.main import run as run_tour
 
-    raise typer.Exit(run_tour(chapter=chapter, report=report, sizes=Sizes(source=source)))
+    raise typer.Exit(run_tour(chapter=chapter, report=report, sizes=TourSizes(source=source)))
 
 
 @app.command(context_settings=PASS_ON, add_help_option=False, short_help="Files, in the manner of `hdfs dfs`")
@@ -244,7 +244,7 @@ def main() -> None:
     try:
         app()
     except LoggosError as error:
-        say(str(error))
+        warn(str(error))
         sys.exit(2)
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -24,11 +24,11 @@ TOKEN_VARIABLE: Final = "LOGGOS_PROMETHEUS_TOKEN"
 PASSWORD_VARIABLE: Final = "LOGGOS_PROMETHEUS_PASSWORD"
 
 
-def note(line: str) -> None:
+def warn(line: str) -> None:
     print(f"loggos: {line}", file=sys.stderr, flush=True)
 
 
-class Wanted(NamedTuple):
+class DataSource(NamedTuple):
     """A file, or the address of a Prometheus server and what to ask it for. None: not said on the command line."""
 
     data: str
@@ -40,69 +40,69 @@ class Wanted(NamedTuple):
     csv: Sequence[str] = ()
 
     @property
-    def given(self) -> str:
+    def server_options(self) -> str:
         """The options that were said, which only a server heeds."""
         options = {"query": self.query, "days": self.days, "step-s": self.step_s, "token": self.token, "user": self.user}
         return ", ".join(f"--{name}" for name, value in options.items() if value is not None)
 
 
-def observed(wanted: Wanted, quiet: bool = False) -> Observation:
+def load_observation(source: DataSource, quiet: bool = False) -> Observation:
     """The series of a file or a server; what was odd about it goes to standard error."""
-    from loggos.planner.observe.files import read_file, said_format
+    from loggos.planner.observe.files import read_file, parse_csv_options
 
-    if wanted.data.lower().startswith(("http://", "https://")):
-        found = asked_server(wanted)
+    if source.data.lower().startswith(("http://", "https://")):
+        found = query_server(source)
     else:
-        refuse_given(wanted)
-        found = read_file(wanted.data, said_format(wanted.csv))
-    tell(found.findings, quiet)
+        reject_server_options(source)
+        found = read_file(source.data, parse_csv_options(source.csv))
+    report_findings(found.findings, quiet)
     return found
 
 
-def refuse_given(wanted: Wanted) -> None:
+def reject_server_options(source: DataSource) -> None:
     """InputError if a file comes with options that only a server heeds: what they ask for would not happen."""
-    if wanted.given:
-        ahead = "" if wanted.days is None else "; how far ahead a forecast looks is --months, in an intent horizon_months"
+    if source.server_options:
+        ahead = "" if source.days is None else "; how far ahead a forecast looks is --months, in an intent horizon_months"
         raise InputError(
-            f"{wanted.given}: only for a Prometheus server (http://HOST:PORT), and {wanted.data} is a file, which is read whole:"
+            f"{source.server_options}: only for a Prometheus server (http://HOST:PORT), and {source.data} is a file, which is read whole:"
             f" leave that out{ahead}"
         )
 
 
-def asked_server(wanted: Wanted) -> Observation:
+def query_server(source: DataSource) -> Observation:
     """The answer of a Prometheus server up to now, on whole steps."""
-    from loggos.planner.observe.prometheus import Prometheus
-    from loggos.planner.observe.windows import missed
+    from loggos.planner.observe.prometheus import PrometheusClient
+    from loggos.planner.observe.windows import check_window_coverage
 
-    if not wanted.query:
-        raise InputError(f"{wanted.data} is a server: say what to ask it for, --query 'sum(rate(http_requests_total[1h]))'")
-    days, step_s = DAYS if wanted.days is None else wanted.days, STEP_S if wanted.step_s is None else wanted.step_s
+    if not source.query:
+        raise InputError(f"{source.data} is a server: say what to ask it for, --query 'sum(rate(http_requests_total[1h]))'")
+    days, step_s = DAYS if source.days is None else source.days, STEP_S if source.step_s is None else source.step_s
     if not (step_s > 0 and days > 0):
         raise InputError(f"--days {days:g} and --step-s {step_s:g}: both must be above 0")
-    token = os.environ.get(TOKEN_VARIABLE, "") if wanted.token is None else wanted.token
+    token = os.environ.get(TOKEN_VARIABLE, "") if source.token is None else source.token
     end_s = time.time() // step_s * step_s
-    address, user, password = credentials(wanted.data, wanted.user)
-    server = Prometheus(address, token="" if user else token, user=user, password=password)
-    tell(missed(wanted.query, step_s), quiet=False)
-    return server.query_range(wanted.query, end_s - days * DAY_S, end_s, step_s)
+    address, user, password = split_credentials(source.data, source.user)
+    server = PrometheusClient(address, token="" if user else token, user=user, password=password)
+    report_findings(check_window_coverage(source.query, step_s), quiet=False)
+    return server.query_range(source.query, end_s - days * DAY_S, end_s, step_s)
 
 
-def credentials(address: str, said: str | None) -> tuple[str, str, str]:
+def split_credentials(address: str, user_option: str | None) -> tuple[str, str, str]:
     """An address without what it may hold of a user, his name, and the password: said with either, or in the environment."""
     scheme, _, rest = address.partition("://")
     host, slash, path = rest.partition("/")
     inside, at, host = host.rpartition("@")
-    user, _, password = (unquote(inside) if at and said is None else said or "").partition(":")
+    user, _, password = (unquote(inside) if at and user_option is None else user_option or "").partition(":")
     return f"{scheme}://{host}{slash}{path}", user, password or os.environ.get(PASSWORD_VARIABLE, "")
 
 
-def tell(findings: Sequence[Finding], quiet: bool) -> None:
+def report_findings(findings: Sequence[Finding], quiet: bool) -> None:
     """To standard error; `quiet`: no mere notes."""
     from loggos.planner.observe.findings import Severity
 
     for finding in findings:
         if not quiet or finding.severity is not Severity.NOTE:
-            note(str(finding))
+            warn(str(finding))
 
 
 def request_rate(
@@ -112,11 +112,11 @@ def request_rate(
 
     How the data came to that goes to standard error."""
     from loggos.planner.observe.load import request_rate as rate_of
-    from loggos.planner.observe.load import stepped
+    from loggos.planner.observe.load import resample_by_option
 
     rate, findings = rate_of(found, name, others)
-    tell(findings, quiet)
+    report_findings(findings, quiet)
     if every is not None:
-        rate, findings = stepped(rate, every)
-        tell(findings, quiet)
+        rate, findings = resample_by_option(rate, every)
+        report_findings(findings, quiet)
     return rate

@@ -23,13 +23,13 @@ from loggos.cli.measured import (
     PASSWORD_VARIABLE,
     STEP_S,
     TOKEN_VARIABLE,
-    Wanted,
-    note,
-    observed,
+    DataSource,
+    warn,
+    load_observation,
     request_rate,
-    tell,
+    report_findings,
 )
-from loggos.tables.text import text_of, whole
+from loggos.tables.text import decode_text, read_small_text
 
 if TYPE_CHECKING:
     from loggos.planner.advise.advice import Advice
@@ -63,7 +63,7 @@ ReportOption = Annotated[Path | None, typer.Option("--report", help="Write a rep
 SampleOption = Annotated[bool, typer.Option("--sample", help="Print a sample input and stop")]
 
 
-def need_extra(load: Callable[[str], object] = importlib.import_module) -> None:
+def require_plan_extra(load: Callable[[str], object] = importlib.import_module) -> None:
     """ConfigError in one line if the planner's libraries are not installed."""
     for name in ("numpy", "scipy"):
         try:
@@ -74,7 +74,7 @@ def need_extra(load: Callable[[str], object] = importlib.import_module) -> None:
 
 def read_text(path: Path) -> str:
     """InputError says why a file cannot be read. "-" is standard input."""
-    return text_of(sys.stdin.buffer.read(), "standard input") if str(path) == "-" else whole(path)
+    return decode_text(sys.stdin.buffer.read(), "standard input") if str(path) == "-" else read_small_text(path)
 
 
 def renderer(path: Path) -> Callable[[Report], str]:
@@ -95,9 +95,9 @@ def check_report(path: Path | None) -> None:
         check_report_path(path)
 
 
-def save(report: Report, path: Path) -> None:
+def save_report(report: Report, path: Path) -> None:
     write_report(path, renderer(path)(report))
-    note(f"the report is in {path}")
+    warn(f"the report is in {path}")
 
 
 @plan_app.command()
@@ -121,47 +121,47 @@ def make(
     sample: SampleOption = False,
 ) -> None:
     """How many nodes of which type, voters, partitions and replicas satisfy an intent, and what they cost."""
-    need_extra()
+    require_plan_extra()
     from loggos.planner.advise.sample import SAMPLE_INTENT
 
     if sample:
         print(SAMPLE_INTENT, end="")
         return
     check_report(report)
-    text, where = wanted_text(intent, per_node, price, months)
-    measured = Wanted(data or "", query, days, step_s, token, user, csv or ())
-    if data is None and measured.given:
-        raise InputError(f"{measured.given}: only for a Prometheus server: name it, --data http://HOST:PORT, or leave that out")
+    text, where = intent_text(intent, per_node, price, months)
+    measured = DataSource(data or "", query, days, step_s, token, user, csv or ())
+    if data is None and measured.server_options:
+        raise InputError(f"{measured.server_options}: only for a Prometheus server: name it, --data http://HOST:PORT, or leave that out")
     if data is None and (series is not None or every is not None or force):
         option = "--series" if series is not None else "--every" if every is not None else "--force"
         raise InputError(f"{option}: only for the forecast of measured data: name them with --data, or leave that out")
     from loggos.planner.plan.intent import parse
     from loggos.planner.plan.make import Refusal, plan_text
-    from loggos.planner.plan.quick import assumed
+    from loggos.planner.plan.quick import describe_assumptions
     from loggos.planner.report import data as plain
     from loggos.planner.report import of_plan
 
     peak, source, outlook, today = None, "", None, None
     if data is not None:
         wanted = parse(text, where)
-        found = observed(measured, as_json)
+        found = load_observation(measured, as_json)
         ahead_s = (max(wanted.horizon_months * MONTH_S, DAY_S), wanted.lead_time_days * DAY_S)
         load = request_rate(found, series, every, as_json)
-        peak, source, outlook = foreseen(load, *ahead_s, force, as_json)
+        peak, source, outlook = forecast_peak(load, *ahead_s, force, as_json)
         today = outlook.today
         if per_node is not None:
-            outlook = outlook._replace(findings=(assumed(per_node), *outlook.findings))
+            outlook = outlook._replace(findings=(describe_assumptions(per_node), *outlook.findings))
     answer = plan_text(text, where, peak, source, today)
     if report is not None:
-        save(of_plan.report(answer, outlook), report)
+        save_report(of_plan.report(answer, outlook), report)
     if as_json:
-        print(json.dumps(plain.of_plan(answer)))
+        print(json.dumps(plain.plan_to_dict(answer)))
     else:
         show_plan(answer, outlook)
     raise typer.Exit(1 if isinstance(answer, Refusal) else 0)
 
 
-def wanted_text(intent: Path | None, per_node: float | None, price: float, months: float) -> tuple[str, str]:
+def intent_text(intent: Path | None, per_node: float | None, price: float, months: float) -> tuple[str, str]:
     """An intent and where it is from: a file, or what is said of one machine."""
     from loggos.planner.plan.quick import quick_intent
 
@@ -177,9 +177,9 @@ def wanted_text(intent: Path | None, per_node: float | None, price: float, month
 def show_plan(answer: Plan | Refusal, outlook: Outlook | None = None) -> None:
     from loggos.cli.tables import show
     from loggos.planner.plan.make import Refusal
-    from loggos.planner.plan.words import figure
+    from loggos.planner.plan.words import format_number
     from loggos.planner.report import growth, of_plan
-    from loggos.planner.report.blocks import Items, Table, Words
+    from loggos.planner.report.blocks import BulletList, Table, Paragraph
 
     print(of_plan.question(answer.intent))
     if isinstance(answer, Refusal):
@@ -188,21 +188,21 @@ def show_plan(answer: Plan | Refusal, outlook: Outlook | None = None) -> None:
         print("What nearly does:" if answer.nearly else "Nothing that was tried does; the cause above must go first.")
         print("\n".join(f"  {line}" for line in answer.nearly))
         return
-    print(of_plan.sentence(answer))
-    print(f"The load, {figure(answer.expected.middle.per_s)} requests/s, is {answer.expected.source}.")
-    if (ahead := growth.growth(answer, outlook)) is not None:
-        print(growth.crossing(answer, ahead))
-    for block in of_plan.why(answer):
+    print(of_plan.answer_text(answer))
+    print(f"The load, {format_number(answer.expected.middle.per_s)} requests/s, is {answer.expected.source}.")
+    if (ahead := growth.growth_schedule(answer, outlook)) is not None:
+        print(growth.describe_schedule(answer, ahead))
+    for block in of_plan.reason_blocks(answer):
         match block:
-            case Words(text):
+            case Paragraph(text):
                 print(text)
-            case Items(lines):
+            case BulletList(lines):
                 print("\n".join(f"- {line}" for line in lines))
             case Table(columns, rows):
                 show("", columns, rows)
-    options = of_plan.alternatives(answer)
+    options = of_plan.alternatives_table(answer)
     show("Alternatives, least regret first", options.columns, options.rows)
-    for claim, evidence, agrees in of_plan.checks(answer).shown:
+    for claim, evidence, agrees in of_plan.crosscheck_list(answer).shown:
         if agrees is False:
             print(f"A rule disagrees: {claim}: {evidence}")
     print("Measure next:")
@@ -217,7 +217,7 @@ def advise(
     sample: SampleOption = False,
 ) -> None:
     """Which services and configuration fit an application, why, and what is given up. Asks, if no file is named on a terminal."""
-    need_extra()
+    require_plan_extra()
     from loggos.planner.advise.advice import advise as give_advice
     from loggos.planner.advise.needs import parse
     from loggos.planner.advise.sample import SAMPLE_NEEDS
@@ -229,51 +229,51 @@ def advise(
         return
     check_report(report)
     if needs is None and sys.stdin.isatty():
-        wanted = asked()
+        wanted = prompt_for_needs()
     else:
         path = needs or Path("-")
         wanted = parse(read_text(path), str(path) if str(path) != "-" else "standard input")
     advice = give_advice(wanted)
     if report is not None:
-        save(of_advice.report(advice), report)
+        save_report(of_advice.report(advice), report)
     if as_json:
-        print(json.dumps(plain.of_advice(advice)))
+        print(json.dumps(plain.advice_to_dict(advice)))
     else:
         show_advice(advice)
     raise typer.Exit(0 if advice.meets else 1)
 
 
-def asked(prompt: Callable[..., str] = typer.prompt) -> Needs:
+def prompt_for_needs(prompt: Callable[..., str] = typer.prompt) -> Needs:
     """Every question that matters, again until its answer makes sense."""
-    from loggos.planner.advise.questions import QUESTIONS, needs_of, value
+    from loggos.planner.advise.questions import QUESTIONS, needs_from_answers, parse_answer
 
     answers: dict[str, str] = {}
     for question in QUESTIONS:
         while question.when(answers):
-            answers[question.key] = prompt(f"{question.text}{choices(question.choices)}", default=question.default)
+            answers[question.key] = prompt(f"{question.text}{format_choices(question.choices)}", default=question.default)
             try:
-                value(question, answers[question.key])
+                parse_answer(question, answers[question.key])
                 break
             except InputError as error:
-                note(str(error))
-    return needs_of(answers)
+                warn(str(error))
+    return needs_from_answers(answers)
 
 
-def choices(named: Sequence[str]) -> str:
+def format_choices(named: Sequence[str]) -> str:
     return f" ({', '.join(named)})" if named and len(named) < 6 else ""
 
 
 def show_advice(advice: Advice) -> None:
     from loggos.cli.tables import show
-    from loggos.planner.plan.words import figure
+    from loggos.planner.plan.words import format_number
 
     print(advice.summary)
     if advice.layouts:
         rows = [
             (
-                layout.words(advice.needs.regions),
-                figure(layout.write_home_ms, "ms"),
-                figure(layout.write_far_ms, "ms"),
+                layout.describe(advice.needs.regions),
+                format_number(layout.write_home_ms, "ms"),
+                format_number(layout.write_far_ms, "ms"),
                 layout.survives,
                 f"{layout.availability:.7g}",
             )
@@ -288,17 +288,17 @@ def show_advice(advice: Advice) -> None:
             print("\n".join(f"  {name}: {line}" for line in lines), end="\n" if lines else "")
 
 
-def foreseen(series: Series, horizon_s: float, lead_s: float, force: bool, quiet: bool) -> tuple[Estimate, str, Outlook]:
+def forecast_peak(series: Series, horizon_s: float, lead_s: float, force: bool, quiet: bool) -> tuple[Estimate, str, Outlook]:
     """The peak until the horizon with its interval, where it is from in words, and both series for the report."""
     from loggos.planner.forecast.forecast import forecast as foresee
-    from loggos.planner.forecast.forecast import peak_of
-    from loggos.planner.observe.findings import time_text
+    from loggos.planner.forecast.forecast import estimate_peak
+    from loggos.planner.observe.findings import format_time
     from loggos.planner.report.figures import Outlook
-    from loggos.planner.report.growth import peaks
+    from loggos.planner.report.growth import peaks_from_paths
 
     found = foresee(series, horizon_s, seed=SEED, lead_s=lead_s, force=force)
-    tell(found.findings, quiet)
-    peak = peak_of(found.paths, found.median.times_s, 0.95).range
+    report_findings(found.findings, quiet)
+    peak = estimate_peak(found.paths, found.median.times_s, 0.95).range
     low, high = found.intervals[max(found.intervals)]
     times = found.median.times_s.tolist()
     ahead = zip(times, found.median.values.tolist(), low.values.tolist(), high.values.tolist(), strict=True)
@@ -307,9 +307,9 @@ def foreseen(series: Series, horizon_s: float, lead_s: float, force: bool, quiet
     tested = next((score for score in found.scores if score.model == found.model), None)
     if tested is not None:
         source += f", whose error was {tested.mase:.2f} of the seasonal naive one's in training, over {tested.origins} origins"
-    said = [str(finding) for finding in found.findings]
-    later = peaks(found.median.times_s, found.paths)
-    return peak, source, Outlook(history, list(ahead), lambda at: time_text(at)[:10], said, later)
+    messages = [str(finding) for finding in found.findings]
+    later = peaks_from_paths(found.median.times_s, found.paths)
+    return peak, source, Outlook(history, list(ahead), lambda at: format_time(at)[:10], messages, later)
 
 
 @plan_app.command()
@@ -324,23 +324,23 @@ def observe(
     as_json: JsonOption = False,
 ) -> None:
     """What measurements hold, and what is odd about them."""
-    need_extra()
+    require_plan_extra()
     from loggos.cli.tables import show
     from loggos.planner.observe.clean import counter_resets
-    from loggos.planner.observe.findings import described, time_text
+    from loggos.planner.observe.findings import series_label, format_time
 
-    found = observed(Wanted(data, query, days, step_s, token, user, csv or ()))
+    found = load_observation(DataSource(data, query, days, step_s, token, user, csv or ()))
     resets = counter_resets(found)
-    tell(resets, quiet=False)
+    report_findings(resets, quiet=False)
     rows = []
     for series in found.series:
-        first, last = time_text(float(series.times_s[0])), time_text(float(series.times_s[-1]))
+        first, last = format_time(float(series.times_s[0])), format_time(float(series.times_s[-1]))
         spread = (f"{series.values.min():,.4g}", f"{series.values.mean():,.4g}", f"{series.values.max():,.4g}")
-        rows.append((described(series.name, series.labels), series.unit, f"{len(series.values):,}", first, last, *spread))
+        rows.append((series_label(series.name, series.labels), series.unit, f"{len(series.values):,}", first, last, *spread))
     columns = ("series", "unit", "points", "first", "last", "lowest", "mean", "highest")
     if as_json:
-        said = (*found.findings, *resets)
-        findings = [{"kind": f.kind, "severity": f.severity, "what": f.what, "where": f.where} for f in said]
+        messages = (*found.findings, *resets)
+        findings = [{"kind": f.kind, "severity": f.severity, "what": f.what, "where": f.where} for f in messages]
         print(json.dumps({"series": [dict(zip(columns, row, strict=True)) for row in rows], "findings": findings}))
     else:
         show(data, columns, rows)
@@ -354,7 +354,7 @@ def fit(
     as_json: JsonOption = False,
 ) -> None:
     """Fit the scalability law to a load test: parameters with their intervals, and predictions."""
-    need_extra()
+    require_plan_extra()
     from loggos.planner.fit.fit import fit as fit_models
     from loggos.planner.fit.models import AMDAHL, USL
     from loggos.planner.observe.loadtest import read_points
@@ -392,13 +392,13 @@ def forecast_command(
     ] = None,
 ) -> None:
     """What a measured load will be, with intervals, and the peak that capacity must hold."""
-    need_extra()
+    require_plan_extra()
     from loggos.planner.forecast.forecast import forecast as foresee
 
-    measured = observed(Wanted(data, query, days, step_s, token, user, csv or ()), as_json)
+    measured = load_observation(DataSource(data, query, days, step_s, token, user, csv or ()), as_json)
     load = request_rate(measured, series, every, as_json, others=True)
     found = foresee(load, months * MONTH_S, seed=SEED, lead_s=lead_days * DAY_S, force=force, maximum=maximum)
-    tell(found.findings, as_json)
+    report_findings(found.findings, as_json)
     show_forecast(found, as_json)
 
 

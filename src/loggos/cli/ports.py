@@ -2,7 +2,7 @@
 
 Without a base port, node 1 takes the standard ones (2181, 8080). Where a port for clients is in use the whole cluster is
 elsewhere, where another one is, only that. A port of a data service that is in use moves, too. Every move is announced.
-A node of whatever configuration looks whether it can listen (`refuse_taken`) before it touches anything.
+A node of whatever configuration looks whether it can listen (`check_ports_free`) before it touches anything.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def ports_of(base: int, number: int) -> Ports:
     return Ports(zookeeper=start + ZOOKEEPER, console=start + CONSOLE, peer=start + PEER)
 
 
-def refuse_taken(config: NodeConfig) -> None:
+def check_ports_free(config: NodeConfig) -> None:
     """ConfigError, before the node touches anything, if it could not listen on one of its ports. Should one be taken after
     this look, the node still says so when it listens."""
     host, wanted = config.host, dict[int, str]()
@@ -47,7 +47,7 @@ def refuse_taken(config: NodeConfig) -> None:
         try:
             try_listening(host, port)
         except OSError as error:
-            raise ConfigError(why_not(name, host, port, error)) from None
+            raise ConfigError(describe_listen_error(name, host, port, error)) from None
         other = wanted.setdefault(port, name)
         if port and other != name:
             raise ConfigError(f"the {other} port and the {name} port are both {port} on {host}: give each its own")
@@ -79,7 +79,7 @@ def await_release(host: str, ports: Sequence[int]) -> None:
         time.sleep(RELEASE_POLL_S)
 
 
-def with_free_service_ports(configs: Sequence[NodeConfig], say: Callable[[str], None]) -> list[NodeConfig]:
+def with_free_service_ports(configs: Sequence[NodeConfig], notify: Callable[[str], None]) -> list[NodeConfig]:
     """Return the configurations with a free port for each port of a data service that is in use, and announce every move."""
     reserved = {port for config in configs for port in (*astuple(config.ports), *service_ports(config.services).values())}
     last = max(config.ports.zookeeper for config in configs) + PORTS_PER_NODE - 1
@@ -95,28 +95,28 @@ def with_free_service_ports(configs: Sequence[NodeConfig], say: Callable[[str], 
                 services[section][key] = port
             usual = defaults.get((section, key), wanted)  # a service gives up its standard port by itself
             if port != usual:
-                say(f"port {usual} is in use on {config.host}: the {port_name(section, key)} port of node {config.id} is {port}")
+                notify(f"port {usual} is in use on {config.host}: the {port_name(section, key)} port of node {config.id} is {port}")
         moved.append(replace(config, services=services))
     return moved
 
 
-def why_not(name: str, host: str, port: int, error: OSError) -> str:
+def describe_listen_error(name: str, host: str, port: int, error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
         return f"the {name} port {port} is in use on {host}: stop what uses it, or choose another"
     if error.errno in (errno.EACCES, errno.EPERM):
         return f"the {name} port {port} on {host} is not for this user: choose one above 1023, or give the process that right"
-    said = error.strerror if isinstance(error, socket.gaierror) else os.strerror(error.errno or errno.EADDRNOTAVAIL)
-    return f"cannot listen on {host} for the {name} port: {said}: name an address of this machine"
+    reason = error.strerror if isinstance(error, socket.gaierror) else os.strerror(error.errno or errno.EADDRNOTAVAIL)
+    return f"cannot listen on {host} for the {name} port: {reason}: name an address of this machine"
 
 
-def taken(host: str, ports: Ports) -> list[int]:
+def ports_in_use(host: str, ports: Ports) -> list[int]:
     return [port for port in (ports.zookeeper, ports.console, ports.peer) if not is_free(host, port)]
 
 
 def free_base(host: str, nodes: int, start: int = 21_810) -> int:
     """A base port whose whole range is free."""
     for base in range(start, 32_000, PORTS_PER_NODE * nodes):
-        if not any(taken(host, ports_of(base, number)) for number in range(1, nodes + 1)):
+        if not any(ports_in_use(host, ports_of(base, number)) for number in range(1, nodes + 1)):
             return base
     raise ConfigError(f"no {PORTS_PER_NODE * nodes} free ports in a row between {start} and 32000: name a range with --base-port")
 
@@ -129,32 +129,32 @@ def free_port(host: str, after: int, reserved: Container[int]) -> int:
     raise ConfigError(f"no port after {after} is free: name a range with --base-port")
 
 
-def assign(host: str, nodes: int, base: int | None, say: Callable[[str], None] = lambda line: None) -> list[Ports]:
+def assign_ports(host: str, nodes: int, base: int | None, notify: Callable[[str], None] = lambda line: None) -> list[Ports]:
     """Ports of every node. ConfigError if a named base has a port in use. `say` is told what is elsewhere than usual, and why."""
     if base is not None:
         if not 1024 <= base <= 65_535 - PORTS_PER_NODE * nodes:
             highest = 65_535 - PORTS_PER_NODE * nodes
             raise ConfigError(f"--base-port {base} leaves no room for {nodes} nodes: choose one from 1024 to {highest}")
         wanted = [ports_of(base, number) for number in range(1, nodes + 1)]
-        busy = [port for ports in wanted for port in taken(host, ports)]
+        busy = [port for ports in wanted for port in ports_in_use(host, ports)]
         if busy:
             raise ConfigError(f"port {busy[0]} is in use on {host}: stop what uses it, or choose another --base-port")
         return wanted
     standard = [STANDARD, *(ports_of(STANDARD.zookeeper, number) for number in range(2, nodes + 1))]
-    found = around_the_taken(host, standard, say)
+    found = avoid_ports_in_use(host, standard, notify)
     for number, (usual, ports) in enumerate(zip(standard, found, strict=True), 1):
         if ports.zookeeper == usual.zookeeper and ports.peer != usual.peer:
-            say(f"port {usual.peer} is in use on {host}: the peer port of node {number} is {ports.peer}")
+            notify(f"port {usual.peer} is in use on {host}: the peer port of node {number} is {ports.peer}")
     return found
 
 
-def around_the_taken(host: str, wanted: list[Ports], say: Callable[[str], None]) -> list[Ports]:
+def avoid_ports_in_use(host: str, wanted: list[Ports], notify: Callable[[str], None]) -> list[Ports]:
     """Where a port for clients is in use the whole cluster is elsewhere. A console or peer port that is in use is replaced by a
     free one, and nothing else moves."""
     busy = [ports.zookeeper for ports in wanted if not is_free(host, ports.zookeeper)]
     if busy:
         base = free_base(host, len(wanted))
-        say(f"port {busy[0]} is in use on {host}: clients find this cluster at {host}:{base}")
+        notify(f"port {busy[0]} is in use on {host}: clients find this cluster at {host}:{base}")
         return [ports_of(base, number) for number in range(1, len(wanted) + 1)]
     reserved = {port for ports in wanted for port in (ports.zookeeper, ports.console, ports.peer)}
     found = []
@@ -162,7 +162,7 @@ def around_the_taken(host: str, wanted: list[Ports], say: Callable[[str], None])
         console, peer = ports.console, ports.peer
         if not is_free(host, console):
             console = free_port(host, console, reserved)
-            say(f"port {ports.console} is in use on {host}: the console of node {number} is at port {console}")
+            notify(f"port {ports.console} is in use on {host}: the console of node {number} is at port {console}")
         reserved.add(console)
         if not is_free(host, peer):
             peer = free_port(host, peer, reserved)

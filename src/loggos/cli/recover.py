@@ -9,7 +9,7 @@ from typing import Any
 
 import typer
 
-from loggos.app.recovery import Left, recover, rejoin
+from loggos.app.recovery import RecoverySummary, recover, rejoin
 from loggos.base.errors import ConfigError
 
 PARTITIONS_SHOWN = 10
@@ -19,7 +19,7 @@ REJOIN = (
 )
 
 
-def ids(text: str) -> list[int]:
+def parse_voter_ids(text: str) -> list[int]:
     """`1,2,3`. ConfigError: it is not that."""
     try:
         found = sorted({int(word) for word in text.split(",")})
@@ -30,44 +30,44 @@ def ids(text: str) -> list[int]:
     return found
 
 
-def describe(left: Left) -> str:
-    identity = left.identity
-    written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(left.wall_ms / 1000))
+def describe(remains: RecoverySummary) -> str:
+    identity = remains.identity
+    written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(remains.wall_ms / 1000))
     whose = f"node {identity.node} of cell {identity.cell!r}"
-    lines = [f"This is the data of {whose}: {left.znodes} znodes, up to operation {left.index} of {written}."]
-    lines += [f"Not all of it can be read: {damage}." for damage in left.damages]
+    lines = [f"This is the data of {whose}: {remains.znodes} znodes, up to operation {remains.index} of {written}."]
+    lines += [f"Not all of it can be read: {damage}." for damage in remains.damages]
     others = ", ".join(str(voter) for voter in identity.voters if voter != identity.node)
     lines += [
         "It will go on as a new cell. What the others had acknowledged and this node lacks is lost for good; all sessions",
         "end, and their locks with them. Do this only if a majority of the old cell cannot come back, and on the node with",
         "the latest operation.",
     ]
-    if partitions := left.partitions_elsewhere:
+    if partitions := remains.partitions_elsewhere:
         shown = ", ".join(partitions[:PARTITIONS_SHOWN]) + (", …" if len(partitions) > PARTITIONS_SHOWN else "")
         lines.append(f"Partitions that are offline until another node returns with its data: {len(partitions)} ({shown}).")
-    if left.blocks_elsewhere:
-        lines.append(f"Blocks that are unreadable until another node returns with its data: {left.blocks_elsewhere}.")
+    if remains.blocks_elsewhere:
+        lines.append(f"Blocks that are unreadable until another node returns with its data: {remains.blocks_elsewhere}.")
     if others:
         lines.append(f"Then run `loggos recover --rejoin` on each of nodes {others} that still has data.")
     lines.append("Do not empty the data directories of other nodes: they may hold the only replica of a block or partition.")
     return "\n".join(lines)
 
 
-def agreed(description: str, yes: bool) -> bool:
+def confirm(description: str, yes: bool) -> bool:
     print(description, flush=True)
     if not yes and not sys.stdin.isatty():
         raise ConfigError("nothing was changed: add --yes to go on")
     return yes or typer.confirm("Go on?")
 
 
-def run(data: Path, yes: bool, rejoins: bool = False, **told: Any) -> int:
+def run(data: Path, yes: bool, rejoins: bool = False, **options: Any) -> int:
     """Exit code 1: the answer was no."""
-    given = {name: value for name, value in told.items() if value is not None}
+    given = {name: value for name, value in options.items() if value is not None}
     if rejoins and given:
         raise ConfigError("--rejoin takes no --voters, --id or --cell: the node reads them from its configuration")
     if rejoins:
-        kept = rejoin(data, lambda: agreed(REJOIN, yes))
+        kept = rejoin(data, lambda: confirm(REJOIN, yes))
     else:
-        kept = recover(data, lambda left: agreed(describe(left), yes), **given)
+        kept = recover(data, lambda remains: confirm(describe(remains), yes), **given)
     print(f"Done: start the node. The old data is kept in {kept}." if kept else "Nothing was changed.")
     return 0 if kept else 1

@@ -30,7 +30,7 @@ FIELDS = {
 }
 
 
-def four_letter(host: str, port: int, word: bytes, timeout_s: float) -> str:
+def send_four_letter_word(host: str, port: int, word: bytes, timeout_s: float) -> str:
     """The whole answer. OSError when the node cannot be reached in time."""
     with socket.create_connection((host, port), timeout=timeout_s) as connection:
         connection.sendall(word)
@@ -63,10 +63,10 @@ def with_port(address: str) -> str:
         return found
 
 
-def ask(address: str, timeout_s: float) -> dict[str, Any]:
+def node_status(address: str, timeout_s: float) -> dict[str, Any]:
     host, port = parse_address(address)
     try:
-        text = four_letter(host, port, b"srvr", timeout_s)
+        text = send_four_letter_word(host, port, b"srvr", timeout_s)
     except TimeoutError:
         return {"address": address, "error": f"nothing said in {timeout_s:g} s: is this its port for clients, does it hang?"}
     except OSError as error:
@@ -89,10 +89,10 @@ def exit_code(answers: list[dict[str, Any]]) -> int:
     return int(any("error" in answer or answer.get("crash_looping") for answer in answers))
 
 
-def configuration(address: str, timeout_s: float) -> dict[str, str]:
+def node_configuration(address: str, timeout_s: float) -> dict[str, str]:
     """Return the node's response to the four-letter word `conf`, or nothing if the node cannot be reached."""
     try:
-        text = four_letter(*parse_address(address), b"conf", timeout_s)
+        text = send_four_letter_word(*parse_address(address), b"conf", timeout_s)
     except OSError:
         return {}
     return dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
@@ -102,28 +102,28 @@ def console_status(address: str, timeout_s: float, page: str = "/status") -> dic
     """What the node's console says of it; nothing of Apache ZooKeeper, or where the console is not to be reached from here."""
     host, _ = parse_address(address)
     try:
-        values = configuration(address, timeout_s)
+        values = node_configuration(address, timeout_s)
         console = http.client.HTTPConnection(host, int(values["consolePort"]), timeout=timeout_s)
         console.request("GET", page)
-        told = json.loads(console.getresponse().read(STATUS_BYTES_MAX))
+        document = json.loads(console.getresponse().read(STATUS_BYTES_MAX))
     except (OSError, http.client.HTTPException, ValueError, KeyError):
         return {}
-    return told if isinstance(told, dict) else {}
+    return document if isinstance(document, dict) else {}
 
 
-def whole_cell(address: str, timeout_s: float) -> list[str]:
+def cluster_addresses(address: str, timeout_s: float) -> list[str]:
     """The addresses of all nodes of the cell, as far as the node at this one knows them; this one alone if it does not tell."""
-    told = console_status(address, timeout_s)
+    document = console_status(address, timeout_s)
     try:
-        known = {int(number): str(at) for number, at in told["nodes"].items() if at}
+        known = {int(number): str(at) for number, at in document["nodes"].items() if at}
         for at in known.values():
             parse_address(at)
-        return [at for _, at in sorted({**known, int(told["node"]): address}.items())]
+        return [at for _, at in sorted({**known, int(document["node"]): address}.items())]
     except (ValueError, KeyError, TypeError, AttributeError, ConfigError):
         return [address]
 
 
-def ask_all(cluster: str, timeout_s: float, only: bool = False) -> list[dict[str, Any]]:
+def cluster_status(cluster: str, timeout_s: float, only: bool = False) -> list[dict[str, Any]]:
     """Every address of `cluster` ("host:port,…"), at once, in order; of a single one the whole cell, unless it is `only` that.
     ConfigError: not addresses."""
     addresses = [part.strip() for part in cluster.split(",") if part.strip()]
@@ -131,6 +131,6 @@ def ask_all(cluster: str, timeout_s: float, only: bool = False) -> list[dict[str
         raise ConfigError("--cluster names no address: write for example 127.0.0.1:2181")
     addresses = [with_port(address) for address in addresses]
     if len(addresses) == 1 and not only:
-        addresses = whole_cell(addresses[0], timeout_s)
+        addresses = cluster_addresses(addresses[0], timeout_s)
     with ThreadPoolExecutor(max_workers=len(addresses)) as pool:
-        return list(pool.map(lambda address: ask(address, timeout_s), addresses))
+        return list(pool.map(lambda address: node_status(address, timeout_s), addresses))

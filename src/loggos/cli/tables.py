@@ -46,9 +46,9 @@ def show_status(answers: Sequence[dict[str, Any]]) -> None:
     rows = []
     for answer in answers:
         version = str(answer.get("version", "")).partition(", built on")[0]
-        figures = (str(answer.get(key, "")) for key in ("zxid", "connections", "latency"))
+        metrics = (str(answer.get(key, "")) for key in ("zxid", "connections", "latency"))
         mode = "silent" if "error" in answer else str(answer["mode"])
-        rows.append((answer["address"], mode, version, *figures))
+        rows.append((answer["address"], mode, version, *metrics))
     show("nodes", ("address", "mode", "version", "zxid", "clients", "latency ms"), rows)
     for answer in answers:
         if "error" in answer:

@@ -26,12 +26,12 @@ Cluster = Annotated[str, typer.Option("--cluster", envvar="LOGGOS_CLUSTER", help
 Servers = Annotated[str, typer.Option("--kafka", envvar="LOGGOS_KAFKA", help="HOST:PORT[,…] of brokers, of Loggos or not")]
 Json = Annotated[bool, typer.Option("--json", help="JSON for programs")]
 Settings = Annotated[list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="A setting, as retention.ms=86400000")]
-HERE = "127.0.0.1:2181"
+DEFAULT_CLUSTER = "127.0.0.1:2181"
 
 
-def _servers(cluster: str, servers: str) -> str:
+def _bootstrap_servers(cluster: str, servers: str) -> str:
     """As Kafka's clients take them. ConfigError: the cluster has none."""
-    from loggos.cli.status import configuration, console_status, with_port
+    from loggos.cli.status import node_configuration, console_status, with_port
 
     if not servers:
         parts: list[dict[str, Any]] = []
@@ -39,7 +39,7 @@ def _servers(cluster: str, servers: str) -> str:
             parts = parts or console_status(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000).get("parts", [])
         servers = ",".join(part["addresses"]["kafka"] for part in parts if "kafka" in part["addresses"])
     if not servers:  # the consoles may be unreachable from here; each node also reports its own broker on its client port
-        nodes = [configuration(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000) for address in cluster.split(",")]
+        nodes = [node_configuration(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000) for address in cluster.split(",")]
         servers = ",".join(node["kafka"] for node in nodes if "kafka" in node)
     if not servers:
         what = f"no node of Loggos at {cluster} tells of a Kafka"
@@ -51,23 +51,23 @@ def _servers(cluster: str, servers: str) -> str:
 def _kafka(cluster: str, servers: str) -> Iterator[Kafka]:
     from loggos.streams.kafka.caller import Kafka
 
-    with Kafka(_servers(cluster, servers)) as kafka:
+    with Kafka(_bootstrap_servers(cluster, servers)) as kafka:
         yield kafka
 
 
 @contextmanager
 def _topic(name: str, cluster: str, servers: str, partitioner: str | None = None) -> Iterator[Topic[bytes]]:
     """To send to, and to read from."""
-    from loggos.client.streams.topic import Brokers, Topic
+    from loggos.client.streams.topic import BrokerAccess, Topic
 
-    brokers = Brokers(_servers(cluster, servers), lambda: "", {})
+    brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", {})
     try:
         yield Topic(brokers, name, bytes, partitioner)
     finally:
         brokers.close()
 
 
-def _settings(given: list[str] | None) -> dict[str, str]:
+def _parse_settings(given: list[str] | None) -> dict[str, str]:
     found = {}
     for one in given or ():
         name, equals, value = one.partition("=")
@@ -99,7 +99,7 @@ def _text(value: Any) -> str:
 
 
 @topic_app.command("ls")
-def list_topics(cluster: Cluster = HERE, kafka: Servers = "", as_json: Json = False) -> None:
+def list_topics(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
     """All topics, and what is wrong with them."""
     from loggos.app import kafka_admin
 
@@ -112,7 +112,7 @@ def list_topics(cluster: Cluster = HERE, kafka: Servers = "", as_json: Json = Fa
 
 
 @topic_app.command("show")
-def show_topic(name: str, cluster: Cluster = HERE, kafka: Servers = "", as_json: Json = False) -> None:
+def show_topic(name: str, cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
     """One topic: who leads, who is in sync, which offsets there are, and its own settings."""
     from loggos.app import kafka_admin
 
@@ -133,14 +133,14 @@ def create_topic(
     partitions: Annotated[int, typer.Option(help="As many as the brokers' configuration says, unless told")] = 0,
     copies: Annotated[int, typer.Option(help="Replicas of each partition; the same")] = 0,
     settings: Settings = None,
-    cluster: Cluster = HERE,
+    cluster: Cluster = DEFAULT_CLUSTER,
     kafka: Servers = "",
 ) -> None:
     """Make a topic."""
     from loggos.app import kafka_admin
 
     with _kafka(cluster, kafka) as found:
-        kafka_admin.create(found, name, partitions, copies, _settings(settings))
+        kafka_admin.create(found, name, partitions, copies, _parse_settings(settings))
 
 
 @topic_app.command("alter")
@@ -149,21 +149,21 @@ def alter_topic(
     partitions: Annotated[int, typer.Option(help="More than there are; they never become fewer")] = 0,
     settings: Settings = None,
     default: Annotated[list[str] | None, typer.Option(metavar="NAME", help="This setting is the brokers' again")] = None,
-    cluster: Cluster = HERE,
+    cluster: Cluster = DEFAULT_CLUSTER,
     kafka: Servers = "",
 ) -> None:
     """Give a topic more partitions, or other settings."""
     from loggos.app import kafka_admin
 
     with _kafka(cluster, kafka) as found:
-        kafka_admin.alter(found, name, partitions, _settings(settings), default or ())
+        kafka_admin.alter(found, name, partitions, _parse_settings(settings), default or ())
 
 
 @topic_app.command("rm")
 def remove_topic(
     name: str,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask")] = False,
-    cluster: Cluster = HERE,
+    cluster: Cluster = DEFAULT_CLUSTER,
     kafka: Servers = "",
 ) -> None:
     """Remove a topic with all its records."""
@@ -182,7 +182,7 @@ def send(
     partitioner: Annotated[
         str, typer.Option(help="How the key selects a partition: crc32 (as librdkafka) or murmur2 (as Java and kafka-python)")
     ] = "crc32",
-    cluster: Cluster = HERE,
+    cluster: Cluster = DEFAULT_CLUSTER,
     kafka: Servers = "",
 ) -> None:
     """Send each line of the standard input as a record."""
@@ -207,7 +207,7 @@ def tail(
     group: Annotated[str | None, typer.Option(help="Read as one of this group, which remembers how far it is")] = None,
     quiet: Annotated[float | None, typer.Option(metavar="SECONDS", help="End when nothing has come for so long")] = None,
     as_json: Json = False,
-    cluster: Cluster = HERE,
+    cluster: Cluster = DEFAULT_CLUSTER,
     kafka: Servers = "",
 ) -> None:
     """Print records as they come, until Ctrl-C."""
@@ -238,7 +238,7 @@ def mirror(
     source: Annotated[str, typer.Option("--from", metavar="HOST:PORT[,…]", help="Where to copy from; else this cluster")] = "",
     target: Annotated[str, typer.Option("--to", metavar="HOST:PORT[,…]", help="Where to copy to; else this cluster")] = "",
     copies: Annotated[int, typer.Option(help="Replicas there; as its configuration says, unless told")] = 0,
-    cluster: Cluster = HERE,
+    cluster: Cluster = DEFAULT_CLUSTER,
     accept_differences: Annotated[
         bool, typer.Option("--accept-differences", help="Warn and continue if the copy differs from its source")
     ] = False,
@@ -248,7 +248,7 @@ def mirror(
 
     if bool(source) == bool(target):
         raise ConfigError("a mirror has two ends, and one of them is this cluster: name the other with --from or --to")
-    ends = source or _servers(cluster, ""), target or _servers(cluster, "")
+    ends = source or _bootstrap_servers(cluster, ""), target or _bootstrap_servers(cluster, "")
     job = Mirror(*ends, topics or (), lambda line: print(line, file=sys.stderr), accept_differences=accept_differences)
     done = job.run(copies)
     print(f"{done.records:,} records of {done.topics} topics are copied, {done.groups} groups are in their places")
@@ -257,7 +257,7 @@ def mirror(
 @topic_app.command("why")
 def why(
     what: Annotated[str, typer.Argument(metavar="GROUP|TOPIC/PARTITION")],
-    cluster: Cluster = HERE,
+    cluster: Cluster = DEFAULT_CLUSTER,
     kafka: Annotated[str, typer.Option(help="HOST:PORT[,…] of any Kafka's brokers; these report the state, but no reasons")] = "",
     as_json: Json = False,
 ) -> None:
@@ -281,10 +281,10 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
 
     name, slash, number = what.rpartition("/")
     page = f"/why/topic/{quote(name, '')}/{quote(number, '')}" if slash else f"/why/group/{quote(what, '')}"
-    told = [console_status(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000, page) for address in cluster.split(",")]
-    if not any(told):
+    responses = [console_status(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000, page) for address in cluster.split(",")]
+    if not any(responses):
         raise ConfigError(f"no node answers at {cluster}: name one that runs, with --cluster")
-    found: list[str] = next((one["why"] for one in told if one.get("why")), [])
+    found: list[str] = next((one["why"] for one in responses if one.get("why")), [])
     if not found:
         raise ConfigError(f"nothing is known of {what} at {cluster}: name a group, or a partition as orders/0")
     return found
@@ -294,7 +294,7 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
 
 
 @group_app.command("ls")
-def list_groups(cluster: Cluster = HERE, kafka: Servers = "", as_json: Json = False) -> None:
+def list_groups(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
     """All groups, and who looks after them."""
     from loggos.app import kafka_admin
 
@@ -307,7 +307,7 @@ def list_groups(cluster: Cluster = HERE, kafka: Servers = "", as_json: Json = Fa
 
 
 @group_app.command("show")
-def show_group(name: str, cluster: Cluster = HERE, kafka: Servers = "", as_json: Json = False) -> None:
+def show_group(name: str, cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
     """One group: its members, and how far it is behind in each partition."""
     from loggos.app import kafka_admin
 
@@ -325,7 +325,7 @@ def reset_group(
     name: str,
     topic: Annotated[str, typer.Option(help="Where")],
     to: Annotated[str, typer.Option(help="earliest, latest, an offset, or a time as 2026-01-31T12:00")],
-    cluster: Cluster = HERE,
+    cluster: Cluster = DEFAULT_CLUSTER,
     kafka: Servers = "",
     as_json: Json = False,
 ) -> None:

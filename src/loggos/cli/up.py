@@ -24,20 +24,20 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from loggos.app.filing import Files
+from loggos.app.filing import FilesNodeService
 from loggos.app.ports import ZOOKEEPER
-from loggos.app.served import doors, load_services, local_sections
+from loggos.app.served import client_ports, load_services, local_sections
 from loggos.base.errors import ConfigError, LoggosError
-from loggos.base.limits import UP_START_PATIENCE, UP_START_TIMEOUT_MS, UP_STOP_TIMEOUT_MS
-from loggos.cli.ports import assign, with_free_service_ports
+from loggos.base.limits import UP_START_TIMEOUT_FACTOR, UP_START_TIMEOUT_MS, UP_STOP_TIMEOUT_MS
+from loggos.cli.ports import assign_ports, with_free_service_ports
 from loggos.cli.process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, make_data_directory, run_node
 from loggos.host.signals import stop_signals
 from loggos.node.config import NodeConfig, Ports, is_host
 
-Say = Callable[[str], None]
+Notify = Callable[[str], None]
 RunNode = Callable[[NodeConfig, int, int], int]
-EVERYWHERE = "0.0.0.0"
-LOOK_S = 0.1  # how often the children are looked at
+ALL_INTERFACES = "0.0.0.0"
+POLL_INTERVAL_S = 0.1  # how often the children are looked at
 
 
 class NoQuorumError(LoggosError):
@@ -65,7 +65,7 @@ class UpOptions:
 
 
 @dataclass(slots=True)
-class Child:
+class ChildNode:
     """A node and its process: `pid` 0 while there is none. `served`: it has said that it serves. `why`: that it cannot start or
     go on. `refuses_writes`: why it does."""
 
@@ -74,23 +74,23 @@ class Child:
     pipe: int = -1
     unread: bytes = b""
     served: bool = False
-    why: str = ""
+    error: str = ""
     refuses_writes: str = ""
-    is_users_fault: bool = False
+    is_config_error: bool = False
 
     @property
     def number(self) -> int:
         return self.config.id
 
     @property
-    def starts(self) -> bool:
-        return not self.served and not self.why
+    def is_starting(self) -> bool:
+        return not self.served and not self.error
 
     @property
-    def serves(self) -> bool:
-        return self.served and not self.why
+    def is_serving(self) -> bool:
+        return self.served and not self.error
 
-    def hear(self) -> list[str]:
+    def read_messages(self) -> list[str]:
         """Take in what it has written, and return its warnings. A pipe that ends is closed."""
         warnings = []
         data = os.read(self.pipe, 65_536)
@@ -101,33 +101,33 @@ class Child:
                 warnings.append(message["warning"])
                 continue
             self.served = self.served or "error" not in message
-            self.why = message.get("error", "")
-            self.is_users_fault = message.get("exit_code") == EXIT_USAGE
+            self.error = message.get("error", "")
+            self.is_config_error = message.get("exit_code") == EXIT_USAGE
             self.refuses_writes = message.get("refuses_writes", self.refuses_writes)
         if not data:
-            self.hang_up()
-            if self.starts:
-                self.why = f"it ended before it served: see {self.config.data}/node.log"
+            self.close_pipe()
+            if self.is_starting:
+                self.error = f"it ended before it served: see {self.config.data}/node.log"
         return warnings
 
-    def hang_up(self) -> None:
+    def close_pipe(self) -> None:
         if self.pipe >= 0:
             os.close(self.pipe)
             self.pipe = -1
 
 
-def configs_of(options: UpOptions, data: Path, ports: list[Ports]) -> list[NodeConfig]:
+def node_configs(options: UpOptions, data: Path, ports: list[Ports]) -> list[NodeConfig]:
     voters = {str(i): f"{options.host}:{p.peer}" for i, p in enumerate(ports, 1)}
 
     def config(number: int, own: Ports) -> NodeConfig:
-        place = str(data / f"node{number}")
+        directory = str(data / f"node{number}")
         services = local_sections(own.zookeeper - ZOOKEEPER, advertised=options.advertise) if options.services else {}
-        host = EVERYWHERE if options.advertise else options.host
+        host = ALL_INTERFACES if options.advertise else options.host
         if options.trust:
             services["files"]["trusted"] = list(options.trust)
         names = (options.advertise,) if options.advertise else ()
         return NodeConfig(
-            number, voters, place, options.cell, host, own, insecure=bool(names), services=services, http_names=names
+            number, voters, directory, options.cell, host, own, insecure=bool(names), services=services, http_names=names
         )
 
     return [config(number, own) for number, own in enumerate(ports, 1)]
@@ -137,29 +137,29 @@ def run_quietly(config: NodeConfig, report_to: int, lifeline: int) -> int:
     return run_node(config, report_to, quiet=True, lifeline=lifeline)
 
 
-class Cluster:
+class ClusterSupervisor:
     """The processes of one `up`. `node`: what runs in each."""
 
-    def __init__(self, options: UpOptions, say: Say, node: RunNode = run_quietly) -> None:
+    def __init__(self, options: UpOptions, notify: Notify, node: RunNode = run_quietly) -> None:
         if not 1 <= options.nodes <= 7:
             raise ConfigError(f"--nodes {options.nodes}: a cell has 1 to 7 voters; 3 survive the loss of one, 5 of two")
         try:
-            Files.SECTION(trusted=options.trust)
+            FilesNodeService.SECTION(trusted=options.trust)
         except ValueError as error:
             raise ConfigError(f"--trust: {error}") from None
         if options.advertise:
             if not is_host(options.advertise):
                 raise ConfigError(f"--advertise {options.advertise}: name a host that clients can reach, without a port")
-            say("the nodes listen on all addresses of this machine, without TLS and authentication: use a network that you trust")
-        self.options, self.say, self._run_node = options, say, node
-        ports = assign(options.host, options.nodes, options.base_port, say)
-        self._temporary = make_temporary(options.data) if options.data is None or options.ephemeral else None
+            notify("the nodes listen on all addresses of this machine, without TLS and authentication: use a network that you trust")
+        self.options, self.notify, self._run_node = options, notify, node
+        ports = assign_ports(options.host, options.nodes, options.base_port, notify)
+        self._temporary = make_temporary_directory(options.data) if options.data is None or options.ephemeral else None
         self.data = self._temporary or (options.data or Path()).resolve()
-        self.children = [Child(config) for config in with_free_service_ports(configs_of(options, self.data, ports), say)]
-        self.late: list[Child] = []  # that did not serve when the others went on
+        self.children = [ChildNode(config) for config in with_free_service_ports(node_configs(options, self.data, ports), notify)]
+        self.late: list[ChildNode] = []  # that did not serve when the others went on
         self.is_up = self.stopping = False
-        self._refusal = ""  # of writes, as people were told
-        self._lifeline, self._life = os.pipe()  # the nodes' end, and ours
+        self._write_rejection = ""  # of writes, as people were told
+        self._lifeline, self._lifeline_writer = os.pipe()  # the nodes' end, and ours
 
     # --- start ---------------------------------------------------------------------------------------------------------------
 
@@ -172,25 +172,25 @@ class Cluster:
         for child in self.children:
             self.fork(child)
 
-    def fork(self, child: Child) -> None:
+    def fork(self, child: ChildNode) -> None:
         read_end, write_end = os.pipe()
         sys.stdout.flush()
         sys.stderr.flush()
         pid = os.fork()
         if pid == 0:
             os.close(read_end)
-            self._be(child, write_end)
+            self._run_child(child, write_end)
         os.close(write_end)
         child.pid, child.pipe, child.unread = pid, read_end, b""
-        child.served, child.why, child.is_users_fault, child.refuses_writes = False, "", False, ""
+        child.served, child.error, child.is_config_error, child.refuses_writes = False, "", False, ""
 
-    def _be(self, child: Child, report_to: int) -> None:
+    def _run_child(self, child: ChildNode, report_to: int) -> None:
         """What the forked process does, to its end: whatever happens, it must not go on as a second parent."""
         code = EXIT_FAILED
         try:
             for number in stop_signals():
                 signal.signal(number, signal.SIG_DFL)
-            for end in (self._life, *(other.pipe for other in self.children if other.pipe >= 0)):
+            for end in (self._lifeline_writer, *(other.pipe for other in self.children if other.pipe >= 0)):
                 os.close(end)
             code = EXIT_OK if self.stopping else self._run_node(child.config, report_to, self._lifeline)
             self._remove_if_orphan(child)
@@ -199,7 +199,7 @@ class Cluster:
                 sys.excepthook(type(error), error, error.__traceback__)
             os._exit(code)
 
-    def _remove_if_orphan(self, child: Child) -> None:
+    def _remove_if_orphan(self, child: ChildNode) -> None:
         """A temporary directory whose parent was killed: each node takes its own part away, the last one the rest."""
         if self._temporary is not None and select.select([self._lifeline], [], [], 0)[0]:
             shutil.rmtree(child.config.data, ignore_errors=True)
@@ -213,68 +213,68 @@ class Cluster:
 
         ConfigError: something that the user must mend. NoQuorumError: too few are left."""
         began, patience = time.monotonic(), 1
-        while any(child.starts for child in self.children) and not self.stopping:
+        while any(child.is_starting for child in self.children) and not self.stopping:
             left = began + patience * self.options.start_timeout_ms / 1000 - time.monotonic()
             if left > 0:
-                self.listen(min(left, LOOK_S))
-            elif self._gives_up_waiting(patience):
+                self.poll_children(min(left, POLL_INTERVAL_S))
+            elif self._should_stop_waiting(patience):
                 break
             else:
                 patience += 1
         if not self.stopping:
-            self.is_up, self.late = True, [child for child in self.children if not child.serves]
+            self.is_up, self.late = True, [child for child in self.children if not child.is_serving]
 
-    def listen(self, timeout_s: float) -> None:
+    def poll_children(self, timeout_s: float) -> None:
         """What the children have to say, waiting for it at most `timeout_s`."""
-        heard, _, _ = select.select([child.pipe for child in self.children if child.pipe >= 0], [], [], timeout_s)
+        readable, _, _ = select.select([child.pipe for child in self.children if child.pipe >= 0], [], [], timeout_s)
         for child in self.children:
-            if child.pipe in heard:
-                self._hear(child)
+            if child.pipe in readable:
+                self._handle_messages(child)
 
-    def _hear(self, child: Child) -> None:
-        did_start = child.starts
-        for warning in child.hear():
-            self.say(f"node {child.number}: {warning}; its log is {child.config.data}/node.log")
-        self._tell_refusals()
-        if not did_start or child.starts or self.stopping:
+    def _handle_messages(self, child: ChildNode) -> None:
+        did_start = child.is_starting
+        for warning in child.read_messages():
+            self.notify(f"node {child.number}: {warning}; its log is {child.config.data}/node.log")
+        self._report_write_rejections()
+        if not did_start or child.is_starting or self.stopping:
             return
         if not self.is_up:
-            self._judge(child)
-        elif child.why:
-            self.say(f"node {child.number} cannot start: {child.why}")
+            self._check_start_failure(child)
+        elif child.error:
+            self.notify(f"node {child.number} cannot start: {child.error}")
         else:
-            self.say(f"node {child.number} serves now")
+            self.notify(f"node {child.number} serves now")
 
-    def _tell_refusals(self) -> None:
+    def _report_write_rejections(self) -> None:
         """Each node says so; people hear it once."""
-        why = next((child.refuses_writes for child in self.children if child.refuses_writes), "")
-        if why != self._refusal:
-            self._refusal = why
-            self.say(f"reads go on, writes are refused: {why}" if why else "writes are taken again")
+        reason = next((child.refuses_writes for child in self.children if child.refuses_writes), "")
+        if reason != self._write_rejection:
+            self._write_rejection = reason
+            self.notify(f"reads go on, writes are refused: {reason}" if reason else "writes are taken again")
 
-    def _judge(self, child: Child) -> None:
+    def _check_start_failure(self, child: ChildNode) -> None:
         """Before all are up: does a node that cannot start stop the others?"""
-        if not child.why:
+        if not child.error:
             return
-        if child.is_users_fault:
-            raise ConfigError(f"node {child.number}: {child.why}")
-        what = f"node {child.number} cannot start: {child.why}"
-        left = sum(1 for other in self.children if not other.why)
+        if child.is_config_error:
+            raise ConfigError(f"node {child.number}: {child.error}")
+        what = f"node {child.number} cannot start: {child.error}"
+        left = sum(1 for other in self.children if not other.error)
         if left < self._quorum:
             raise NoQuorumError(f"{what}; {left} of {len(self.children)} nodes are left, no quorum: all are stopped")
-        self.say(f"{what}; the others go on without it")
+        self.notify(f"{what}; the others go on without it")
 
-    def _gives_up_waiting(self, times: int) -> bool:
+    def _should_stop_waiting(self, times: int) -> bool:
         """After so many times the start's timeout: the others go on if they can; if not, slow disks may need more time."""
-        waiting = [child.number for child in self.children if child.starts]
+        waiting = [child.number for child in self.children if child.is_starting]
         waited_s = times * self.options.start_timeout_ms / 1000
         what = f"nodes {waiting} do not serve after {waited_s:g} s: see node.log under {self.data}"
-        if sum(1 for child in self.children if child.serves) >= self._quorum:
-            self.say(f"{what}; the others go on without them")
+        if sum(1 for child in self.children if child.is_serving) >= self._quorum:
+            self.notify(f"{what}; the others go on without them")
             return True
-        if times >= UP_START_PATIENCE:
+        if times >= UP_START_TIMEOUT_FACTOR:
             raise NoQuorumError(what)
-        self.say(f"{what}; their disks may be slow, so they are given more time")
+        self.notify(f"{what}; their disks may be slow, so they are given more time")
         return False
 
     @property
@@ -285,45 +285,45 @@ class Cluster:
         """The line that `up --json` prints. A node that does not serve has an `error`, and no pid if it has ended."""
         return {"nodes": [self._describe(child) for child in self.children]}
 
-    def _describe(self, child: Child) -> dict[str, Any]:
+    def _describe(self, child: ChildNode) -> dict[str, Any]:
         config = child.config
         found = {
             "id": config.id,
-            "pid": None if child.why else child.pid,
+            "pid": None if child.error else child.pid,
             "zookeeper": config.address_of(config.ports.zookeeper),
-            **{name: config.address_of(port) for name, port in doors(config.services).items()},
+            **{name: config.address_of(port) for name, port in client_ports(config.services).items()},
             "console": f"http://{config.address_of(config.ports.console)}",
             "data": config.data,
         }
         if "webhdfs" in found:
             found["webhdfs"] = f"http://{found['webhdfs']}"
-        return found if child.serves else {**found, "error": child.why or "it does not serve yet"}
+        return found if child.is_serving else {**found, "error": child.error or "it does not serve yet"}
 
     # --- running -------------------------------------------------------------------------------------------------------------
 
     def watch(self) -> int:
         """Stay until told to stop, or until no node is left. 0: stopped by a signal; 1: all nodes died, or one never served."""
         while not self.stopping:
-            self.listen(LOOK_S)
+            self.poll_children(POLL_INTERVAL_S)
             for child in self.children:
-                if child.pid and (status := self.ended(child)) is not None and not self.stopping:
-                    self._has_died(child, status)
+                if child.pid and (status := self.reap(child)) is not None and not self.stopping:
+                    self._on_child_died(child, status)
             if not any(child.pid for child in self.children):
-                self.say("no node is left")
+                self.notify("no node is left")
                 return EXIT_FAILED
         return EXIT_FAILED if any(not child.served for child in self.late) else EXIT_OK
 
-    def _has_died(self, child: Child, status: int) -> None:
+    def _on_child_died(self, child: ChildNode, status: int) -> None:
         """Tell, and start it again if that is asked for. One that ended by itself before it served would do so again."""
         if not child.served and not os.WIFSIGNALED(status):
             return  # told already
-        said = f": {child.why}" if child.served and child.why else ""
-        self.say(f"node {child.number} has died: {how(status)}{said}; its log is {child.config.data}/node.log")
+        detail = f": {child.error}" if child.served and child.error else ""
+        self.notify(f"node {child.number} has died: {describe_wait_status(status)}{detail}; its log is {child.config.data}/node.log")
         if self.options.restart:
-            self.say(f"node {child.number} is started again")
+            self.notify(f"node {child.number} is started again")
             self.fork(child)
 
-    def ended(self, child: Child) -> int | None:
+    def reap(self, child: ChildNode) -> int | None:
         """Its wait status, once and after its last word is heard; None while it runs."""
         try:
             pid, status = os.waitpid(child.pid, os.WNOHANG)
@@ -332,7 +332,7 @@ class Cluster:
         if pid == 0:
             return None
         while child.pipe >= 0:
-            self._hear(child)
+            self._handle_messages(child)
         child.pid = 0
         return status
 
@@ -345,17 +345,17 @@ class Cluster:
         while any(child.pid for child in self.children):
             for child in self.children:
                 if child.pid:
-                    self.ended(child)
+                    self.reap(child)
             if time.monotonic() > deadline:
                 for child in self.children:
                     self._signal(child, signal.SIGKILL)
             time.sleep(0.01)
         os.close(self._lifeline)
-        os.close(self._life)
+        os.close(self._lifeline_writer)
         if self._temporary is not None:
             shutil.rmtree(self._temporary, ignore_errors=True)
 
-    def _signal(self, child: Child, number: int) -> None:
+    def _signal(self, child: ChildNode, number: int) -> None:
         if child.pid:
             try:
                 os.kill(child.pid, number)
@@ -367,7 +367,7 @@ class Cluster:
         self.stopping = True
 
 
-def make_temporary(parent: Path | None) -> Path:
+def make_temporary_directory(parent: Path | None) -> Path:
     """Inside `parent`, which is made if need be; where the system has such directories if None."""
     try:
         if parent is not None:
@@ -378,16 +378,16 @@ def make_temporary(parent: Path | None) -> Path:
         raise ConfigError(f"cannot make a temporary directory {where}: {error.strerror}: name another with --data") from None
 
 
-def how(status: int) -> str:
+def describe_wait_status(status: int) -> str:
     """A wait status in words."""
     if os.WIFSIGNALED(status):
         return f"killed by {signal.Signals(os.WTERMSIG(status)).name}"
     return f"exit code {os.waitstatus_to_exitcode(status)}"
 
 
-def up(options: UpOptions, announce: Callable[[dict[str, Any]], None], say: Say, node: RunNode = run_quietly) -> int:
+def up(options: UpOptions, announce: Callable[[dict[str, Any]], None], notify: Notify, node: RunNode = run_quietly) -> int:
     """Run a cluster until told to stop. `announce` gets the description once every node serves that can."""
-    cluster = Cluster(options, say, node)
+    cluster = ClusterSupervisor(options, notify, node)
     handlers = {number: signal.signal(number, cluster.interrupt) for number in stop_signals()}
     try:
         cluster.start()
@@ -396,7 +396,7 @@ def up(options: UpOptions, announce: Callable[[dict[str, Any]], None], say: Say,
             announce(cluster.describe())
         return cluster.watch()
     except NoQuorumError as error:
-        say(str(error))
+        notify(str(error))
         return EXIT_FAILED
     finally:
         cluster.stop()

@@ -14,15 +14,15 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from loggos.client.base_cluster import BaseCluster
-from loggos.client.cluster import checked_path, contender_data, default_identifier, look_at_chroot, make_session, naming
-from loggos.client.connection.background import Background
-from loggos.client.connection.in_loop import InLoop
-from loggos.client.connection.opening import Opening
-from loggos.client.connection.session import Session
+from loggos.client.cluster import checked_path, contender_data, default_identifier, warn_if_chroot_missing, make_session, resolve_naming
+from loggos.client.connection.background import BackgroundTasks
+from loggos.client.connection.in_loop import AsyncDriver
+from loggos.client.connection.opening import AwaitableContext
+from loggos.client.connection.session import ClientSession
 from loggos.client.following.config import AsyncConfig, open_async_config
 from loggos.client.following.members import AsyncMembers, open_async_members
-from loggos.client.holding.contenders import OURS_READ, WITH_READERS
-from loggos.client.holding.ground import Ground
+from loggos.client.holding.contenders import READ_NAMINGS, WRITE_NAMINGS
+from loggos.client.holding.ground import RecipeContext
 from loggos.client.recipes.barrier import AsyncBarrier
 from loggos.client.recipes.counter import AsyncCounter
 from loggos.client.recipes.double_barrier import AsyncDoubleBarrier
@@ -32,7 +32,7 @@ from loggos.client.recipes.lock import AsyncLock
 from loggos.client.recipes.queue import AsyncQueue
 from loggos.client.recipes.reentrant import AsyncReentrantLock
 from loggos.client.recipes.semaphore import AsyncSemaphore
-from loggos.client.times import now_s, takes_seconds
+from loggos.client.times import now_s, accepts_timeout_s
 
 if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
     from loggos.client.files.in_loop import AsyncFileSystem
@@ -41,7 +41,7 @@ if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
 T = TypeVar("T")
 
 
-@takes_seconds
+@accepts_timeout_s
 def connect_async(
     hosts: str = "127.0.0.1:2181",
     *,
@@ -54,21 +54,21 @@ def connect_async(
     webhdfs: str = "",
     kafka_settings: Mapping[str, Any] | None = None,
     **kazoo_options: Any,
-) -> Opening[AsyncCluster]:
+) -> AwaitableContext[AsyncCluster]:
     """`async with loggos.connect_async("…") as cluster:`, or `cluster = await …`; arguments and errors as for `connect`."""
     session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options)
-    return Opening(_open(session, connect_timeout, identifier or default_identifier(), kafka, webhdfs, kafka_settings))
+    return AwaitableContext(_open(session, connect_timeout, identifier or default_identifier(), kafka, webhdfs, kafka_settings))
 
 
 async def _open(
-    session: Session, seconds: float, identifier: str, kafka: str, webhdfs: str, kafka_settings: Mapping[str, Any] | None
+    session: ClientSession, seconds: float, identifier: str, kafka: str, webhdfs: str, kafka_settings: Mapping[str, Any] | None
 ) -> AsyncCluster:
     cluster = AsyncCluster(session, identifier, kafka, webhdfs, kafka_settings)
     try:
         session.client.start_async()
-        if not await cluster._ground.steps.connected(now_s() + seconds):
-            raise session.no_server(seconds)
-        look_at_chroot(session.client)
+        if not await cluster._context.driver.wait_connected(now_s() + seconds):
+            raise session.connect_error(seconds)
+        warn_if_chroot_missing(session.client)
     except BaseException:
         await cluster.close()
         raise
@@ -78,10 +78,10 @@ async def _open(
 class AsyncCluster(BaseCluster):
     """A connected session, for the loop that made it. An asynchronous context manager: leaving it closes the session."""
 
-    def _new_ground(self) -> Ground:
+    def _new_context(self) -> RecipeContext:
         self._loop = asyncio.get_running_loop()
-        steps = InLoop(self._session, self._loop)
-        return Ground(self._session, self._keeper, steps, Background(self._session, steps), steps.call_soon)
+        driver = AsyncDriver(self._session, self._loop)
+        return RecipeContext(self._session, self._watchdog, driver, BackgroundTasks(self._session, driver), driver.call_soon)
 
     @cached_property
     def fs(self) -> AsyncFileSystem:
@@ -110,49 +110,49 @@ class AsyncCluster(BaseCluster):
         """The session timeout that the server granted."""
         return self._session.timeout_s
 
-    @takes_seconds
+    @accepts_timeout_s
     def lock(self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo") -> AsyncLock:
         """An exclusive lock; arguments as for `Cluster.lock`."""
-        return AsyncLock(self._ground, checked_path(path), self._named(identifier), timeout, naming(names))
+        return AsyncLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names))
 
-    @takes_seconds
+    @accepts_timeout_s
     def rlock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncReentrantLock:
         """An exclusive lock that the task which holds it may enter again."""
-        return AsyncReentrantLock(self._ground, checked_path(path), self._named(identifier), timeout, naming(names))
+        return AsyncReentrantLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names))
 
-    @takes_seconds
+    @accepts_timeout_s
     def read_lock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncLock:
         """A lock that many readers hold at once; arguments as for `Cluster.read_lock`."""
-        return AsyncLock(self._ground, checked_path(path), self._named(identifier), timeout, naming(names, OURS_READ))
+        return AsyncLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, READ_NAMINGS))
 
-    @takes_seconds
+    @accepts_timeout_s
     def write_lock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncLock:
         """The exclusive lock that goes with `read_lock`."""
-        return AsyncLock(self._ground, checked_path(path), self._named(identifier), timeout, naming(names, WITH_READERS))
+        return AsyncLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, WRITE_NAMINGS))
 
-    @takes_seconds
+    @accepts_timeout_s
     def semaphore(
         self, path: str, *, leases: int, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncSemaphore:
         """Up to `leases` holders at once; arguments as for `Cluster.semaphore`."""
-        return AsyncSemaphore(self._ground, checked_path(path), self._named(identifier), leases, timeout, names)
+        return AsyncSemaphore(self._context, checked_path(path), self._contender_data(identifier), leases, timeout, names)
 
     def barrier(self, path: str) -> AsyncBarrier:
         """A barrier that somebody closes and opens for all."""
-        return AsyncBarrier(self._ground, checked_path(path))
+        return AsyncBarrier(self._context, checked_path(path))
 
-    @takes_seconds
+    @accepts_timeout_s
     def double_barrier(
         self, path: str, *, parties: int, timeout: float | None = None, identifier: str | None = None
     ) -> AsyncDoubleBarrier:
         """A barrier that so many parties enter together and leave together. `timeout`: for each of both, in seconds."""
-        return AsyncDoubleBarrier(self._ground, checked_path(path), self._named(identifier), parties, timeout)
+        return AsyncDoubleBarrier(self._context, checked_path(path), self._contender_data(identifier), parties, timeout)
 
     @overload
     def queue(self, path: str) -> AsyncQueue[Any]: ...
@@ -160,11 +160,11 @@ class AsyncCluster(BaseCluster):
     def queue(self, path: str, kind: type[T]) -> AsyncQueue[T]: ...
     def queue(self, path: str, kind: Any = Any) -> AsyncQueue[Any]:
         """A queue whose entries come back when who took them dies. `kind`: the type of the values; `bytes` and `str` lie bare."""
-        return AsyncQueue(self._ground, checked_path(path), self._named(None), kind)
+        return AsyncQueue(self._context, checked_path(path), self._contender_data(None), kind)
 
     def lease(self, path: str, seconds: float, *, identifier: str | None = None) -> AsyncLease:
         """Something that is one holder's for so many seconds; arguments as for `Cluster.lease`."""
-        return AsyncLease(self._ground, checked_path(path), seconds, identifier or socket.gethostname())
+        return AsyncLease(self._context, checked_path(path), seconds, identifier or socket.gethostname())
 
     def election(self, path: str, *, identifier: str | None = None, names: str = "kazoo") -> AsyncElection:
         """An election for one office. `names`: who else may stand in it, as for `lock`."""
@@ -172,7 +172,7 @@ class AsyncCluster(BaseCluster):
 
     def counter(self, path: str, *, initial: int = 0) -> AsyncCounter:
         """A shared integer; made with `initial` at its first use."""
-        return AsyncCounter(self._ground.steps, checked_path(path), initial)
+        return AsyncCounter(self._context.driver, checked_path(path), initial)
 
     @overload
     def topic(
@@ -196,7 +196,7 @@ class AsyncCluster(BaseCluster):
     async def config(self, path: str, kind: type[T]) -> AsyncConfig[T]: ...
     async def config(self, path: str, kind: Any = dict) -> AsyncConfig[Any]:
         """Settings that follow changes, as a mapping or bound to a dataclass or msgspec.Struct. Again: the same object."""
-        return await open_async_config(self._ground, checked_path(path), kind)
+        return await open_async_config(self._context, checked_path(path), kind)
 
     @overload
     async def members(self, path: str) -> AsyncMembers[Any]: ...
@@ -204,16 +204,16 @@ class AsyncCluster(BaseCluster):
     async def members(self, path: str, kind: type[T]) -> AsyncMembers[T]: ...
     async def members(self, path: str, kind: Any = Any) -> AsyncMembers[Any]:
         """Who is there, with the data of each, to join and to watch. `kind`: the type of the data. Again: the same object."""
-        return await open_async_members(self._ground, checked_path(path), kind)
+        return await open_async_members(self._context, checked_path(path), kind)
 
     async def close(self) -> None:
         """End the session; held locks are lost to this process and free for others. Again: nothing.
 
         The server is told from a thread, so that this happens also when the task that waits here is cancelled.
         """
-        await self._loop.run_in_executor(None, self._end)
+        await self._loop.run_in_executor(None, self._close)
 
-    def _named(self, identifier: str | None) -> bytes:
+    def _contender_data(self, identifier: str | None) -> bytes:
         return contender_data(self.identifier if identifier is None else identifier)
 
     def __repr__(self) -> str:

@@ -7,12 +7,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from loggos.client.connection.session import Session
-from loggos.client.holding.ground import Ground
-from loggos.client.holding.keeper import Keeper
+from loggos.client.connection.session import ClientSession
+from loggos.client.holding.ground import RecipeContext
+from loggos.client.holding.keeper import LockWatchdog
 
 if TYPE_CHECKING:  # needs a Kafka client
-    from loggos.client.streams.topic import Brokers
+    from loggos.client.streams.topic import BrokerAccess
 
 
 class BaseCluster(ABC):
@@ -20,7 +20,7 @@ class BaseCluster(ABC):
 
     def __init__(
         self,
-        session: Session,
+        session: ClientSession,
         identifier: str,
         kafka: str = "",
         webhdfs: str = "",
@@ -30,30 +30,30 @@ class BaseCluster(ABC):
         self._kafka = kafka
         self._webhdfs = webhdfs
         self._kafka_settings = dict(kafka_settings or {})
-        self._brokers: Brokers | None = None
+        self._brokers: BrokerAccess | None = None
         self._session = session  # before any lock, so that pickle raises the session's explanatory error
         self._brokers_lock = threading.Lock()
-        self._keeper = Keeper(session)
-        self._ground = self._new_ground()
+        self._watchdog = LockWatchdog(session)
+        self._context = self._new_context()
 
     @abstractmethod
-    def _new_ground(self) -> Ground:
+    def _new_context(self) -> RecipeContext:
         """Return the context in which recipes run: threads, or an event loop."""
 
-    def _shared_brokers(self) -> Brokers:
+    def _shared_brokers(self) -> BrokerAccess:
         """Return the brokers of all topics. Raises ClientError if confluent-kafka is not installed."""
-        from loggos.client.streams.topic import Brokers
+        from loggos.client.streams.topic import BrokerAccess
 
         with self._brokers_lock:
             if self._brokers is None:
-                self._brokers = Brokers(self._kafka, self._session.kafka, self._kafka_settings)
+                self._brokers = BrokerAccess(self._kafka, self._session.kafka_address, self._kafka_settings)
                 if self._session.closed:  # nothing would stop a producer that starts after `close`
                     self._brokers.close()
             return self._brokers
 
-    def _end(self) -> None:
+    def _close(self) -> None:
         self._session.close()
-        self._ground.background.close()
-        self._keeper.close()
+        self._context.background.close()
+        self._watchdog.close()
         if self._brokers is not None:
             self._brokers.close()

@@ -20,16 +20,16 @@ from kazoo.client import KazooClient
 from loggos.base.errors import ClientError
 from loggos.base.limits import IDENTIFIER_BYTES_MAX
 from loggos.client.base_cluster import BaseCluster
-from loggos.client.connection.background import Background
-from loggos.client.connection.line import Line
+from loggos.client.connection.background import BackgroundTasks
+from loggos.client.connection.line import FailoverHandler
 from loggos.client.connection.outages import SessionLogger
-from loggos.client.connection.refusals import refuse_strange
-from loggos.client.connection.session import Session
-from loggos.client.connection.steps import InThread
+from loggos.client.connection.refusals import check_path_characters
+from loggos.client.connection.session import ClientSession
+from loggos.client.connection.steps import ThreadDriver
 from loggos.client.following.config import Config, open_config
 from loggos.client.following.members import Members, open_members
-from loggos.client.holding.contenders import OURS, OURS_READ, WITH_READERS, Naming
-from loggos.client.holding.ground import Ground
+from loggos.client.holding.contenders import EXCLUSIVE_NAMINGS, READ_NAMINGS, WRITE_NAMINGS, NodeNaming
+from loggos.client.holding.ground import RecipeContext
 from loggos.client.recipes.barrier import Barrier
 from loggos.client.recipes.counter import Counter
 from loggos.client.recipes.double_barrier import DoubleBarrier
@@ -39,7 +39,7 @@ from loggos.client.recipes.lock import Lock
 from loggos.client.recipes.queue import Queue
 from loggos.client.recipes.reentrant import ReentrantLock
 from loggos.client.recipes.semaphore import Semaphore
-from loggos.client.times import is_number, takes_seconds
+from loggos.client.times import is_number, accepts_timeout_s
 
 if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
     from loggos.client.files.filesystem import LoggosFileSystem
@@ -47,12 +47,12 @@ if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
 
 T = TypeVar("T")
 _logger = logging.getLogger("loggos.client")
-_ADDRESSES = "give host:port,host:port (IPv6 as [::1]:2181)"
+_ADDRESS_HINT = "give host:port,host:port (IPv6 as [::1]:2181)"
 # kazoo's own delay grows to a minute, longer than any session
 _RECONNECT = {"max_tries": -1, "delay": 0.05, "backoff": 2, "max_delay": 1.0, "max_jitter": 0.2}
 
 
-@takes_seconds
+@accepts_timeout_s
 def connect(
     hosts: str = "127.0.0.1:2181",
     *,
@@ -76,7 +76,7 @@ def connect(
     """
     session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options)
     session.start(connect_timeout)
-    look_at_chroot(session.client)
+    warn_if_chroot_missing(session.client)
     return Cluster(session, identifier or default_identifier(), kafka, webhdfs, kafka_settings)
 
 
@@ -86,14 +86,14 @@ def make_session(
     operation_timeout: float | None,
     auth: Sequence[tuple[str, str]],
     kazoo_options: dict[str, Any],
-) -> Session:
+) -> ClientSession:
     """A session that is not connected yet; arguments as for `connect`."""
-    hosts = addresses(hosts)
+    hosts = normalize_hosts(hosts)
     if not is_number(timeout) or timeout <= 0:
         raise ClientError(f"timeout={timeout!r} is no session timeout: give a number of seconds above 0")
     logger = SessionLogger("loggos.client.kazoo")
     logger.servers = hosts
-    kazoo_options.setdefault("handler", Line(timeout))
+    kazoo_options.setdefault("handler", FailoverHandler(timeout))
     try:
         client = KazooClient(
             hosts=hosts,
@@ -107,18 +107,18 @@ def make_session(
         options = ", ".join(name for name in kazoo_options if name != "handler")
         raise ClientError(f"connect() or kazoo's client does not take one of these options: {options}: {error}") from error
     except ValueError as error:
-        raise ClientError(f"cannot connect to {hosts!r}: {error}; {_ADDRESSES}") from error
-    return Session(client, timeout, operation_timeout or timeout, logger)
+        raise ClientError(f"cannot connect to {hosts!r}: {error}; {_ADDRESS_HINT}") from error
+    return ClientSession(client, timeout, operation_timeout or timeout, logger)
 
 
-def addresses(hosts: str | Iterable[str]) -> str:
+def normalize_hosts(hosts: str | Iterable[str]) -> str:
     """As kazoo takes them; people put blanks between them, and files a line's end behind them."""
     try:
         found = "".join((hosts if isinstance(hosts, str) else ",".join(hosts)).split())
     except TypeError:
         found = ""
     if not found or "://" in found:
-        raise ClientError(f"cannot connect to {hosts!r}: these are no addresses; {_ADDRESSES}")
+        raise ClientError(f"cannot connect to {hosts!r}: these are no addresses; {_ADDRESS_HINT}")
     return found
 
 
@@ -126,25 +126,25 @@ def default_identifier() -> str:
     return f"{socket.gethostname()}:{os.getpid()}"
 
 
-def look_at_chroot(client: KazooClient) -> None:
+def warn_if_chroot_missing(client: KazooClient) -> None:
     """Say so if there is a chroot and it does not exist: below it nothing is found, and the protocol's errors name only the path
     within. Nobody waits for this."""
 
-    def answered(found: Any) -> None:
+    def on_reply(found: Any) -> None:
         if found.successful() and found.value is None:
-            mend = f"correct the address, or connect without it and make it: cluster.kazoo.ensure_path({client.chroot!r})"
-            _logger.warning("there is no node %s, in which this connection was to work: %s", client.chroot, mend)
+            hint = f"correct the address, or connect without it and make it: cluster.kazoo.ensure_path({client.chroot!r})"
+            _logger.warning("there is no node %s, in which this connection was to work: %s", client.chroot, hint)
 
     if client.chroot:
-        client.exists_async("/").rawlink(answered)
+        client.exists_async("/").rawlink(on_reply)
 
 
 class Cluster(BaseCluster):
     """A connected session. A context manager: leaving it closes the session."""
 
-    def _new_ground(self) -> Ground:
+    def _new_context(self) -> RecipeContext:
         session = self._session
-        return Ground(session, self._keeper, InThread(session), Background(session), self._keeper.call_soon)
+        return RecipeContext(session, self._watchdog, ThreadDriver(session), BackgroundTasks(session), self._watchdog.call_soon)
 
     @property
     def kazoo(self) -> KazooClient:
@@ -161,7 +161,7 @@ class Cluster(BaseCluster):
     @property
     def is_loggos(self) -> bool:
         """Is the server Loggos (and not Apache ZooKeeper or another)? Asked once, by the four-letter word `srvr`."""
-        return "loggos" in self._session.server().lower()
+        return "loggos" in self._session.server_info().lower()
 
     @property
     def connected(self) -> bool:
@@ -177,52 +177,52 @@ class Cluster(BaseCluster):
         """The session timeout that the server granted."""
         return self._session.timeout_s
 
-    @takes_seconds
+    @accepts_timeout_s
     def lock(self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo") -> Lock:
         """An exclusive lock. `timeout`: how long `with` waits, in seconds (None or -1: for ever).
 
         `names`: whose locks on the same path it excludes: "kazoo" (its Lock, ReadLock and WriteLock), "curator"
         (InterProcessMutex, LeaderSelector), "curator-write" (InterProcessReadWriteLock), "curator-latch" (LeaderLatch).
         """
-        return Lock(self._ground, checked_path(path), self._named(identifier), timeout, naming(names))
+        return Lock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names))
 
-    @takes_seconds
+    @accepts_timeout_s
     def rlock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> ReentrantLock:
         """An exclusive lock that the thread which holds it may enter again; arguments as for `lock`."""
-        return ReentrantLock(self._ground, checked_path(path), self._named(identifier), timeout, naming(names))
+        return ReentrantLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names))
 
-    @takes_seconds
+    @accepts_timeout_s
     def read_lock(self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo") -> Lock:
         """A lock that many readers hold at once, while no `write_lock` and no `lock` on the same path is held.
 
         `names`: beside whose locks: "kazoo" or "curator-write" (InterProcessReadWriteLock).
         """
-        return Lock(self._ground, checked_path(path), self._named(identifier), timeout, naming(names, OURS_READ))
+        return Lock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, READ_NAMINGS))
 
-    @takes_seconds
+    @accepts_timeout_s
     def write_lock(self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo") -> Lock:
         """The exclusive lock that goes with `read_lock`."""
-        return Lock(self._ground, checked_path(path), self._named(identifier), timeout, naming(names, WITH_READERS))
+        return Lock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, WRITE_NAMINGS))
 
-    @takes_seconds
+    @accepts_timeout_s
     def semaphore(
         self, path: str, *, leases: int, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> Semaphore:
         """Up to `leases` holders at once. `names`: whose semaphores count too: "kazoo" or "curator" (InterProcessSemaphoreV2)."""
-        return Semaphore(self._ground, checked_path(path), self._named(identifier), leases, timeout, names)
+        return Semaphore(self._context, checked_path(path), self._contender_data(identifier), leases, timeout, names)
 
     def barrier(self, path: str) -> Barrier:
         """A barrier that somebody closes and opens for all."""
-        return Barrier(self._ground, checked_path(path))
+        return Barrier(self._context, checked_path(path))
 
-    @takes_seconds
+    @accepts_timeout_s
     def double_barrier(
         self, path: str, *, parties: int, timeout: float | None = None, identifier: str | None = None
     ) -> DoubleBarrier:
         """A barrier that so many parties enter together and leave together. `timeout`: for each of both, in seconds."""
-        return DoubleBarrier(self._ground, checked_path(path), self._named(identifier), parties, timeout)
+        return DoubleBarrier(self._context, checked_path(path), self._contender_data(identifier), parties, timeout)
 
     @overload
     def queue(self, path: str) -> Queue[Any]: ...
@@ -230,21 +230,21 @@ class Cluster(BaseCluster):
     def queue(self, path: str, kind: type[T]) -> Queue[T]: ...
     def queue(self, path: str, kind: Any = Any) -> Queue[Any]:
         """A queue whose entries come back when who took them dies. `kind`: the type of the values; `bytes` and `str` lie bare."""
-        return Queue(self._ground, checked_path(path), self._named(None), kind)
+        return Queue(self._context, checked_path(path), self._contender_data(None), kind)
 
     def lease(self, path: str, seconds: float, *, identifier: str | None = None) -> Lease:
         """Something that is one holder's for so many seconds, whatever becomes of it. `identifier`: the holder (default: this
         machine's name, so that each of its processes renews it).
         """
-        return Lease(self._ground, checked_path(path), seconds, identifier or socket.gethostname())
+        return Lease(self._context, checked_path(path), seconds, identifier or socket.gethostname())
 
     def election(self, path: str, *, identifier: str | None = None, names: str = "kazoo") -> Election:
         """An election for one office. `names`: who else may stand in it, as for `lock`."""
-        return Election(Lock(self._ground, checked_path(path), self._named(identifier), None, naming(names)))
+        return Election(Lock(self._context, checked_path(path), self._contender_data(identifier), None, resolve_naming(names)))
 
     def counter(self, path: str, *, initial: int = 0) -> Counter:
         """A shared integer; made with `initial` at its first use."""
-        return Counter(self._ground.steps, checked_path(path), initial)
+        return Counter(self._context.driver, checked_path(path), initial)
 
     @overload
     def topic(self, name: str, *, partitioner: str | None = None, settings: Mapping[str, Any] | None = None) -> Topic[Any]: ...
@@ -271,7 +271,7 @@ class Cluster(BaseCluster):
     def config(self, path: str, kind: type[T]) -> Config[T]: ...
     def config(self, path: str, kind: Any = dict) -> Config[Any]:
         """Settings that follow changes, as a mapping or bound to a dataclass or msgspec.Struct. Again: the same object."""
-        return open_config(self._ground, checked_path(path), kind)
+        return open_config(self._context, checked_path(path), kind)
 
     @overload
     def members(self, path: str) -> Members[Any]: ...
@@ -279,11 +279,11 @@ class Cluster(BaseCluster):
     def members(self, path: str, kind: type[T]) -> Members[T]: ...
     def members(self, path: str, kind: Any = Any) -> Members[Any]:
         """Who is there, with the data of each, to join and to watch. `kind`: the type of the data. Again: the same object."""
-        return open_members(self._ground, checked_path(path), kind)
+        return open_members(self._context, checked_path(path), kind)
 
     def close(self) -> None:
         """End the session; held locks are lost to this process and free for others. Again: nothing."""
-        self._end()
+        self._close()
 
     def __repr__(self) -> str:
         return f"<Cluster at {self._session}>"
@@ -294,7 +294,7 @@ class Cluster(BaseCluster):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
-    def _named(self, identifier: str | None) -> bytes:
+    def _contender_data(self, identifier: str | None) -> bytes:
         return contender_data(self.identifier if identifier is None else identifier)
 
 
@@ -306,7 +306,7 @@ def contender_data(identifier: str) -> bytes:
     return data
 
 
-def naming(names: str, known: Mapping[str, Naming] = OURS) -> Naming:
+def resolve_naming(names: str, known: Mapping[str, NodeNaming] = EXCLUSIVE_NAMINGS) -> NodeNaming:
     """The naming that `names=` stands for."""
     if names not in known:
         raise ClientError(f"names={names!r} is not known here: give one of {', '.join(map(repr, known))}")
@@ -318,5 +318,5 @@ def checked_path(path: str) -> str:
     first, *parts = path.split("/") if isinstance(path, str) else ["no text"]
     if first or not parts or any(part in ("", ".", "..") for part in parts):
         raise ClientError(f"{path!r} is no path for this: give an absolute one, such as /locks/report")
-    refuse_strange(path)
+    check_path_characters(path)
     return path

@@ -21,10 +21,10 @@ from types import TracebackType
 from typing import Any
 
 from loggos.client.cluster import Cluster, connect
-from loggos.client.connection.callers import Caller, is_anybodys, thread_or_job
+from loggos.client.connection.callers import Caller, is_unowned, current_caller
 from loggos.client.errors import LockError, LockTimeout, NotHeld, Unreachable
 from loggos.client.holding.held import Held
-from loggos.client.times import acquiring, takes_seconds
+from loggos.client.times import parse_acquire_timeout, accepts_timeout_s
 
 
 class DistributedLock:
@@ -33,32 +33,32 @@ class DistributedLock:
     `timeout`: of the session; if this process dies the lock is free after it. Other options are those of `connect`.
     """
 
-    @takes_seconds
+    @accepts_timeout_s
     def __init__(
         self, hosts: str = "localhost:2181", path: str = "/locks/default", *, timeout: float = 10.0, **options: Any
     ) -> None:
         self.hosts, self.path, self.timeout_s = hosts, path, timeout
         self._options = options
-        self._begin()
-        _ALL.add(self)
+        self._reset()
+        _INSTANCES.add(self)
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         """Neither connected nor held."""
         self._connecting: list[threading.Lock] = []  # see `_one_by_one`
         self._cluster: Cluster | None = None
         self._holds: dict[Caller, Held] = {}  # by who acquired it
 
-    @takes_seconds
+    @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> bool:
         """Wait for the lock: True when held; False when `timeout` seconds passed, or at once with `blocking=False`.
 
         ConnectError when no server answers. `acquire(5)` waits for 5 seconds, too.
         """
-        return self._acquire(acquiring(blocking, timeout))
+        return self._acquire(parse_acquire_timeout(blocking, timeout))
 
     def release(self) -> None:
         """Release. NotHeld when this thread does not hold it; LockLost when it had been lost meanwhile."""
-        self._take_out().release()
+        self._pop_hold().release()
 
     def locked(self) -> bool:
         """Does anybody hold the lock, here or elsewhere? A look at what others may change at once."""
@@ -80,9 +80,9 @@ class DistributedLock:
 
     def close(self) -> None:
         """End the connection; if the lock was held it is free for others at once. The next `acquire` connects again."""
-        with self._one_by_one():
+        with self._connect_lock():
             cluster, self._cluster = self._cluster, None
-            for job in self._jobs():
+            for job in self._pool_jobs():
                 del self._holds[job]  # it was perhaps given up: nobody would ever release it
         if cluster is not None:
             cluster.close()
@@ -100,7 +100,7 @@ class DistributedLock:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         try:
-            held = self._take_out()
+            held = self._pop_hold()
         except NotHeld:
             if error is None:  # an error of the block says more than this one; a forked child leaves it by sys.exit()
                 raise
@@ -108,10 +108,10 @@ class DistributedLock:
             held.__exit__(kind, error, trace)
 
     def _acquire(self, seconds: float | None) -> bool:
-        caller = thread_or_job()
+        caller = current_caller()
         if seconds == 0 and self._holds.get(caller):
             return False
-        self._refuse_second(caller, "this thread")
+        self._check_not_held(caller, "this thread")
         try:
             held = self._connected(seconds).lock(self.path).acquire(timeout=seconds)
         except Unreachable:
@@ -120,42 +120,42 @@ class DistributedLock:
             return False
         if not isinstance(caller, threading.Thread):
             try:
-                for job in self._jobs():
-                    self._refuse_second(job, "another job of this pool of threads")
+                for job in self._pool_jobs():
+                    self._check_not_held(job, "another job of this pool of threads")
             except LockError:
                 held.release()
                 raise
         self._holds[caller] = held
         return True
 
-    def _jobs(self) -> list[Caller]:
+    def _pool_jobs(self) -> list[Caller]:
         return [caller for caller in tuple(self._holds) if not isinstance(caller, threading.Thread)]
 
-    def _refuse_second(self, caller: Caller, whose: str) -> None:
+    def _check_not_held(self, caller: Caller, holder: str) -> None:
         held = self._holds.get(caller)
         if held is None:
             return
         if held:
-            raise LockError(f"{whose} holds the lock at {self.path} already: release it first, it is not re-entrant")
-        raise LockError(f"{whose} held the lock at {self.path} and lost it: call release(), which says so, then acquire again")
+            raise LockError(f"{holder} holds the lock at {self.path} already: release it first, it is not re-entrant")
+        raise LockError(f"{holder} held the lock at {self.path} and lost it: call release(), which says so, then acquire again")
 
-    def _take_out(self) -> Held:
+    def _pop_hold(self) -> Held:
         return self._holds.pop(self._owner())
 
     def _owner(self) -> Caller:
         """In whose name this thread may speak. NotHeld: in nobody's."""
-        caller = thread_or_job()
+        caller = current_caller()
         if caller in self._holds:
             return caller
-        for owner in (*self._jobs(), *tuple(self._holds)):
-            if is_anybodys(owner):
+        for owner in (*self._pool_jobs(), *tuple(self._holds)):
+            if is_unowned(owner):
                 return owner
         raise NotHeld(
             f"this thread does not hold the lock at {self.path}: acquire it first; only the thread that did may release it, "
             "and a forked process holds nothing of its parent's"
         )
 
-    def _one_by_one(self) -> threading.Lock:
+    def _connect_lock(self) -> threading.Lock:
         """For connecting. Made when it is needed: gevent replaces the locks of threads after a preloaded application was loaded,
         and an old one would stop all its tasks.
         """
@@ -164,7 +164,7 @@ class DistributedLock:
         return self._connecting[0]
 
     def _connected(self, timeout: float | None) -> Cluster:
-        with self._one_by_one():
+        with self._connect_lock():
             if self._cluster is None:
                 options = dict(self._options)
                 if timeout is not None:
@@ -173,13 +173,13 @@ class DistributedLock:
             return self._cluster
 
 
-_ALL: weakref.WeakSet[DistributedLock] = weakref.WeakSet()
+_INSTANCES: weakref.WeakSet[DistributedLock] = weakref.WeakSet()
 
 
-def _begin_all() -> None:
-    for lock in tuple(_ALL):
-        lock._begin()
+def _reset_all() -> None:
+    for lock in tuple(_INSTANCES):
+        lock._reset()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_begin_all)
+    os.register_at_fork(after_in_child=_reset_all)

@@ -73,10 +73,10 @@ class LockRefused(LockError, Refused):
     """The server refused a place in the queue."""
 
 
-def refused(ours: type[R], kind: type[KazooException], message: str) -> R:
+def combined_error(own_class: type[R], kind: type[KazooException], message: str) -> R:
     """An error of ours that is also one of the protocol's."""
-    rebuild = (refused, (ours, kind, message))  # for pickle, which finds classes by their names
-    both = type(ours.__name__, (ours, kind), {"__module__": __name__, "__reduce__": lambda _: rebuild})
+    rebuild = (combined_error, (own_class, kind, message))  # for pickle, which finds classes by their names
+    both = type(own_class.__name__, (own_class, kind), {"__module__": __name__, "__reduce__": lambda _: rebuild})
     error: R = both(message)
     return error
 

@@ -26,7 +26,7 @@ def now_s() -> float:
     return time.clock_gettime(_CLOCK)
 
 
-class Bound(Protocol[P, R_co]):
+class BoundTimeoutMethod(Protocol[P, R_co]):
     """What type checkers know of a method that takes both names."""
 
     @overload
@@ -35,17 +35,17 @@ class Bound(Protocol[P, R_co]):
     def __call__(self, *args: Any, timeout_s: float | None, **kwargs: Any) -> R_co: ...
 
 
-class Method(Protocol[S_contra, P, R_co]):
+class TimeoutMethod(Protocol[S_contra, P, R_co]):
     """The same in its class."""
 
-    def __get__(self, instance: S_contra, owner: Any = None) -> Bound[P, R_co]: ...
+    def __get__(self, instance: S_contra, owner: Any = None) -> BoundTimeoutMethod[P, R_co]: ...
 
 
 @overload
-def takes_seconds(function: Callable[Concatenate[S_contra, P], R]) -> Method[S_contra, P, R]: ...
+def accepts_timeout_s(function: Callable[Concatenate[S_contra, P], R]) -> TimeoutMethod[S_contra, P, R]: ...
 @overload
-def takes_seconds(function: Callable[P, R]) -> Callable[P, R]: ...
-def takes_seconds(function: Callable[..., R]) -> Any:
+def accepts_timeout_s(function: Callable[P, R]) -> Callable[P, R]: ...
+def accepts_timeout_s(function: Callable[..., R]) -> Any:
     """Take `timeout_s=` for `timeout=`, and so on: both have been documented, and every program may go on with its own."""
 
     @functools.wraps(function)
@@ -64,7 +64,7 @@ def is_number(value: object) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and value == value
 
 
-def patience(timeout: float | None) -> float | None:
+def parse_timeout(timeout: float | None) -> float | None:
     """How many seconds to wait, None for ever."""
     if timeout is None:
         return None
@@ -73,7 +73,7 @@ def patience(timeout: float | None) -> float | None:
     return None if timeout == -1 or timeout > threading.TIMEOUT_MAX else max(float(timeout), 0.0)
 
 
-def acquiring(blocking: bool | float | None, timeout: float | None, usual: float | None = None) -> float | None:
+def parse_acquire_timeout(blocking: bool | float | None, timeout: float | None, default: float | None = None) -> float | None:
     """How many seconds `acquire(blocking, timeout)` is to wait, None for ever: as `threading.Lock` means it, but that a number in
     the first place is a timeout. `usual`: where neither says anything.
     """
@@ -85,4 +85,4 @@ def acquiring(blocking: bool | float | None, timeout: float | None, usual: float
         if timeout is not None:
             raise ClientError(f"acquire({blocking!r}, timeout={timeout!r}) has two timeouts: give one of them")
         timeout = blocking
-    return usual if timeout is None else patience(timeout)
+    return default if timeout is None else parse_timeout(timeout)

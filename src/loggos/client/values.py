@@ -12,20 +12,20 @@ from loggos.base.limits import VALUE_BYTES_MAX
 T = TypeVar("T")
 
 
-class Values(Generic[T]):
+class ValueCodec(Generic[T]):
     def __init__(self, kind: Any) -> None:
         self.kind = kind
 
     def encode(self, value: T) -> bytes:
         """ClientError: JSON has no such value, or no node has room for it."""
-        data = self.bare(value)
+        data = self.encode_unbounded(value)
         if len(data) > VALUE_BYTES_MAX:
             raise ClientError(
                 f"a value of {len(data):,} bytes is too large, a node holds {VALUE_BYTES_MAX:,}: keep it elsewhere, here its name"
             )
         return data
 
-    def bare(self, value: T) -> bytes:
+    def encode_unbounded(self, value: T) -> bytes:
         """The same, however long."""
         if self.kind is str and isinstance(value, str):
             return value.encode()

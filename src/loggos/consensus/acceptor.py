@@ -30,7 +30,7 @@ class Acceptor(Core):
             self.nack(sender, message.ballot)
             return
         if message.ballot > self.promised:
-            self.abandon()
+            self.abandon_ballot()
             self.promise(message.ballot)
             self.lose_leader()
             self.wait_for_candidate(sender)
@@ -40,16 +40,16 @@ class Acceptor(Core):
             return
         self.save_promise()
         self.send_promise(sender, message.ballot, message.first)
-        self.told_promise = self.waiting_promise = message.ballot
+        self.sent_promise = self.waiting_promise = message.ballot
 
     def wait_for_candidate(self, candidate: NodeId) -> None:
         """It has this node's promise, or asks again while the disk is at it. This node stays out of its way for a while."""
-        self.give_time(candidate)
-        self.election_due_ms = self.now + self.patience_ms
+        self.favor_candidate(candidate)
+        self.election_due_ms = self.now + self.election_timeout_ms
 
-    def give_time(self, candidate: NodeId) -> None:
+    def favor_candidate(self, candidate: NodeId) -> None:
         """It has spent a ballot above all others that this node knows: nobody else is granted a pre-vote for a while."""
-        self.awaited, self.granted_until_ms = candidate, self.now + self.grace_ms()
+        self.favored_candidate, self.granted_until_ms = candidate, self.now + self.grace_ms()
 
     def may_promise(self, ballot: Ballot) -> bool:
         return ballot >= self.promised
@@ -101,7 +101,7 @@ class Acceptor(Core):
         for entry in entries:
             if entry.slot > window_end:
                 break
-            if entry.slot > log.chosen and self.is_news(log.get(entry.slot), entry):
+            if entry.slot > log.chosen and self.is_new_entry(log.get(entry.slot), entry):
                 if not self.may_store():
                     break
                 self.store(entry)
@@ -111,7 +111,7 @@ class Acceptor(Core):
             self.save_promise()
             self.send_after(sender, Accepted(ballot, entries[0].slot, Slot(last), log.chosen))
 
-    def is_news(self, held: Entry | None, entry: Entry) -> bool:
+    def is_new_entry(self, held: Entry | None, entry: Entry) -> bool:
         """False for a repeat of what was accepted at this very ballot."""
         return held is None or held.ballot < entry.ballot
 
@@ -125,17 +125,17 @@ class Acceptor(Core):
         """A leader of a ballot not below the promise was heard."""
         assert ballot >= self.promised, (ballot, self.promised)
         if ballot != self.leader_ballot or leader != self.leader:
-            self.abandon()
+            self.abandon_ballot()
             self.lose_leader()
             self.leader, self.leader_ballot = leader, ballot
             self.role = Role.FOLLOWER if self.may_vote() else Role.LEARNER
-            self.patience_ms = self.bounds.election_timeout_ms + self.random(self.bounds.election_jitter_ms)
+            self.election_timeout_ms = self.bounds.election_timeout_ms + self.random(self.bounds.election_jitter_ms)
             self.granted_until_ms = self.now  # the candidate has won, or is of no account any more
-            self.new_leader_heard()
+            self.reset_for_new_leader()
         # In memory only: no later message claims it before `save_promise` has it persisted.
         self.promised = ballot
         self.leader_heard_ms = self.now
-        self.election_due_ms = self.now + self.patience_ms
+        self.election_due_ms = self.now + self.election_timeout_ms
 
     # --- hooks ---------------------------------------------------------------------------------------------------------------
 
@@ -144,7 +144,7 @@ class Acceptor(Core):
         raise NotImplementedError
 
     @abstractmethod
-    def new_leader_heard(self) -> None:
+    def reset_for_new_leader(self) -> None:
         raise NotImplementedError
 
 

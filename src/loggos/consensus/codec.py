@@ -23,7 +23,7 @@ from loggos.consensus.types import (
     Fetch,
     Heartbeat,
     HeartbeatReply,
-    Kind,
+    EntryKind,
     Learn,
     Membership,
     Message,
@@ -32,19 +32,19 @@ from loggos.consensus.types import (
     PreVote,
     PreVoteReply,
     Promise,
-    ReadAsk,
-    ReadGrant,
+    ReadIndex,
+    ReadIndexReply,
     Rejoin,
     Resign,
     SnapshotOffer,
     Voter,
 )
 
-Parts = list[bytes]
+Buffers = list[bytes]
 
 ENTRY_HEADER: Final = struct.Struct(">qqqBI")
 _COUNT: Final = struct.Struct(">I")
-_KINDS: Final = {int(kind): kind for kind in Kind}
+_KINDS: Final = {int(kind): kind for kind in EntryKind}
 _REJOIN: Final = struct.Struct(">BQ")
 _MEMBERSHIP: Final = struct.Struct(">BBB")
 _VOTER: Final = struct.Struct(">BQq")
@@ -64,15 +64,15 @@ _LAYOUT: Final[dict[int, tuple[Any, struct.Struct, int | None, bool]]] = {
     9: (HeartbeatReply, struct.Struct(">qqqq?"), None, False),
     10: (Fetch, struct.Struct(">q"), None, False),
     11: (Learn, struct.Struct(">q"), 0, True),
-    12: (ReadAsk, struct.Struct(">q"), None, False),
-    13: (ReadGrant, struct.Struct(">qq"), None, False),
+    12: (ReadIndex, struct.Struct(">q"), None, False),
+    13: (ReadIndexReply, struct.Struct(">qq"), None, False),
     14: (SnapshotOffer, struct.Struct(">qq"), None, False),
     15: (Resign, struct.Struct(">q"), None, False),
 }
 _WIRE_KIND: Final[dict[type, int]] = {layout[0]: kind for kind, layout in _LAYOUT.items()}
 # where the boolean of a PreVoteReply, a Heartbeat and its reply stands: only 0 and 1 are one
 _BOOLEAN_AT: Final = {2: 9, 8: 25, 9: 33}
-_READ_GRANT: Final = 13  # the one message with a field that may be negative: slot -1
+_READ_INDEX_REPLY: Final = 13  # the one message with a field that may be negative: slot -1
 
 
 # --- entries -------------------------------------------------------------------------------------------------------------
@@ -92,7 +92,7 @@ def decode_entry(view: memoryview, offset: int) -> tuple[Entry, int]:
     end = body + size
     if end > len(view):
         raise PeerError(f"an entry claims {size} bytes and {len(view) - body} are there")
-    if slot <= 0 or origin <= 0 or ballot < origin or kind not in _KINDS or (size and kind == Kind.NOOP):
+    if slot <= 0 or origin <= 0 or ballot < origin or kind not in _KINDS or (size and kind == EntryKind.NOOP):
         raise PeerError("an entry with impossible fields")
     return Entry(Slot(slot), Ballot(ballot), Ballot(origin), _KINDS[kind], bytes(view[body:end])), end
 
@@ -119,7 +119,7 @@ def _decode_entries(view: memoryview, offset: int, consecutive: bool) -> tuple[E
 # --- messages ------------------------------------------------------------------------------------------------------------
 
 
-def encode_parts(message: Message) -> Parts:
+def encode_parts(message: Message) -> Buffers:
     """The message as buffers to be written one after another; payloads are not copied."""
     kind = _WIRE_KIND[type(message)]
     _, layout, position, _ = _LAYOUT[kind]
@@ -151,7 +151,7 @@ def decode_message(buffer: bytes | bytearray | memoryview) -> Message:
     if end > len(view) or (position is None and end != len(view)):
         raise PeerError(f"a {make.__name__} of {len(view)} bytes")
     values = fields.unpack_from(view, 1)
-    if view[0] != _READ_GRANT and min(values) < 0:
+    if view[0] != _READ_INDEX_REPLY and min(values) < 0:
         raise PeerError(f"a {make.__name__} with a negative field")
     if view[0] in _BOOLEAN_AT and view[_BOOLEAN_AT[view[0]]] > 1:
         raise PeerError(f"a {make.__name__} that says neither yes nor no")
@@ -167,19 +167,19 @@ def decode_message(buffer: bytes | bytearray | memoryview) -> Message:
     return message
 
 
-def _promise_is_whole(message: Promise) -> bool:
+def _promise_is_consistent(message: Promise) -> bool:
     if message.upto and message.upto < message.first:
         return False
     return all(entry.slot >= message.first and (not message.upto or entry.slot <= message.upto) for entry in message.entries)
 
 
 _CHECKS: Final[dict[type, Callable[[Any], bool]]] = {
-    Promise: _promise_is_whole,
+    Promise: _promise_is_consistent,
     Accept: lambda message: all(entry.ballot == message.ballot for entry in message.entries),
     Accepted: lambda message: 0 < message.first <= message.last,
     Learn: lambda message: not message.entries or message.entries[-1].slot <= message.chosen,
     Fetch: lambda message: message.first > 0,
-    ReadGrant: lambda message: message.slot >= -1,
+    ReadIndexReply: lambda message: message.slot >= -1,
 }
 
 

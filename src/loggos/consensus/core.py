@@ -20,15 +20,15 @@ from typing import NamedTuple
 from loggos.base import limits
 from loggos.base.ids import NO_BALLOT, NO_NODE, Ballot, Incarnation, NodeId, Slot, ballot_round, make_ballot
 from loggos.consensus.log import SlotLog
-from loggos.consensus.types import Entry, HardState, HeartbeatReply, Membership, Message, Outgoing, Restored, Role, Voter
+from loggos.consensus.types import Entry, HardState, HeartbeatReply, Membership, Message, Outgoing, RestoredState, Role, Voter
 
 Random = Callable[[int], int]  # below(n): a uniform integer in [0, n)
 
 
-Standing = tuple[Role, NodeId, bool, Ballot, bool]  # role, leader, settled, promised, heard
+StatusKey = tuple[Role, NodeId, bool, Ballot, bool]  # role, leader, settled, promised, heard
 
 
-class Bounds(NamedTuple):
+class EngineLimits(NamedTuple):
     """The engine's bounds; the defaults are those of base/limits.py, tests pass smaller ones."""
 
     heartbeat_ms: int = limits.HEARTBEAT_MS
@@ -41,7 +41,7 @@ class Bounds(NamedTuple):
     retransmit_ms: int = limits.RETRANSMIT_MS
     retransmit_backoff_ms: int = limits.RETRANSMIT_BACKOFF_MS_MAX
     retransmit_bytes: int = limits.RETRANSMIT_BYTES_MAX
-    unheard_grace_ms: int = limits.UNHEARD_GRACE_MS
+    unreachable_grace_ms: int = limits.UNREACHABLE_GRACE_MS
     barrier_timeout_ms: int = limits.BARRIER_TIMEOUT_MS
     snapshot_wait_ms: int = limits.SNAPSHOT_WAIT_MS
     in_flight_slots: int = limits.IN_FLIGHT_SLOTS_MAX
@@ -49,17 +49,17 @@ class Bounds(NamedTuple):
     entries_bytes: int = limits.MESSAGE_ENTRIES_BYTES_MAX
     learn_bytes: int = limits.LEARN_BYTES_MAX
     fetch_backoff_ms: int = limits.FETCH_BACKOFF_MS_MAX
-    fetch_patience_ms: int = limits.FETCH_PATIENCE_MS_MAX
+    fetch_timeout_ms: int = limits.FETCH_TIMEOUT_MS_MAX
     read_rounds: int = limits.READ_ROUNDS_MAX
     read_waiting: int = limits.READ_WAITING_MAX
 
 
-class Persist(NamedTuple):
+class PendingWrite(NamedTuple):
     """What a Ready's durability will mean for this node itself (rule 2: known by the Ready's number, never by a slot)."""
 
     number: int
     promise: Ballot  # this node's own promise as a candidate; NO_BALLOT: none
-    told_promise: Ballot  # the promise that a candidate is told of then; NO_BALLOT: none
+    sent_promise: Ballot  # the promise that a candidate is told of then; NO_BALLOT: none
     ballot: Ballot  # of the votes: its own as a leader, or its leader's
     votes: tuple[Slot, Slot] | None  # as a leader: the first and the last slot proposed since the Ready before; None: none was
     held: Slot  # as a follower: all slots after the chosen prefix up to this one are held at `ballot`
@@ -67,11 +67,11 @@ class Persist(NamedTuple):
     since_ms: int  # when the disk was given it
 
 
-def attending(message: Message) -> Message:
-    return message._replace(attended=True) if isinstance(message, HeartbeatReply) else message
+def with_waiters(message: Message) -> Message:
+    return message._replace(has_waiters=True) if isinstance(message, HeartbeatReply) else message
 
 
-class Mark(NamedTuple):
+class AppliedState(NamedTuple):
     """What consensus knew once `slot` was delivered; part of a snapshot at `slot`."""
 
     slot: Slot
@@ -82,7 +82,7 @@ class Mark(NamedTuple):
 class Core:
     """State, outbox, membership."""
 
-    def __init__(self, node: NodeId, restored: Restored, *, now_ms: int, random: Random, bounds: Bounds = Bounds()) -> None:
+    def __init__(self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()) -> None:
         self.node = node
         self.incarnation = restored.incarnation
         self.bounds = bounds
@@ -104,39 +104,39 @@ class Core:
         self.applied_slot = restored.snapshot_slot
         self.origin_applied = restored.origin_applied
         self.config_slot = restored.snapshot_slot  # of the newest change of the membership
-        self.marks: deque[Mark] = deque()
-        self.applied_mark = Mark(restored.snapshot_slot, restored.membership, restored.origin_applied)
+        self.applied_states: deque[AppliedState] = deque()
+        self.last_applied_state = AppliedState(restored.snapshot_slot, restored.membership, restored.origin_applied)
 
         self.role = Role.FOLLOWER if self.may_vote() else Role.LEARNER
         self.leader = NO_NODE
         self.leader_ballot = NO_BALLOT  # of `leader`; means nothing while that is nobody
         self.leader_heard_ms = now_ms
-        self.heard = True  # False: the leader keeps saying that it does not hear this node
-        self.unheard_since_ms: int | None = None  # when it said so first
+        self.is_reachable = True  # False: the leader keeps saying that it does not hear this node
+        self.unreachable_since_ms: int | None = None  # when it said so first
         self.election_due_ms = now_ms + random(bounds.pre_vote_retry_ms)  # at once: pre-vote protects a leader there may be
-        self.patience_ms = bounds.election_timeout_ms + random(bounds.election_jitter_ms)
-        self.awaited = NO_NODE  # the candidate that is given time
+        self.election_timeout_ms = bounds.election_timeout_ms + random(bounds.election_jitter_ms)
+        self.favored_candidate = NO_NODE  # the candidate that is given time
         self.granted_until_ms = now_ms  # nobody else is granted a pre-vote until then
 
         self.number = 0
-        self.persists: deque[Persist] = deque()
+        self.persists: deque[PendingWrite] = deque()
         self.disk_ms = 0  # how long this node's disk took lately: the longest, fading
         self.messages: list[Outgoing] = []
         self.messages_after: list[Outgoing] = []
         self.unsaved: list[Entry] = []
         self.must_save = False  # the promise must be persisted with the next Ready
         self.must_sync = False
-        self.attended = True  # somebody at this node waits for what is chosen
-        self.is_pressed = False  # as much waits for the disk as may
-        self.is_held = False  # the state machine takes no entries
+        self.has_waiters = True  # somebody at this node waits for what is chosen
+        self.has_backpressure = False  # as much waits for the disk as may
+        self.is_apply_paused = False  # the state machine takes no entries
         self.prefers_others = False
         self.own_promise = NO_BALLOT
-        self.told_promise = NO_BALLOT  # to a candidate, with what is sent after this Ready
+        self.sent_promise = NO_BALLOT  # to a candidate, with what is sent after this Ready
         self.waiting_promise = NO_BALLOT  # the same, while it waits for the disk
         self.own_votes: tuple[Slot, Slot] | None = None  # the first and the last slot proposed here since the last Ready
         self.snapshots_wanted: list[NodeId] = []
         self.reads_done: list[tuple[int, Slot]] = []
-        self.status_told: Standing | None = None
+        self.reported_status: StatusKey | None = None
         self._index_members()
 
     # --- membership ----------------------------------------------------------------------------------------------------------
@@ -145,13 +145,13 @@ class Core:
         voters = sorted(self.membership.voters)
         self.voter_bit = {node: 1 << position for position, node in enumerate(voters)}
         self.quorum = self.membership.quorum
-        self.peers_to_ask = [node for node in voters if node != self.node]
+        self.other_voters = [node for node in voters if node != self.node]
         self.followers = [node for node in sorted({*voters, *self.membership.learners}) if node != self.node]
 
     def is_member(self, node: NodeId) -> bool:
         return node in self.voter_bit or node in self.membership.learners
 
-    def counts(self, sender: NodeId, incarnation: Incarnation) -> bool:
+    def is_current_voter(self, sender: NodeId, incarnation: Incarnation) -> bool:
         """Is this a voter in its current life? Only then is anything it says a vote or testimony (rule 6)."""
         member = self.membership.voters.get(sender)
         return member is not None and member.incarnation == incarnation
@@ -162,7 +162,7 @@ class Core:
 
     def may_vote(self) -> bool:
         """Does this node know itself as a voter in its current life? If not it follows and keeps silent in elections."""
-        return self.counts(self.node, self.incarnation)
+        return self.is_current_voter(self.node, self.incarnation)
 
     def own_vouches_from(self) -> Slot:
         """The first slot of which this life of the node can say that nothing was accepted here (rule 6)."""
@@ -182,7 +182,7 @@ class Core:
         self._index_members()
         self.voter_changed(node)
         if node == self.node:
-            self.own_standing_changed()
+            self.own_vote_changed()
 
     # --- outbox --------------------------------------------------------------------------------------------------------------
 
@@ -197,24 +197,24 @@ class Core:
         for node in to:
             self.messages.append(Outgoing(node, message))
 
-    def pressure(self, on: bool) -> None:
+    def set_backpressure(self, on: bool) -> None:
         """The driver says: as much waits for the disk as memory may hold; or no longer."""
-        self.is_pressed = on
+        self.has_backpressure = on
 
     def prefer_others(self, on: bool) -> None:
         """The driver says: this node should not lead if another can; or no longer."""
         self.prefers_others = on
 
-    def attend(self, on: bool) -> None:
+    def set_has_waiters(self, on: bool) -> None:
         """The driver says: somebody at this node waits for what is chosen; or nobody does. What this node is about to answer a
         heartbeat leaves behind what the driver sends of itself, so it must not say otherwise."""
-        if on and not self.attended:
-            self.messages = [Outgoing(to, attending(message)) for to, message in self.messages]
-        self.attended = on
+        if on and not self.has_waiters:
+            self.messages = [Outgoing(to, with_waiters(message)) for to, message in self.messages]
+        self.has_waiters = on
 
     def may_store(self) -> bool:
         """May this node take entries that it does not hold? What it does not take is sent again, or fetched, later."""
-        return not self.is_pressed
+        return not self.has_backpressure
 
     def store(self, entry: Entry) -> None:
         """Into the log, and to the disk with the next Ready."""
@@ -229,14 +229,14 @@ class Core:
 
     # --- the disk's pace -----------------------------------------------------------------------------------------------------
 
-    def disks_ms(self) -> int:
+    def disk_allowance_ms(self) -> int:
         """What a candidate waits for disks: for its own, then for those of others, and for what is on its way there already. They
         will be about as slow as this node's."""
         return min(2 * self.disk_ms, self.bounds.candidate_disk_ms)
 
     def grace_ms(self) -> int:
         """What a candidate is given to get on."""
-        return self.bounds.candidate_grace_ms + self.disks_ms()
+        return self.bounds.candidate_grace_ms + self.disk_allowance_ms()
 
     # --- ballots -------------------------------------------------------------------------------------------------------------
 
@@ -256,12 +256,12 @@ class Core:
         raise NotImplementedError
 
     @abstractmethod
-    def own_standing_changed(self) -> None:
+    def own_vote_changed(self) -> None:
         """This node gained or lost its vote."""
         raise NotImplementedError
 
     @abstractmethod
-    def abandon(self) -> None:
+    def abandon_ballot(self) -> None:
         """Stop leading or standing for election, if this node does; follow nobody until heard from."""
         raise NotImplementedError
 

@@ -18,10 +18,10 @@ from loggos.consensus.acceptor import check_owner
 from loggos.consensus.learner import Learner
 from loggos.consensus.types import Entry, Nack, Prepare, PreVote, PreVoteReply, Promise, Resign, Role
 
-WHOLE = Slot(1 << 62)  # a testimony without an upper bound
+ALL_SLOTS = Slot(1 << 62)  # a testimony without an upper bound
 
 
-class Testimony:
+class VoterPromise:
     """One voter's promise, as far as its parts have arrived."""
 
     __slots__ = ("covered", "incarnation", "vouches_from")
@@ -32,8 +32,8 @@ class Testimony:
         self.vouches_from = vouches_from
 
     @property
-    def is_whole(self) -> bool:
-        return self.covered == WHOLE
+    def is_complete(self) -> bool:
+        return self.covered == ALL_SLOTS
 
 
 class Campaign:
@@ -47,7 +47,7 @@ class Campaign:
         self.heard_ms: dict[NodeId, int] = {}  # when each voter last said that it has the Prepare
         self.grants = 0  # bits of voters
         self.first = Slot(0)  # of the Prepare
-        self.promises: dict[NodeId, Testimony] = {}
+        self.promises: dict[NodeId, VoterPromise] = {}
         self.best: dict[Slot, Entry] = {}  # the value accepted at the highest ballot, by open slot
 
     @property
@@ -64,13 +64,13 @@ class Election(Learner):
     # --- when to stand -------------------------------------------------------------------------------------------------------
 
     def tick_election(self) -> None:
-        if not self.may_stand() or self.now < self.election_due_ms:
+        if not self.may_campaign() or self.now < self.election_due_ms:
             return
         campaign = self.campaign
         if campaign is None or not campaign.preparing or not self.may_still_win(campaign):
             self.start_pre_vote()
         elif self.node in campaign.promises:
-            self.ask_promises(campaign)
+            self.send_prepares(campaign)
 
     def may_still_win(self, campaign: Campaign) -> bool:
         """Can phase 1 still come to its end? Disks may take their time, this node's own first, as long as a quorum of voters is
@@ -81,24 +81,24 @@ class Election(Learner):
         heard = {node for node, heard_ms in campaign.heard_ms.items() if heard_ms > late_ms}
         return len(heard | {self.node} | campaign.promises.keys()) >= self.quorum
 
-    def is_standing(self) -> bool:
+    def is_campaigning(self) -> bool:
         """Has this node spent a ballot that may still win?"""
         campaign = self.campaign
         return campaign is not None and campaign.preparing and self.may_still_win(campaign)
 
-    def may_stand(self) -> bool:
+    def may_campaign(self) -> bool:
         """A learner has no vote, and without a state machine nobody could lead."""
-        return self.role is not Role.LEARNER and not self.is_held
+        return self.role is not Role.LEARNER and not self.is_apply_paused
 
-    def hears_leader(self) -> bool:
+    def has_live_leader(self) -> bool:
         """Is a leader known, not lost and not silent?"""
         return self.leader != NO_NODE and self.now - self.leader_heard_ms < self.bounds.election_timeout_ms
 
-    def leader_gone(self) -> None:
+    def on_leader_lost(self) -> None:
         """The leader's connection broke, or it resigned: stand at once, voters one after another (rule 10)."""
         old = self.leader
         self.lose_leader()
-        if not self.may_stand():
+        if not self.may_campaign():
             return
         rank = [node for node in sorted(self.voter_bit) if node != old].index(self.node)
         if self.prefers_others:
@@ -110,17 +110,17 @@ class Election(Learner):
     def peer_lost(self, node: NodeId) -> None:
         """The connection to a peer broke."""
         if node == self.leader:
-            self.leader_gone()
+            self.on_leader_lost()
         elif self.granted_until_ms > self.now:
             self.granted_until_ms = self.now  # it may have been the candidate: let the next one try
         if node == self.fetch_from:
             self.fetch_from = NO_NODE
-            self.new_leader_heard()
+            self.reset_for_new_leader()
 
     def on_resign(self, sender: NodeId, incarnation: Incarnation, message: Resign) -> None:
         check_owner(sender, message.ballot)
         if sender == self.leader and message.ballot == self.leader_ballot:
-            self.leader_gone()
+            self.on_leader_lost()
 
     # --- pre-vote ------------------------------------------------------------------------------------------------------------
 
@@ -130,12 +130,12 @@ class Election(Learner):
         self.role = Role.CANDIDATE
         campaign = self.campaign = Campaign(self.next_ballot())
         self.election_due_ms = self.now + self.bounds.pre_vote_retry_ms + self.random(self.bounds.pre_vote_retry_ms)
-        self.broadcast(self.peers_to_ask, PreVote(campaign.ballot, self.log.chosen))
+        self.broadcast(self.other_voters, PreVote(campaign.ballot, self.log.chosen))
         self.count_grant(campaign, self.node)
 
     def on_pre_vote(self, sender: NodeId, incarnation: Incarnation, message: PreVote) -> None:
         check_owner(sender, message.ballot)
-        self.note_ahead(sender, message.chosen)
+        self.fetch_if_behind(sender, message.chosen)
         granted = self.may_vote() and self.grants_pre_vote(sender, incarnation, message)
         if granted and self.campaign is None:
             self.election_due_ms = max(self.election_due_ms, self.now + self.grace_ms())
@@ -143,19 +143,19 @@ class Election(Learner):
 
     def grants_pre_vote(self, sender: NodeId, incarnation: Incarnation, message: PreVote) -> bool:
         """Would a Prepare by this candidate be of use? A leader with a quorum, or still heard here, is not disturbed."""
-        if not self.counts(sender, incarnation) or message.ballot <= self.promised:
+        if not self.is_current_voter(sender, incarnation) or message.ballot <= self.promised:
             return False
         if message.chosen + self.bounds.window_slots < self.log.chosen or message.chosen < self.log.compacted:
             return False  # it must catch up first, and this node may stand itself
-        if self.is_leading() or self.is_standing() or (self.hears_leader() and self.leader != sender):
+        if self.is_leading() or self.is_campaigning() or (self.has_live_leader() and self.leader != sender):
             return False
-        return self.now >= self.granted_until_ms or self.awaited == sender
+        return self.now >= self.granted_until_ms or self.favored_candidate == sender
 
     def on_pre_vote_reply(self, sender: NodeId, incarnation: Incarnation, message: PreVoteReply) -> None:
         self.see_ballot(message.promised)
-        self.note_ahead(sender, message.chosen)
+        self.fetch_if_behind(sender, message.chosen)
         campaign = self.campaign
-        if campaign is None or message.ballot != campaign.ballot or not self.counts(sender, incarnation):
+        if campaign is None or message.ballot != campaign.ballot or not self.is_current_voter(sender, incarnation):
             return
         if campaign.preparing:
             if message.promised == campaign.ballot:
@@ -179,15 +179,15 @@ class Election(Learner):
         self.promise(campaign.ballot)
         self.own_promise = campaign.ballot
         self.must_sync = True
-        self.ask_promises(campaign)
+        self.send_prepares(campaign)
 
-    def ask_promises(self, campaign: Campaign) -> None:
+    def send_prepares(self, campaign: Campaign) -> None:
         """Prepare to every voter whose promise is not whole yet."""
         self.election_due_ms = self.now + self.bounds.retransmit_ms
         prepare = Prepare(campaign.ballot, campaign.first)
-        for node in self.peers_to_ask:
-            testimony = campaign.promises.get(node)
-            if testimony is None or not testimony.is_whole:
+        for node in self.other_voters:
+            promise = campaign.promises.get(node)
+            if promise is None or not promise.is_complete:
                 self.send_prepare(node, prepare)
 
     def send_prepare(self, to: NodeId, prepare: Prepare) -> None:
@@ -204,43 +204,43 @@ class Election(Learner):
 
     def count_own_promise(self, campaign: Campaign) -> None:
         """Everything accepted here is testimony too; nothing below the ballot was accepted since the promise."""
-        own = Testimony(self.incarnation, campaign.first, self.own_vouches_from())
-        own.covered = WHOLE
+        own = VoterPromise(self.incarnation, campaign.first, self.own_vouches_from())
+        own.covered = ALL_SLOTS
         campaign.promises[self.node] = own
-        self.collect(campaign, self.log.since(campaign.first, self.log.last, 1 << 62))
+        self.collect_accepted(campaign, self.log.since(campaign.first, self.log.last, 1 << 62))
 
     def on_promise(self, sender: NodeId, incarnation: Incarnation, message: Promise) -> None:
         campaign = self.campaign
         if campaign is None or not campaign.preparing or message.ballot != campaign.ballot:
             return
-        if not self.counts(sender, incarnation):
+        if not self.is_current_voter(sender, incarnation):
             return
         if self.must_catch_up(message):
-            self.give_up(sender)
+            self.abandon_and_catch_up(sender)
             return
-        testimony = campaign.promises.get(sender)
-        if testimony is None or testimony.incarnation != incarnation:
+        promise = campaign.promises.get(sender)
+        if promise is None or promise.incarnation != incarnation:
             vouches_from = self.vouches_from(sender, message.vouches_from)
-            testimony = campaign.promises[sender] = Testimony(incarnation, campaign.first, vouches_from)
-        if message.first > testimony.covered + 1:
+            promise = campaign.promises[sender] = VoterPromise(incarnation, campaign.first, vouches_from)
+        if message.first > promise.covered + 1:
             return  # a part before this one is missing: the Prepare will be sent again
-        self.collect(campaign, message.entries)
+        self.collect_accepted(campaign, message.entries)
         if not self.is_leading():
             self.learn_chosen(message.entries, message.chosen)
-        testimony.covered = max(testimony.covered, message.upto or WHOLE)
+        promise.covered = max(promise.covered, message.upto or ALL_SLOTS)
         self.promises_changed(campaign)
 
     def must_catch_up(self, message: Promise) -> bool:
         """Rule 3: what the replier has forgotten is chosen, and this node cannot learn it by phase 1."""
         return message.compacted > self.log.chosen
 
-    def give_up(self, ahead: NodeId) -> None:
-        self.abandon()
+    def abandon_and_catch_up(self, ahead: NodeId) -> None:
+        self.abandon_ballot()
         self.lose_leader()
-        self.election_due_ms = self.now + self.patience_ms
+        self.election_due_ms = self.now + self.election_timeout_ms
         self.fetch(ahead)
 
-    def collect(self, campaign: Campaign, entries: tuple[Entry, ...]) -> None:
+    def collect_accepted(self, campaign: Campaign, entries: tuple[Entry, ...]) -> None:
         """Remember, per slot, the value accepted at the highest ballot."""
         best = campaign.best
         for entry in entries:
@@ -248,39 +248,39 @@ class Election(Learner):
             if known is None or known.ballot < entry.ballot:
                 best[entry.slot] = entry
 
-    def testimony_count(self, campaign: Campaign, slot: int) -> int:
+    def promise_count(self, campaign: Campaign, slot: int) -> int:
         """How many voters have said, of this slot, what they accepted there or that they accepted nothing (rule 6)."""
         if self.may_void_promises(slot):
             return 0
-        return sum(1 for testimony in campaign.promises.values() if testimony.is_whole and self.is_known(testimony, slot))
+        return sum(1 for promise in campaign.promises.values() if promise.is_complete and self.covers_slot(promise, slot))
 
     def may_void_promises(self, slot: int) -> bool:
         """A change of the membership that lies below the slot and is not delivered yet may begin a voter's new life, for which
         the promise of the old one says nothing: its accepts up there are not in that promise."""
         return self.log.has_config_between(self.delivered, slot)
 
-    def is_known(self, testimony: Testimony, slot: int) -> bool:
-        return slot >= testimony.vouches_from
+    def covers_slot(self, promise: VoterPromise, slot: int) -> bool:
+        return slot >= promise.vouches_from
 
     def has_promise_quorum(self, campaign: Campaign) -> bool:
         """A quorum of whole promises, this node's own durable one among them."""
         if self.node not in campaign.promises:
             return False
-        return sum(1 for testimony in campaign.promises.values() if testimony.is_whole) >= self.quorum
+        return sum(1 for promise in campaign.promises.values() if promise.is_complete) >= self.quorum
 
     def on_nack(self, sender: NodeId, incarnation: Incarnation, message: Nack) -> None:
         """Someone has promised a higher ballot: this one is over."""
         self.see_ballot(message.promised)
-        if not self.counts(sender, incarnation) or message.promised <= message.ballot:
+        if not self.is_current_voter(sender, incarnation) or message.promised <= message.ballot:
             return
         campaign = self.campaign
         is_preparing = campaign is not None and campaign.preparing and campaign.ballot == message.ballot
         if is_preparing or self.own_ballot() == message.ballot:
-            self.abandon()
+            self.abandon_ballot()
             self.lose_leader()
             # whoever has outbid this node may be waiting for its disk: if it were outbid in turn, that would go on for ever
-            self.give_time(ballot_node(message.promised))
-            self.election_due_ms = self.now + self.disks_ms() + self.random(self.bounds.pre_vote_retry_ms)
+            self.favor_candidate(ballot_node(message.promised))
+            self.election_due_ms = self.now + self.disk_allowance_ms() + self.random(self.bounds.pre_vote_retry_ms)
 
     # --- hooks ---------------------------------------------------------------------------------------------------------------
 
@@ -290,14 +290,14 @@ class Election(Learner):
             campaign.promises.pop(node, None)
             campaign.grants &= ~self.voter_bit.get(node, 0)
 
-    def own_standing_changed(self) -> None:
+    def own_vote_changed(self) -> None:
         if self.may_vote() and self.role is Role.LEARNER:
             self.role = Role.FOLLOWER  # of the leader it follows already
         elif not self.may_vote():
-            self.abandon()
+            self.abandon_ballot()
             self.lose_leader()
             self.role = Role.LEARNER
-        self.election_due_ms = self.now + self.patience_ms
+        self.election_due_ms = self.now + self.election_timeout_ms
 
     def own_ballot(self) -> Ballot:
         return NO_BALLOT

@@ -11,8 +11,8 @@ from typing import Final
 
 from loggos.base.ids import NO_BALLOT, NO_NODE, Incarnation, NodeId, Slot
 from loggos.consensus.acceptor import NO_SLOT
-from loggos.consensus.core import Persist, Standing
-from loggos.consensus.reads import Reads
+from loggos.consensus.core import PendingWrite, StatusKey
+from loggos.consensus.reads import ReadBarriers
 from loggos.consensus.types import (
     Accept,
     Accepted,
@@ -28,8 +28,8 @@ from loggos.consensus.types import (
     PreVote,
     PreVoteReply,
     Promise,
-    ReadAsk,
-    ReadGrant,
+    ReadIndex,
+    ReadIndexReply,
     Ready,
     Resign,
     SnapshotOffer,
@@ -48,14 +48,14 @@ HANDLERS: Final[dict[type, str]] = {
     HeartbeatReply: "on_heartbeat_reply",
     Fetch: "on_fetch",
     Learn: "on_learn",
-    ReadAsk: "on_read_ask",
-    ReadGrant: "on_read_grant",
+    ReadIndex: "on_read_ask",
+    ReadIndexReply: "on_read_grant",
     SnapshotOffer: "on_snapshot_offer",
     Resign: "on_resign",
 }
 
 
-class Paxos(Reads):
+class Paxos(ReadBarriers):
     """One node's part in one replicated log: `Paxos(node, restored, now_ms=…, random=below)`."""
 
     # --- events --------------------------------------------------------------------------------------------------------------
@@ -75,16 +75,16 @@ class Paxos(Reads):
         self.tick_fetch()
         self.tick_reads()
 
-    def quiet_ms(self) -> int:
+    def idle_ms(self) -> int:
         """How long the engine needs no tick, if no event arrives; at most one heartbeat interval. It is 0 while an election, a
         slot, a fetch or a read barrier is in progress, because those have short timeouts."""
         if self.persists or self.campaign is not None or self.fetch_from != NO_NODE or self.rounds or self.waiting or self.asked:
             return 0
         lead = self.lead
         if lead is None:
-            if not self.hears_leader():
+            if not self.has_live_leader():
                 return 0
-            due_ms = self.election_due_ms if self.may_stand() else self.now + self.bounds.heartbeat_ms
+            due_ms = self.election_due_ms if self.may_campaign() else self.now + self.bounds.heartbeat_ms
         elif not lead.settled or lead.votes or self.admissions:
             return 0
         else:
@@ -96,7 +96,7 @@ class Paxos(Reads):
         while self.persists and self.persists[0].number <= number:
             persist = self.persists.popleft()
             self.disk_ms = max(self.now - persist.since_ms, self.disk_ms * 3 // 4)
-            if persist.told_promise == self.waiting_promise:
+            if persist.sent_promise == self.waiting_promise:
                 self.waiting_promise = NO_BALLOT
             self.durable_chosen = max(self.durable_chosen, persist.chosen)
             if persist.promise != NO_BALLOT:
@@ -110,26 +110,26 @@ class Paxos(Reads):
 
     # --- effects -------------------------------------------------------------------------------------------------------------
 
-    def has_news(self) -> bool:
+    def has_ready(self) -> bool:
         """Would `ready` give something? If not, and nobody proposes or asks, nothing is left to do before the next event."""
         lead = self.lead
         return bool(
             self.messages
             or self.messages_after
             or self.unsaved
-            or (self.delivered != self.log.chosen and not self.is_held)
+            or (self.delivered != self.log.chosen and not self.is_apply_paused)
             or self.reads_done
             or self.snapshots_wanted
             or (lead is not None and (lead.fresh or lead.announced < self.log.chosen or lead.campaign is not None))
             or self.waiting
             or self.must_save
             or self.must_save_config()
-            or self.standing() != self.status_told
+            or self.status_key() != self.reported_status
         )
 
     def ready(self) -> Ready | None:
         """What the driver must do now, or None."""
-        if not self.has_news():
+        if not self.has_ready():
             return None
         committed = self.deliver()
         lead = self.lead
@@ -137,7 +137,7 @@ class Paxos(Reads):
             self.flush_leader(lead)
             self.start_round(lead)
         hard_state, entries = self.take_unsaved()
-        status = self.status_news()
+        status = self.changed_status()
         outbox = self.messages or self.messages_after or self.reads_done or self.snapshots_wanted
         if not (entries or hard_state or outbox or committed or status):
             return None
@@ -154,7 +154,7 @@ class Paxos(Reads):
             tuple(self.reads_done),
             status,
         )
-        self.note_persist(bool(entries))
+        self.record_pending_write(bool(entries))
         self.messages, self.messages_after, self.reads_done, self.snapshots_wanted = [], [], [], []
         self.must_sync = False
         return ready
@@ -183,33 +183,33 @@ class Paxos(Reads):
         without it, and another's loss would then leave no quorum."""
         return self.saved.chosen < self.config_slot <= self.durable_chosen
 
-    def note_persist(self, has_entries: bool) -> None:
+    def record_pending_write(self, has_entries: bool) -> None:
         """Remember what the durability of this Ready will mean here (rule 2)."""
-        if has_entries or self.own_promise != NO_BALLOT or self.told_promise != NO_BALLOT:
+        if has_entries or self.own_promise != NO_BALLOT or self.sent_promise != NO_BALLOT:
             lead, log = self.lead, self.log
             if lead is not None:
                 ballot, held = lead.ballot, NO_SLOT
             else:
                 ballot, held = self.leader_ballot, log.held_at(self.leader_ballot)
-            promises = self.own_promise, self.told_promise
-            self.persists.append(Persist(self.number, *promises, ballot, self.own_votes, held, log.chosen, self.now))
-            self.own_promise = self.told_promise = NO_BALLOT
+            promises = self.own_promise, self.sent_promise
+            self.persists.append(PendingWrite(self.number, *promises, ballot, self.own_votes, held, log.chosen, self.now))
+            self.own_promise = self.sent_promise = NO_BALLOT
             self.own_votes = None
 
-    def standing(self) -> Standing:
+    def status_key(self) -> StatusKey:
         """The parts of the status that others wait for."""
-        return self.role, self.leader, self.lead is not None and self.lead.settled, self.promised, self.is_of_use()
+        return self.role, self.leader, self.lead is not None and self.lead.settled, self.promised, self.is_leader_usable()
 
-    def is_of_use(self) -> bool:
+    def is_leader_usable(self) -> bool:
         """May services here count on the leader? It hears this node, and what it has chosen is applied here."""
-        return self.heard and not self.is_held
+        return self.is_reachable and not self.is_apply_paused
 
-    def status_news(self) -> Status | None:
+    def changed_status(self) -> Status | None:
         """The status, if its standing changed."""
-        standing = self.standing()
-        if standing == self.status_told:
+        status_key = self.status_key()
+        if status_key == self.reported_status:
             return None
-        self.status_told = standing
+        self.reported_status = status_key
         return self.status()
 
     def peer_chosen(self, node: NodeId) -> Slot:
@@ -224,5 +224,5 @@ class Paxos(Reads):
         log = self.log
         settled = self.lead is not None and self.lead.settled
         return Status(
-            self.role, self.leader, self.promised, log.chosen, self.applied_slot, log.last, log.first, settled, self.is_of_use()
+            self.role, self.leader, self.promised, log.chosen, self.applied_slot, log.last, log.first, settled, self.is_leader_usable()
         )

@@ -15,12 +15,12 @@ from abc import abstractmethod
 from loggos.base.ids import NO_BALLOT, Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.acceptor import NO_SLOT
 from loggos.consensus.codec import encode_rejoin
-from loggos.consensus.core import Bounds, Random
+from loggos.consensus.core import EngineLimits, Random
 from loggos.consensus.election import Campaign
-from loggos.consensus.following import Following
-from loggos.consensus.pace import DiskRace
-from loggos.consensus.peer import Peer
-from loggos.consensus.types import Accept, Accepted, Entry, Heartbeat, HeartbeatReply, Kind, Rejoin, Resign, Restored, Role
+from loggos.consensus.following import Follower
+from loggos.consensus.pace import DiskLag
+from loggos.consensus.peer import PeerProgress
+from loggos.consensus.types import Accept, Accepted, Entry, Heartbeat, HeartbeatReply, EntryKind, Rejoin, Resign, RestoredState, Role
 
 
 class Leadership:
@@ -31,7 +31,7 @@ class Leadership:
         "rejoining", "settled", "voted", "votes",
     )  # fmt: skip
 
-    def __init__(self, campaign: Campaign, first: Slot, max_seen: Slot, peers: dict[NodeId, Peer], now_ms: int) -> None:
+    def __init__(self, campaign: Campaign, first: Slot, max_seen: Slot, peers: dict[NodeId, PeerProgress], now_ms: int) -> None:
         self.ballot = campaign.ballot
         self.campaign: Campaign | None = campaign  # None once every open slot is closed
         self.next = first  # the slot to be proposed next
@@ -40,7 +40,7 @@ class Leadership:
         self.settled = False
         self.votes: dict[Slot, int] = {}  # bits of voters, by slot proposed and not yet chosen
         self.voted = NO_SLOT  # this leader's disk has everything up to this slot
-        self.race = DiskRace(now_ms)
+        self.race = DiskLag(now_ms)
         self.peers = peers
         self.fresh: list[Entry] = []  # proposed since the last Ready
         self.announced = NO_SLOT  # the chosen prefix that followers were last told
@@ -48,12 +48,12 @@ class Leadership:
         self.rejoining: dict[NodeId, Incarnation] = {}  # Rejoins proposed in this term
 
 
-class Leader(Following):
+class Leader(Follower):
     """Phase 2 as the proposer sees it."""
 
     lead: Leadership | None = None
 
-    def __init__(self, node: NodeId, restored: Restored, *, now_ms: int, random: Random, bounds: Bounds = Bounds()) -> None:
+    def __init__(self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()) -> None:
         super().__init__(node, restored, now_ms=now_ms, random=random, bounds=bounds)
         self.admissions: dict[NodeId, Incarnation] = {}  # voters that came back empty, by the word of the driver
 
@@ -75,19 +75,19 @@ class Leader(Following):
 
     def begin_term(self, campaign: Campaign) -> None:
         first = Slot(self.log.chosen + 1)
-        peers = {node: Peer(self.now) for node in self.followers}
+        peers = {node: PeerProgress(self.now) for node in self.followers}
         max_seen = max([self.log.chosen, *campaign.best])
         lead = self.lead = Leadership(campaign, first, max_seen, peers, self.now)
         self.role = Role.LEADER
         self.leader, self.leader_ballot = self.node, campaign.ballot
-        self.new_leader_heard()
+        self.reset_for_new_leader()
         self.close_open_slots(lead)
 
     def close_open_slots(self, lead: Leadership) -> None:
         """Adopt or fill every open slot that has testimony enough, in order; then open the term with a no-op of its own."""
         campaign = lead.campaign
         while campaign is not None and lead.next <= self.window_end():
-            if self.testimony_count(campaign, lead.next) < self.quorum:
+            if self.promise_count(campaign, lead.next) < self.quorum:
                 return
             if lead.next > lead.max_seen:
                 lead.own_slot = lead.next
@@ -103,10 +103,10 @@ class Leader(Following):
 
     def gap_entry(self, lead: Leadership) -> Entry:
         """A quorum accepted nothing here: a no-op of this leader's (rule 1: its origin is this ballot)."""
-        return Entry(lead.next, lead.ballot, lead.ballot, Kind.NOOP, b"")
+        return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
 
     def opening_entry(self, lead: Leadership) -> Entry:
-        return Entry(lead.next, lead.ballot, lead.ballot, Kind.NOOP, b"")
+        return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
 
     def window_end(self) -> int:
         """Rule 4: the last slot that may be proposed."""
@@ -130,12 +130,12 @@ class Leader(Following):
         """A change of the membership need not compete with the load for a place in flight."""
         return lead.settled and self.may_store() and lead.next <= self.window_end()
 
-    def propose(self, payload: bytes, kind: Kind = Kind.DATA) -> bool:
+    def propose(self, payload: bytes, kind: EntryKind = EntryKind.DATA) -> bool:
         """Append one batch. False: not the leader, not settled, or as many slots are in flight as may be."""
         lead = self.lead
-        if lead is None or not (self.can_propose() or (kind is Kind.CONFIG and self.can_propose_config(lead))):
+        if lead is None or not (self.can_propose() or (kind is EntryKind.CONFIG and self.can_propose_config(lead))):
             return False
-        assert kind is not Kind.NOOP or not payload
+        assert kind is not EntryKind.NOOP or not payload
         self.propose_entry(lead, Entry(lead.next, lead.ballot, lead.ballot, kind, payload))
         return True
 
@@ -148,9 +148,9 @@ class Leader(Following):
         lead.fresh.append(entry)
         lead.votes[entry.slot] = 0
         lead.next = Slot(entry.slot + 1)
-        self.note_own_vote(entry.slot)
+        self.record_own_vote(entry.slot)
 
-    def note_own_vote(self, slot: Slot) -> None:
+    def record_own_vote(self, slot: Slot) -> None:
         """This node's own vote for `slot` comes with the durability of the next Ready."""
         first = slot if self.own_votes is None else self.own_votes[0]
         self.own_votes = (first, slot)
@@ -170,16 +170,16 @@ class Leader(Following):
             return
         if message.ballot != lead.ballot:
             return
-        peer = self.heard_from(lead, sender, incarnation)
+        peer = self.record_contact(lead, sender, incarnation)
         if peer is None:
             return
         peer.chosen = max(peer.chosen, message.chosen)
         if message.first <= max(peer.held, peer.chosen) + 1:
             peer.held = max(peer.held, message.last)
         if message.first <= max(peer.voted, peer.chosen) + 1:
-            peer.note_vote(message.last, self.now)
-        peer.note_answer(self.now)
-        if self.counts(sender, incarnation):
+            peer.record_vote(message.last, self.now)
+        peer.record_reply(self.now)
+        if self.is_current_voter(sender, incarnation):
             self.count_votes(lead, self.voter_bit[sender], message.first, message.last)
 
     def count_votes(self, lead: Leadership, bit: int, first: Slot, last: Slot) -> None:
@@ -202,17 +202,17 @@ class Leader(Following):
     def is_chosen(self, lead: Leadership, slot: Slot) -> bool:
         return lead.votes.get(slot, 0).bit_count() >= self.quorum
 
-    def heard_from(self, lead: Leadership, sender: NodeId, incarnation: Incarnation) -> Peer | None:
+    def record_contact(self, lead: Leadership, sender: NodeId, incarnation: Incarnation) -> PeerProgress | None:
         """A follower answered at this ballot. A new life of it starts from nothing."""
         peer = lead.peers.get(sender)
         if peer is None:
             return None
         if peer.incarnation != incarnation:
             if peer.incarnation:
-                lead.peers[sender] = peer = Peer(self.now)
+                lead.peers[sender] = peer = PeerProgress(self.now)
             peer.incarnation = incarnation
-        if not self.is_in_contact(peer):
-            peer.start_pacing()
+        if not self.is_recently_active(peer):
+            peer.reset_timing()
         peer.heard_ms = self.now
         return peer
 
@@ -220,16 +220,16 @@ class Leader(Following):
         lead = self.lead
         if lead is None or message.ballot != lead.ballot:
             return
-        peer = self.heard_from(lead, sender, incarnation)
+        peer = self.record_contact(lead, sender, incarnation)
         if peer is None:
             return
         peer.chosen = message.chosen
         peer.held = message.last
-        peer.attended = message.attended
-        peer.note_answer(self.now)
+        peer.has_waiters = message.has_waiters
+        peer.record_reply(self.now)
         if message.read_round > peer.read_round:
             peer.read_round = message.read_round
-            self.reads_confirmed(lead)
+            self.complete_confirmed_reads(lead)
 
     # --- supplying -----------------------------------------------------------------------------------------------------------
 
@@ -241,30 +241,30 @@ class Leader(Following):
         fresh = lead.fresh
         if fresh:
             lead.fresh = []
-            for run in self.runs(fresh):
+            for run in self.split_into_messages(fresh):
                 accept = Accept(lead.ballot, run, chosen)
                 for node, peer in lead.peers.items():
-                    if self.has_room(peer, run[0].slot):
+                    if self.is_in_window(peer, run[0].slot):
                         self.send(node, accept)
-                        peer.note_sent(run[-1].slot, self.now)
-            self.tell_own_vote(lead)
+                        peer.record_sent(run[-1].slot, self.now)
+            self.send_own_vote(lead)
             lead.announced = chosen
         elif lead.announced < chosen:
             self.announce(lead)
 
-    def has_room(self, peer: Peer, slot: int) -> bool:
+    def is_in_window(self, peer: PeerProgress, slot: int) -> bool:
         """Is the slot within the follower's window? One that lags further fetches what is chosen first."""
         return slot <= peer.chosen + self.bounds.window_slots or not peer.incarnation
 
-    def tell_own_vote(self, lead: Leadership) -> None:
+    def send_own_vote(self, lead: Leadership) -> None:
         """Where a follower and its leader are a quorum, a follower at which somebody waits hears of its leader's votes as the
         leader hears of its: both know at the same time that a slot is chosen. Each vote is for all slots that are open, so
         that one that was lost, or not told, leaves no gap."""
         if self.two_are_a_quorum():
             vote = Accepted(lead.ballot, Slot(self.log.chosen + 1), Slot(lead.next - 1), self.log.chosen)
-            for node in self.peers_to_ask:
+            for node in self.other_voters:
                 peer = lead.peers[node]
-                if peer.attended and self.may_count(node, peer):
+                if peer.has_waiters and self.may_count(node, peer):
                     peer.told = vote.last
                     self.send_after(node, vote)
 
@@ -273,16 +273,16 @@ class Leader(Following):
         chosen = lead.announced = self.log.chosen
         news = Accept(lead.ballot, (), chosen)
         for node, peer in lead.peers.items():
-            if peer.attended and min(peer.voted, peer.told, lead.voted) < chosen:
+            if peer.has_waiters and min(peer.voted, peer.told, lead.voted) < chosen:
                 self.send(node, news)
 
-    def peer_attended(self, node: NodeId) -> None:
+    def peer_has_waiters(self, node: NodeId) -> None:
         """Somebody at a peer has begun to wait."""
         peer = self.lead.peers.get(node) if self.lead is not None else None
         if peer is not None:
-            peer.attended = True
+            peer.has_waiters = True
 
-    def runs(self, entries: list[Entry]) -> list[tuple[Entry, ...]]:
+    def split_into_messages(self, entries: list[Entry]) -> list[tuple[Entry, ...]]:
         """Consecutive entries in messages of bounded size."""
         found: list[tuple[Entry, ...]] = []
         run: list[Entry] = []
@@ -298,43 +298,43 @@ class Leader(Following):
     def heartbeat(self, lead: Leadership) -> None:
         lead.heartbeat_due_ms = self.now + self.bounds.heartbeat_ms
         lead.announced = self.log.chosen
-        heard, unheard = (Heartbeat(lead.ballot, self.log.chosen, self.read_round(), told) for told in (True, False))
+        heard, unreachable = (Heartbeat(lead.ballot, self.log.chosen, self.read_round(), told) for told in (True, False))
         for node, peer in lead.peers.items():
-            self.send(node, heard if self.is_in_contact(peer) else unheard)
+            self.send(node, heard if self.is_recently_active(peer) else unreachable)
 
     def retransmit(self, lead: Leadership) -> None:
         """Open slots that a follower in contact seems to lack, a small piece of them; what is chosen it fetches by itself."""
         bounds = self.bounds
         for node, peer in lead.peers.items():
             wait_ms = self.retransmit_wait_ms(peer)
-            if self.now - peer.patient_ms < wait_ms or not self.is_in_contact(peer):
+            if self.now - peer.patient_ms < wait_ms or not self.is_recently_active(peer):
                 continue
             first = max(peer.held, self.log.chosen) + 1
-            if first < lead.next and self.has_room(peer, first):
+            if first < lead.next and self.is_in_window(peer, first):
                 peer.patient_ms = self.now
                 peer.backoff_ms = min(2 * wait_ms, bounds.retransmit_backoff_ms)
                 entries = self.log.since(first, lead.next - 1, bounds.retransmit_bytes)
                 self.send(node, Accept(lead.ballot, entries, self.log.chosen))
 
-    def retransmit_wait_ms(self, peer: Peer) -> int:
+    def retransmit_wait_ms(self, peer: PeerProgress) -> int:
         """How long an answer is waited for: a few times what answers took lately, for on a slow way copies only queue before
         what is on its way already; and longer after each repeat that had no effect."""
         bounds = self.bounds
         return max(bounds.retransmit_ms, peer.backoff_ms, min(3 * peer.took_ms, bounds.retransmit_backoff_ms))
 
-    def is_in_contact(self, peer: Peer) -> bool:
+    def is_recently_active(self, peer: PeerProgress) -> bool:
         return self.now - peer.heard_ms < self.bounds.election_timeout_ms
 
     # --- the clock -----------------------------------------------------------------------------------------------------------
 
     def tick_leader(self, lead: Leadership) -> None:
-        if not self.quorum_is_heard(lead):
+        if not self.has_active_quorum(lead):
             self.step_down("no answers from a quorum")
             return
         if lead.settled:
-            lead.race.look(lead.voted, self.log.chosen, self.now)
+            lead.race.update(lead.voted, self.log.chosen, self.now)
         if lead.campaign is not None and self.now >= self.election_due_ms:
-            self.ask_promises(lead.campaign)
+            self.send_prepares(lead.campaign)
         if self.now >= lead.heartbeat_due_ms:
             self.heartbeat(lead)
         self.retransmit(lead)
@@ -347,21 +347,21 @@ class Leader(Following):
         lead = self.lead
         if lead is None or not lead.race.late_ms:
             return 0
-        took_ms = sorted([lead.peers[node].vote_took_ms for node in self.peers_to_ask])[: self.quorum]
+        took_ms = sorted([lead.peers[node].vote_took_ms for node in self.other_voters])[: self.quorum]
         return max(0, lead.race.late_ms - 2 * max(took_ms, default=0))
 
-    def quorum_is_heard(self, lead: Leadership) -> bool:
+    def has_active_quorum(self, lead: Leadership) -> bool:
         """Check-quorum: did voters enough, this one included, answer within an election timeout?"""
         heard = 1
-        for node in self.peers_to_ask:
+        for node in self.other_voters:
             peer = lead.peers[node]
-            if self.is_in_contact(peer) and self.may_count(node, peer):
+            if self.is_recently_active(peer) and self.may_count(node, peer):
                 heard += 1
         return heard >= self.quorum
 
-    def may_count(self, node: NodeId, peer: Peer) -> bool:
+    def may_count(self, node: NodeId, peer: PeerProgress) -> bool:
         """Is it a voter in its current life, as far as this node knows?"""
-        return not peer.incarnation or self.counts(node, peer.incarnation)
+        return not peer.incarnation or self.is_current_voter(node, peer.incarnation)
 
     # --- lost voters ---------------------------------------------------------------------------------------------------------
 
@@ -380,28 +380,28 @@ class Leader(Following):
                 del self.admissions[node]
             elif lead.rejoining.get(node) == incarnation or not self.has_caught_up(lead, node, incarnation):
                 continue
-            elif self.propose(encode_rejoin(Rejoin(node, incarnation)), Kind.CONFIG):
+            elif self.propose(encode_rejoin(Rejoin(node, incarnation)), EntryKind.CONFIG):
                 lead.rejoining[node] = incarnation
 
     def has_caught_up(self, lead: Leadership, node: NodeId, incarnation: Incarnation) -> bool:
         peer = lead.peers[node]
         near = peer.chosen + self.bounds.in_flight_slots >= self.log.chosen
-        return peer.incarnation == incarnation and self.is_in_contact(peer) and near
+        return peer.incarnation == incarnation and self.is_recently_active(peer) and near
 
     # --- the term's end ------------------------------------------------------------------------------------------------------
 
-    def step_down(self, why: str) -> None:
+    def step_down(self, reason: str) -> None:
         """Give up leading or standing; the followers are told, so that they need not wait for silence."""
         if self.lead is not None:
             self.broadcast(self.lead.peers, Resign(self.lead.ballot))
         if self.lead is not None or self.campaign is not None:
-            self.abandon()
+            self.abandon_ballot()
             self.lose_leader()
-            self.election_due_ms = self.now + self.patience_ms
+            self.election_due_ms = self.now + self.election_timeout_ms
 
-    def abandon(self) -> None:
+    def abandon_ballot(self) -> None:
         if self.lead is not None:
-            self.reads_failed(self.lead)
+            self.fail_reads(self.lead)
             self.lead = None
         self.campaign = None
         self.own_votes = None
@@ -411,7 +411,7 @@ class Leader(Following):
     def peer_lost(self, node: NodeId) -> None:
         super().peer_lost(node)
         if self.lead is not None and node in self.lead.peers:
-            self.lead.peers[node].start_pacing()  # what was on its way is lost, and the way may be another
+            self.lead.peers[node].reset_timing()  # what was on its way is lost, and the way may be another
 
     def voter_changed(self, node: NodeId) -> None:
         super().voter_changed(node)
@@ -434,9 +434,9 @@ class Leader(Following):
         raise NotImplementedError
 
     @abstractmethod
-    def reads_confirmed(self, lead: Leadership) -> None:
+    def complete_confirmed_reads(self, lead: Leadership) -> None:
         raise NotImplementedError
 
     @abstractmethod
-    def reads_failed(self, lead: Leadership) -> None:
+    def fail_reads(self, lead: Leadership) -> None:
         raise NotImplementedError

@@ -23,14 +23,14 @@ from typing import NamedTuple
 from loggos.base.ids import NO_BALLOT, NO_NODE, Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.acceptor import NO_SLOT, Acceptor
 from loggos.consensus.codec import decode_rejoin
-from loggos.consensus.core import Bounds, Mark, Random
-from loggos.consensus.types import Accepted, Entry, Fetch, Kind, Learn, Membership, Restored, SnapshotOffer
+from loggos.consensus.core import EngineLimits, AppliedState, Random
+from loggos.consensus.types import Accepted, Entry, Fetch, EntryKind, Learn, Membership, RestoredState, SnapshotOffer
 
 _NEVER = -(1 << 62)
 _BACKOFF_STEPS_MAX = 16  # beyond any bound on a backoff, and far from a shift that grows
 
 
-class Answer(NamedTuple):
+class FetchReply(NamedTuple):
     """The last Learn to one peer."""
 
     first: Slot
@@ -42,7 +42,7 @@ class Answer(NamedTuple):
 class Learner(Acceptor):
     """Learning, delivery, Fetch and Learn, snapshots."""
 
-    def __init__(self, node: NodeId, restored: Restored, *, now_ms: int, random: Random, bounds: Bounds = Bounds()) -> None:
+    def __init__(self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()) -> None:
         super().__init__(node, restored, now_ms=now_ms, random=random, bounds=bounds)
         self.fetch_from = NO_NODE  # who was asked last, or should be next; 0: nothing is missing
         # who gave entries or a snapshot last, and is asked first: it keeps what follows, where others may have forgotten it
@@ -51,7 +51,7 @@ class Learner(Acceptor):
         self.fetch_began_ms = _NEVER  # the first Fetch for what is missing now
         self.fetch_repeats = 0  # since then
         self.answer_took_ms = 0  # how long answers took lately: the longest, fading
-        self.answers: dict[NodeId, Answer] = {}  # by the peer that asked
+        self.answers: dict[NodeId, FetchReply] = {}  # by the peer that asked
         self.asked_from: dict[NodeId, Slot] = {}  # the first slot of each peer's last Fetch
         self.snapshot_until_ms = _NEVER  # a snapshot was offered: do not ask for entries until then
         self.sending: dict[NodeId, Slot] = {}  # snapshots on their way to peers
@@ -74,7 +74,7 @@ class Learner(Acceptor):
     def on_accepted(self, sender: NodeId, incarnation: Incarnation, message: Accepted) -> None:
         """The leader's own vote. Where two voters are a quorum, this one and its leader are: what both hold durably at the
         leader's ballot is chosen, and this node need not wait until the leader has heard so and says so."""
-        if sender != self.leader or message.ballot != self.leader_ballot or not self.counts(sender, incarnation):
+        if sender != self.leader or message.ballot != self.leader_ballot or not self.is_current_voter(sender, incarnation):
             return
         if message.first <= max(self.held_by_leader, message.chosen) + 1:
             self.held_by_leader = max(self.held_by_leader, message.last)
@@ -115,7 +115,7 @@ class Learner(Acceptor):
 
     def deliver(self) -> tuple[Entry, ...]:
         """The next chosen entries for the state machine, as many as one Ready holds."""
-        if self.delivered == self.log.chosen or self.is_held:
+        if self.delivered == self.log.chosen or self.is_apply_paused:
             return ()
         entries = self.log.since(self.delivered + 1, self.log.chosen, self.bounds.entries_bytes)
         assert entries and entries[0].slot == self.delivered + 1, (entries[:1], self.delivered)
@@ -126,18 +126,18 @@ class Learner(Acceptor):
         assert entry.slot == self.delivered + 1, (entry.slot, self.delivered)
         self.delivered = entry.slot
         membership, origin = self.membership, self.origin_applied
-        if entry.kind is Kind.NOOP:
+        if entry.kind is EntryKind.NOOP:
             self.origin_applied = entry.origin
         elif self.is_superseded(entry):
             self.origin_applied = NO_BALLOT
-            entry = entry._replace(kind=Kind.NOOP, payload=b"")
-        elif entry.kind is Kind.CONFIG:
+            entry = entry._replace(kind=EntryKind.NOOP, payload=b"")
+        elif entry.kind is EntryKind.CONFIG:
             rejoin = decode_rejoin(entry.payload)
             self.change_member(rejoin.node, rejoin.incarnation, entry.slot)
             self.config_slot = entry.slot
             self.config_delivered()
         if self.membership is not membership or self.origin_applied != origin:
-            self.marks.append(Mark(entry.slot, self.membership, self.origin_applied))
+            self.applied_states.append(AppliedState(entry.slot, self.membership, self.origin_applied))
         return entry
 
     def is_superseded(self, entry: Entry) -> bool:
@@ -150,7 +150,7 @@ class Learner(Acceptor):
 
     # --- asking --------------------------------------------------------------------------------------------------------------
 
-    def note_ahead(self, sender: NodeId, chosen: Slot) -> None:
+    def fetch_if_behind(self, sender: NodeId, chosen: Slot) -> None:
         """A peer says how far it is."""
         if chosen > self.log.chosen:
             self.fetch(sender)
@@ -173,22 +173,22 @@ class Learner(Acceptor):
 
     def fetch_due_ms(self) -> int:
         """Not before then may entries be asked for (again)."""
-        return max(self.fetch_sent_ms + self.fetch_patience_ms(), self.snapshot_until_ms)
+        return max(self.fetch_sent_ms + self.fetch_timeout_ms(), self.snapshot_until_ms)
 
-    def fetch_patience_ms(self) -> int:
+    def fetch_timeout_ms(self) -> int:
         """How long an answer is waited for: a few times what answers took lately, and longer after each repeat."""
         bounds = self.bounds
         backoff_ms = min(bounds.retransmit_ms << min(self.fetch_repeats, _BACKOFF_STEPS_MAX), bounds.fetch_backoff_ms)
-        return max(backoff_ms, min(3 * self.answer_took_ms, bounds.fetch_patience_ms))
+        return max(backoff_ms, min(3 * self.answer_took_ms, bounds.fetch_timeout_ms))
 
-    def note_answered(self) -> None:
+    def record_fetch_reply(self) -> None:
         """An answer brought something new: ask for the rest at once."""
         if self.fetch_sent_ms != _NEVER:
             self.answer_took_ms = max(self.now - self.fetch_began_ms, self.answer_took_ms * 3 // 4)
         self.fetch_from = NO_NODE
-        self.fetch_again()
+        self.reset_fetch()
 
-    def fetch_again(self) -> None:
+    def reset_fetch(self) -> None:
         """What was asked for is not waited for any more."""
         self.fetch_sent_ms = self.snapshot_until_ms = _NEVER
         self.fetch_repeats = 0
@@ -199,12 +199,12 @@ class Learner(Acceptor):
         before = self.log.chosen
         self.learn_chosen(message.entries, message.chosen)
         if self.log.chosen > before:
-            self.note_answered()
+            self.record_fetch_reply()
             self.supplier = sender
         elif sender == self.supplier and message.chosen <= before:
             self.supplier = NO_NODE  # it has no more
-            self.fetch_again()
-        self.note_ahead(sender, message.chosen)
+            self.reset_fetch()
+        self.fetch_if_behind(sender, message.chosen)
 
     def on_snapshot_offer(self, sender: NodeId, incarnation: Incarnation, message: SnapshotOffer) -> None:
         if sender == self.supplier:
@@ -220,10 +220,10 @@ class Learner(Acceptor):
                 self.fetch(target)
                 self.fetch_from = NO_NODE  # whoever is still ahead says so again
 
-    def new_leader_heard(self) -> None:
+    def reset_for_new_leader(self) -> None:
         self.held_here = self.held_by_leader = NO_SLOT
         self.supplier = NO_NODE
-        self.fetch_again()
+        self.reset_fetch()
 
     # --- answering -----------------------------------------------------------------------------------------------------------
 
@@ -236,10 +236,10 @@ class Learner(Acceptor):
         if message.first <= log.compacted:
             self.offer_snapshot(sender)
             return
-        if self.answers_fetch(sender, message.first):
+        if self.should_answer_fetch(sender, message.first):
             self.answer_fetch(sender, message.first)
 
-    def answers_fetch(self, sender: NodeId, first: Slot) -> bool:
+    def should_answer_fetch(self, sender: NodeId, first: Slot) -> bool:
         """False for what was answered a moment ago: that answer is on its way still, or the repeat will come again."""
         last = self.answers.get(sender)
         return last is None or not last.first <= first <= last.last or self.now >= last.sent_ms + last.pause_ms
@@ -250,7 +250,7 @@ class Learner(Acceptor):
         if last is not None and last.first <= first <= last.last:
             pause_ms = min(2 * last.pause_ms, bounds.fetch_backoff_ms)
         entries = self.log.since(first, self.log.chosen, bounds.learn_bytes)
-        self.answers[to] = Answer(first, entries[-1].slot, self.now, pause_ms)
+        self.answers[to] = FetchReply(first, entries[-1].slot, self.now, pause_ms)
         self.send(to, Learn(entries, self.log.chosen))
 
     def offer_snapshot(self, to: NodeId) -> None:
@@ -274,12 +274,12 @@ class Learner(Acceptor):
         """A part of a snapshot came, from whomever: to ask for entries, or for another snapshot, would be of no use."""
         self.snapshot_until_ms = self.now + self.bounds.snapshot_wait_ms
 
-    def hold(self, on: bool) -> None:
+    def pause_apply(self, on: bool) -> None:
         """The state machine takes nothing, for a snapshot is about to replace it; or it does again."""
-        self.is_held = on
+        self.is_apply_paused = on
         if on:
             was_leading = self.is_leading()
-            self.abandon()
+            self.abandon_ballot()
             if was_leading:
                 self.lose_leader()
 
@@ -289,9 +289,9 @@ class Learner(Acceptor):
             return
         if slot > self.log.chosen:
             if self.is_leading():
-                self.abandon()
+                self.abandon_ballot()
                 self.lose_leader()
-            self.log.jump(slot)
+            self.log.skip_to(slot)
         self.delivered = self.applied_slot = slot
         self.origin_applied = origin_applied
         before = self.membership
@@ -301,10 +301,10 @@ class Learner(Acceptor):
             if before.voters.get(node) != membership.voters[node]:
                 self.voter_changed(node)
         if before.voters.get(self.node) != membership.voters.get(self.node):
-            self.own_standing_changed()
-        self.marks.clear()
-        self.applied_mark = Mark(slot, membership, origin_applied)
-        self.fetch_again()
+            self.own_vote_changed()
+        self.applied_states.clear()
+        self.last_applied_state = AppliedState(slot, membership, origin_applied)
+        self.reset_fetch()
         if sender != NO_NODE:  # it keeps what follows, and others may not: give it the time that a snapshot has
             self.answer_took_ms = max(self.answer_took_ms, self.bounds.snapshot_wait_ms // 3)
             self.supplier = sender
@@ -315,17 +315,17 @@ class Learner(Acceptor):
         """The state machine has applied everything up to `slot`."""
         assert slot <= self.delivered, (slot, self.delivered)
         self.applied_slot = max(self.applied_slot, slot)
-        while self.marks and self.marks[0].slot <= slot:
-            self.applied_mark = self.marks.popleft()
+        while self.applied_states and self.applied_states[0].slot <= slot:
+            self.last_applied_state = self.applied_states.popleft()
 
-    def applied_state(self) -> Mark:
+    def applied_state(self) -> AppliedState:
         """What a snapshot of the state machine must keep of consensus: membership and origin as of the applied slot."""
-        return self.applied_mark._replace(slot=self.applied_slot)
+        return self.last_applied_state._replace(slot=self.applied_slot)
 
     def compact(self, slot: Slot) -> None:
         """Forget entries up to `slot`, as far as they are applied. Which tail to keep, and what a travelling snapshot pins, the
         driver decides."""
-        self.log.forget(min(slot, self.applied_slot))
+        self.log.compact(min(slot, self.applied_slot))
 
     # --- hooks ---------------------------------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ acceptor that lowered it could hide a chosen value from a later phase 1. Knows n
 from __future__ import annotations
 
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, Kind
+from loggos.consensus.types import Entry, EntryKind
 
 
 class SlotLog:
@@ -36,12 +36,12 @@ class SlotLog:
         old = self.entries.get(entry.slot)
         assert old is None or old.ballot <= entry.ballot, (old, entry.ballot)
         self.entries[entry.slot] = entry
-        self._note_config(entry)
+        self._index_config(entry)
         if entry.slot > self.last:
             self.last = entry.slot
 
-    def _note_config(self, entry: Entry) -> None:
-        if entry.kind is Kind.CONFIG:
+    def _index_config(self, entry: Entry) -> None:
+        if entry.kind is EntryKind.CONFIG:
             if entry.slot not in self._configs:
                 self._configs = sorted([*self._configs, entry.slot])
         elif self._configs and entry.slot in self._configs:
@@ -79,7 +79,7 @@ class SlotLog:
             found.append(entry)
         return tuple(found)
 
-    def forget(self, upto: Slot) -> None:
+    def compact(self, upto: Slot) -> None:
         """Drop the entries up to `upto`, all of which are chosen."""
         assert upto <= self.chosen, (upto, self.chosen)
         for slot in range(self.compacted + 1, upto + 1):
@@ -87,7 +87,7 @@ class SlotLog:
         self.compacted = max(self.compacted, upto)
         self._configs = [slot for slot in self._configs if slot > upto]
 
-    def jump(self, slot: Slot) -> None:
+    def skip_to(self, slot: Slot) -> None:
         """A snapshot covers everything up to `slot`, which lies beyond the chosen prefix; what was accepted above it stays."""
         assert slot > self.chosen, (slot, self.chosen)
         for old in sorted(self.entries):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from loggos.base.ids import Slot
 
 
-class DiskRace:
+class DiskLag:
     """For one term. `late_ms`: how long this leader's disk has lacked a slot that the others have made durable."""
 
     __slots__ = ("_since_ms", "_slot", "late_ms")
@@ -20,7 +20,7 @@ class DiskRace:
         self._since_ms = now_ms
         self.late_ms = 0
 
-    def look(self, own: Slot, chosen: Slot, now_ms: int) -> None:
+    def update(self, own: Slot, chosen: Slot, now_ms: int) -> None:
         """`own`: this disk has everything up to it. A disk that arrives where the others were starts again from there."""
         if own >= self._slot:
             self._slot, self._since_ms = chosen, now_ms

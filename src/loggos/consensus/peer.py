@@ -6,11 +6,11 @@ from loggos.base.ids import Incarnation, Slot
 from loggos.consensus.acceptor import NO_SLOT
 
 
-class Peer:
+class PeerProgress:
     """What the leader knows of one follower."""
 
     __slots__ = (
-        "attended", "backoff_ms", "chosen", "furthest", "heard_ms", "held", "incarnation", "patient_ms", "read_round", "timed",
+        "has_waiters", "backoff_ms", "chosen", "furthest", "heard_ms", "held", "incarnation", "patient_ms", "read_round", "timed",
         "told", "took_ms", "vote_timed", "vote_took_ms", "voted",
     )  # fmt: skip
 
@@ -22,11 +22,11 @@ class Peer:
         self.read_round = 0
         self.voted = NO_SLOT  # its disk has everything up to this slot
         self.vote_took_ms = 0  # how long its disk took lately, the way there and back included: the longest, fading
-        self.attended = True  # somebody there waits for what is chosen, as far as this node knows
+        self.has_waiters = True  # somebody there waits for what is chosen, as far as this node knows
         self.patient_ms = now_ms  # entries were sent, or sent again, or it got further: since then it is waited for
-        self.start_pacing()
+        self.reset_timing()
 
-    def start_pacing(self) -> None:
+    def reset_timing(self) -> None:
         """Nothing is known of how slow the way to it is, nor of how far it is: what it had in memory only may be lost."""
         self.furthest = NO_SLOT  # of all that it said since
         self.told = NO_SLOT  # it hears of this leader's own votes up to this slot, when the disk has them
@@ -35,7 +35,7 @@ class Peer:
         self.took_ms = 0  # how long answers took lately, which may come before its disk has what was sent: the longest, fading
         self.vote_timed: tuple[Slot, int] | None = None  # the same for its votes
 
-    def note_sent(self, upto: Slot, now_ms: int) -> None:
+    def record_sent(self, upto: Slot, now_ms: int) -> None:
         """Entries were sent for the first time."""
         self.patient_ms = now_ms
         if self.timed is None:
@@ -43,14 +43,14 @@ class Peer:
         if self.vote_timed is None:
             self.vote_timed = upto, now_ms
 
-    def note_vote(self, last: Slot, now_ms: int) -> None:
+    def record_vote(self, last: Slot, now_ms: int) -> None:
         """Its disk has everything up to `last`."""
         self.voted = max(self.voted, last)
         if self.vote_timed is not None and self.vote_timed[0] <= self.voted:
             self.vote_took_ms = max(now_ms - self.vote_timed[1], self.vote_took_ms * 3 // 4)
             self.vote_timed = None
 
-    def note_answer(self, now_ms: int) -> None:
+    def record_reply(self, now_ms: int) -> None:
         """It has said how far it is: perhaps further than before."""
         furthest = max(self.held, self.chosen)
         if furthest <= self.furthest:

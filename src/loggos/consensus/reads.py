@@ -12,32 +12,32 @@ from __future__ import annotations
 from collections import deque
 
 from loggos.base.ids import NO_NODE, Incarnation, NodeId, Slot
-from loggos.consensus.core import Bounds, Random
+from loggos.consensus.core import EngineLimits, Random
 from loggos.consensus.leader import Leader, Leadership
-from loggos.consensus.types import ReadAsk, ReadGrant, Restored
+from loggos.consensus.types import ReadIndex, ReadIndexReply, RestoredState
 
 REFUSED = Slot(-1)
-Ask = tuple[NodeId, int]  # who asked, and its context
+ReadRequest = tuple[NodeId, int]  # who asked, and its context
 
 
-class Round:
+class ReadRound:
     """One quorum round and the barriers it serves."""
 
     __slots__ = ("asks", "number", "slot", "started_ms")
 
-    def __init__(self, number: int, slot: Slot, asks: list[Ask], started_ms: int) -> None:
+    def __init__(self, number: int, slot: Slot, asks: list[ReadRequest], started_ms: int) -> None:
         self.number, self.slot, self.asks, self.started_ms = number, slot, asks, started_ms
 
 
-class Reads(Leader):
+class ReadBarriers(Leader):
     """Barriers of this node, and of those that ask it."""
 
-    def __init__(self, node: NodeId, restored: Restored, *, now_ms: int, random: Random, bounds: Bounds = Bounds()) -> None:
+    def __init__(self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()) -> None:
         super().__init__(node, restored, now_ms=now_ms, random=random, bounds=bounds)
         self.asked: dict[int, int] = {}  # follower: context -> deadline in ms, oldest first
-        self.waiting: list[Ask] = []  # leader: for the next round
+        self.waiting: list[ReadRequest] = []  # leader: for the next round
         self.waiting_since_ms = now_ms
-        self.rounds: deque[Round] = deque()  # leader: on their way, oldest first
+        self.rounds: deque[ReadRound] = deque()  # leader: on their way, oldest first
         self.round_number = 0  # of the last round begun, in whichever term
 
     # --- asking --------------------------------------------------------------------------------------------------------------
@@ -45,30 +45,30 @@ class Reads(Leader):
     def read_barrier(self, context: int) -> None:
         """Answered in Ready.reads. `context` must be new in this life of the node."""
         if self.lead is not None:
-            self.take_ask(self.node, context)
+            self.queue_read(self.node, context)
         elif self.leader == NO_NODE or len(self.asked) >= self.bounds.read_waiting:
             self.reads_done.append((context, REFUSED))
         else:
             self.asked[context] = self.now + self.bounds.barrier_timeout_ms
-            self.send(self.leader, ReadAsk(context))
+            self.send(self.leader, ReadIndex(context))
 
-    def on_read_grant(self, sender: NodeId, incarnation: Incarnation, message: ReadGrant) -> None:
+    def on_read_grant(self, sender: NodeId, incarnation: Incarnation, message: ReadIndexReply) -> None:
         if self.asked.pop(message.context, None) is not None:
             self.reads_done.append((message.context, Slot(message.slot)))
 
-    def asks_failed(self) -> None:
+    def fail_read_requests(self) -> None:
         self.reads_done.extend([(context, REFUSED) for context in self.asked])
         self.asked.clear()
 
     # --- answering -----------------------------------------------------------------------------------------------------------
 
-    def on_read_ask(self, sender: NodeId, incarnation: Incarnation, message: ReadAsk) -> None:
+    def on_read_ask(self, sender: NodeId, incarnation: Incarnation, message: ReadIndex) -> None:
         if self.lead is None:
-            self.send(sender, ReadGrant(message.context, REFUSED))
+            self.send(sender, ReadIndexReply(message.context, REFUSED))
         else:
-            self.take_ask(sender, message.context)
+            self.queue_read(sender, message.context)
 
-    def take_ask(self, asker: NodeId, context: int) -> None:
+    def queue_read(self, asker: NodeId, context: int) -> None:
         if len(self.waiting) >= self.bounds.read_waiting:
             self.answer([(asker, context)], REFUSED)
             return
@@ -76,28 +76,28 @@ class Reads(Leader):
             self.waiting_since_ms = self.now
         self.waiting.append((asker, context))
 
-    def answer(self, asks: list[Ask], slot: Slot) -> None:
+    def answer(self, asks: list[ReadRequest], slot: Slot) -> None:
         for asker, context in asks:
             if asker == self.node:
                 self.reads_done.append((context, slot))
             else:
-                self.send(asker, ReadGrant(context, slot))
+                self.send(asker, ReadIndexReply(context, slot))
 
-    def reads_are_open(self, lead: Leadership) -> bool:
+    def may_serve_reads(self, lead: Leadership) -> bool:
         """Rule 8: not before this leader's first own entry is chosen."""
         return lead.settled
 
     def start_round(self, lead: Leadership) -> None:
         """All barriers asked since the last round share a new one, and it leaves at once."""
-        if not self.waiting or not self.reads_are_open(lead) or len(self.rounds) >= self.bounds.read_rounds:
+        if not self.waiting or not self.may_serve_reads(lead) or len(self.rounds) >= self.bounds.read_rounds:
             return
         self.round_number += 1
-        self.rounds.append(Round(self.round_number, self.may_be_acknowledged(lead), self.waiting, self.now))
+        self.rounds.append(ReadRound(self.round_number, self.last_acknowledgeable_slot(lead), self.waiting, self.now))
         self.waiting = []
         self.heartbeat(lead)
-        self.reads_confirmed(lead)
+        self.complete_confirmed_reads(lead)
 
-    def may_be_acknowledged(self, lead: Leadership) -> Slot:
+    def last_acknowledgeable_slot(self, lead: Leadership) -> Slot:
         """The last slot that somebody may know as chosen: a follower may before its leader does, but not before its leader's
         disk has the entry (learner.py)."""
         return max(self.log.chosen, lead.voted) if self.two_are_a_quorum() else self.log.chosen
@@ -105,7 +105,7 @@ class Reads(Leader):
     def read_round(self) -> int:
         return self.round_number
 
-    def reads_confirmed(self, lead: Leadership) -> None:
+    def complete_confirmed_reads(self, lead: Leadership) -> None:
         rounds = self.rounds
         while rounds and self.is_confirmed(lead, rounds[0].number):
             done = rounds.popleft()
@@ -114,15 +114,15 @@ class Reads(Leader):
     def is_confirmed(self, lead: Leadership, number: int) -> bool:
         """Has a quorum, this leader included, answered the round or a later one at this ballot?"""
         confirmed = 1
-        for node in self.peers_to_ask:
+        for node in self.other_voters:
             peer = lead.peers[node]
-            if peer.read_round >= number and self.counts(node, peer.incarnation):
+            if peer.read_round >= number and self.is_current_voter(node, peer.incarnation):
                 confirmed += 1
         return confirmed >= self.quorum
 
     # --- giving up -----------------------------------------------------------------------------------------------------------
 
-    def reads_failed(self, lead: Leadership) -> None:
+    def fail_reads(self, lead: Leadership) -> None:
         for round_ in self.rounds:
             self.answer(round_.asks, REFUSED)
         self.answer(self.waiting, REFUSED)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 
 
-class Kind(IntEnum):
+class EntryKind(IntEnum):
     NOOP = 0  # fills a gap, or opens a leader's term; payload empty
     DATA = 1  # one batch of commands, opaque
     CONFIG = 2  # a change of the membership: an encoded Rejoin (codec.py)
@@ -25,7 +25,7 @@ class Entry(NamedTuple):
     slot: Slot
     ballot: Ballot  # the ballot it was last accepted at
     origin: Ballot
-    kind: Kind
+    kind: EntryKind
     payload: bytes
 
 
@@ -140,7 +140,7 @@ class Heartbeat(NamedTuple):
     ballot: Ballot
     chosen: Slot
     read_round: int
-    heard: bool = True
+    is_reachable: bool = True
 
 
 class HeartbeatReply(NamedTuple):
@@ -152,7 +152,7 @@ class HeartbeatReply(NamedTuple):
     chosen: Slot
     last: Slot
     read_round: int
-    attended: bool = True
+    has_waiters: bool = True
 
 
 class Fetch(NamedTuple):
@@ -168,13 +168,13 @@ class Learn(NamedTuple):
     chosen: Slot
 
 
-class ReadAsk(NamedTuple):
+class ReadIndex(NamedTuple):
     """A follower asks the leader for a read barrier; `context` is its own number, echoed in ReadGrant."""
 
     context: int
 
 
-class ReadGrant(NamedTuple):
+class ReadIndexReply(NamedTuple):
     """All that was acknowledged before the ask lies in slots <= `slot`; slot -1: refused (not leader, or lost it)."""
 
     context: int
@@ -206,8 +206,8 @@ Message = (
     | HeartbeatReply
     | Fetch
     | Learn
-    | ReadAsk
-    | ReadGrant
+    | ReadIndex
+    | ReadIndexReply
     | SnapshotOffer
     | Resign
 )
@@ -236,7 +236,7 @@ class Status(NamedTuple):
     last: Slot  # highest slot with an entry here
     first: Slot  # lowest slot still held as an entry
     settled: bool  # leader whose first own entry is chosen: reads and acknowledgements are open
-    heard: bool = True  # False: the leader says that it does not hear this node, or this one's state machine is held
+    is_reachable: bool = True  # False: the leader says that it does not hear this node, or this one's state machine is held
 
 
 class Ready(NamedTuple):
@@ -255,7 +255,7 @@ class Ready(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoredState:
     """What recovery found: the engine's start. `entries` may have gaps and lie beyond `hard_state.chosen`."""
 
     hard_state: HardState

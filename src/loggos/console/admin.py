@@ -12,52 +12,52 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from loggos.app.build import Node
-from loggos.console.http import Answer, Request
+from loggos.console.http import ConsoleResponse, ConsoleRequest
 from loggos.coordination.zookeeper import four_letter as words
-from loggos.coordination.zookeeper.connection import Connection
-from loggos.coordination.zookeeper.server import ZooKeeperDoor
+from loggos.coordination.zookeeper.connection import ZooKeeperConnection
+from loggos.coordination.zookeeper.server import ZooKeeperServer
 
-FOLDER: Final = "/commands/"
+COMMANDS_PATH: Final = "/commands/"
 NOT_SERVING: Final = words.NOT_SERVING.strip()
 
-Facts = dict[str, Any]
+CommandResult = dict[str, Any]
 
 
-def monitor(node: Node, door: ZooKeeperDoor) -> Facts:
-    return words.monitored(door)
+def monitor(node: Node, server: ZooKeeperServer) -> CommandResult:
+    return words.monitor_values(server)
 
 
-def configuration(node: Node, door: ZooKeeperDoor) -> Facts:
-    options = door.service.options
+def configuration(node: Node, server: ZooKeeperServer) -> CommandResult:
+    options = server.service.options
     return {
-        "client_port": door.port,
+        "client_port": server.port,
         "data_dir": node.config.data,
         "data_log_dir": node.config.data,
         "tick_time": options.tick_ms,
         "max_client_cnxns": options.connections_per_address_max,
         "min_session_timeout": options.timeout_ms_min,
         "max_session_timeout": options.timeout_ms_max,
-        "server_id": door.service.node,
+        "server_id": server.service.node,
     }
 
 
-def connections(node: Node, door: ZooKeeperDoor) -> Facts:
-    return {"connections": [{**_brief(one), **_of_session(one)} for one in door.connections], "secure_connections": []}
+def connections(node: Node, server: ZooKeeperServer) -> CommandResult:
+    return {"connections": [{**_brief(one), **_of_session(one)} for one in server.connections], "secure_connections": []}
 
 
-def _brief(connection: Connection) -> Facts:
+def _brief(connection: ZooKeeperConnection) -> CommandResult:
     return {
         "remote_socket_address": f"{connection.address}:{connection.port}",
         "outstanding_requests": connection.outstanding,
-        "packets_received": connection.tally.received,
+        "packets_received": connection.stats.received,
         "packets_sent": connection.output.sent,
     }
 
 
-def _of_session(connection: Connection) -> Facts:
+def _of_session(connection: ZooKeeperConnection) -> CommandResult:
     if not connection.session:
         return {}
-    tally = connection.tally
+    tally = connection.stats
     average_s = tally.average_s(connection.outstanding)
     return {
         "session_id": connection.session,
@@ -67,7 +67,7 @@ def _of_session(connection: Connection) -> Facts:
         "last_cxid": max(tally.last_xid, 0),
         "last_zxid": connection.service.index,
         "last_latency": int(tally.last_s * 1000),
-        "min_latency": int(tally.least_s * 1000),
+        "min_latency": int(tally.min_s * 1000),
         "avg_latency": int(average_s * 1000),
         "max_latency": int(tally.max_s * 1000),
     }
@@ -79,24 +79,24 @@ _SERVER_STATS: Final = (
 )  # fmt: skip
 
 
-def server_stats(node: Node, door: ZooKeeperDoor) -> Facts:
-    values = words.monitored(door)
+def server_stats(node: Node, server: ZooKeeperServer) -> CommandResult:
+    values = words.monitor_values(server)
     found = {name: values[name] for name in _SERVER_STATS}
-    found |= {"last_processed_zxid": door.service.index, "num_alive_client_connections": values["num_alive_connections"]}
+    found |= {"last_processed_zxid": server.service.index, "num_alive_client_connections": values["num_alive_connections"]}
     return {"version": values["version"], "read_only": False, "server_stats": found, "node_count": values["znode_count"]}
 
 
-def stats(node: Node, door: ZooKeeperDoor) -> Facts:
-    return {**server_stats(node, door), "connections": [_brief(one) for one in door.connections], "secure_connections": []}
+def stats(node: Node, server: ZooKeeperServer) -> CommandResult:
+    return {**server_stats(node, server), "connections": [_brief(one) for one in server.connections], "secure_connections": []}
 
 
-def leader(node: Node, door: ZooKeeperDoor) -> Facts:
-    number = door.service.log.leader
+def leader(node: Node, server: ZooKeeperServer) -> CommandResult:
+    number = server.service.log.leader
     address, _ = node.config.peer_addresses().get(number, ("", 0))
     return {"is_leader": node.is_leader, "leader_id": int(number), "leader_ip": address}
 
 
-def voting_view(node: Node, door: ZooKeeperDoor) -> Facts:
+def voting_view(node: Node, server: ZooKeeperServer) -> CommandResult:
     clients = node.member.client_addresses()
     return {
         "current_config": {
@@ -111,47 +111,47 @@ def voting_view(node: Node, door: ZooKeeperDoor) -> Facts:
     }
 
 
-def zabstate(node: Node, door: ZooKeeperDoor) -> Facts:
+def zabstate(node: Node, server: ZooKeeperServer) -> CommandResult:
     is_voter = str(node.config.id) in node.config.voters
-    return {"voting": is_voter and not door.service.options.standalone, "zabstate": "broadcast"}
+    return {"voting": is_voter and not server.service.options.standalone, "zabstate": "broadcast"}
 
 
-def dump(node: Node, door: ZooKeeperDoor) -> Facts:
-    owners = [session for session in door.service.machine.sessions.values() if session.ephemerals]
+def dump(node: Node, server: ZooKeeperServer) -> CommandResult:
+    owners = [session for session in server.service.machine.sessions.values() if session.ephemerals]
     paths = {str(session.id): [_text(path) for path in session.ephemerals] for session in owners}
     return {"session_id_to_ephemeral_paths": paths}
 
 
-def environment(node: Node, door: ZooKeeperDoor) -> Facts:
-    return {"zookeeper.version": words.version(door), **dict(door.service.options.environment)}
+def environment(node: Node, server: ZooKeeperServer) -> CommandResult:
+    return {"zookeeper.version": words.version(server), **dict(server.service.options.environment)}
 
 
-def is_read_only(node: Node, door: ZooKeeperDoor) -> Facts:
+def is_read_only(node: Node, server: ZooKeeperServer) -> CommandResult:
     return {"read_only": False}
 
 
-def watches(node: Node, door: ZooKeeperDoor) -> Facts:
-    found = door.service.watches.by_watcher()
+def watches(node: Node, server: ZooKeeperServer) -> CommandResult:
+    found = server.service.watches.by_watcher()
     return {"session_id_to_watched_paths": {str(client.session): [_text(path) for path in paths] for client, paths in found}}
 
 
-def watches_by_path(node: Node, door: ZooKeeperDoor) -> Facts:
-    found = door.service.watches.by_path()
+def watches_by_path(node: Node, server: ZooKeeperServer) -> CommandResult:
+    found = server.service.watches.by_path()
     return {"path_to_session_ids": {_text(path): [client.session for client in clients] for path, clients in found}}
 
 
-def watch_summary(node: Node, door: ZooKeeperDoor) -> Facts:
-    summary = door.service.watches.summary()
+def watch_summary(node: Node, server: ZooKeeperServer) -> CommandResult:
+    summary = server.service.watches.summary()
     return {"num_connections": summary.connections, "num_paths": summary.paths, "num_total_watches": summary.watches}
 
 
-def stat_reset(node: Node, door: ZooKeeperDoor) -> Facts:
-    words.srst(door)
+def stat_reset(node: Node, server: ZooKeeperServer) -> CommandResult:
+    words.srst(server)
     return {}
 
 
-def connection_stat_reset(node: Node, door: ZooKeeperDoor) -> Facts:
-    words.crst(door)
+def connection_stat_reset(node: Node, server: ZooKeeperServer) -> CommandResult:
+    words.crst(server)
     return {}
 
 
@@ -159,7 +159,7 @@ def _text(path: bytes) -> str:
     return path.decode("utf-8", "replace")
 
 
-COMMANDS: Final[Mapping[str, Callable[[Node, ZooKeeperDoor], Facts]]] = {
+COMMANDS: Final[Mapping[str, Callable[[Node, ZooKeeperServer], CommandResult]]] = {
     "configuration": configuration,
     "connection_stat_reset": connection_stat_reset,
     "connections": connections,
@@ -185,23 +185,23 @@ ALIASES: Final = {
 }  # fmt: skip
 
 
-def listing() -> Answer:
-    links = "".join([f'<a href="{FOLDER}{name}">{name}</a>\n<br/>\n' for name in sorted([*COMMANDS, "ruok"])])
-    return Answer("text/html; charset=utf-8", links.encode())
+def listing() -> ConsoleResponse:
+    links = "".join([f'<a href="{COMMANDS_PATH}{name}">{name}</a>\n<br/>\n' for name in sorted([*COMMANDS, "ruok"])])
+    return ConsoleResponse("text/html; charset=utf-8", links.encode())
 
 
-def command(node: Node, request: Request) -> Answer:
+def command(node: Node, request: ConsoleRequest) -> ConsoleResponse:
     """What `/commands/NAME` answers; a list of them where no name follows."""
-    word = request.path.removeprefix(FOLDER)
+    word = request.path.removeprefix(COMMANDS_PATH)
     if not word:
         return listing()
-    name, why, facts = ALIASES.get(word, word), None, {}
-    found, door = COMMANDS.get(name), node.coordination.door
+    name, error, result = ALIASES.get(word, word), None, {}
+    found, server = COMMANDS.get(name), node.coordination.listener
     if found is None:
-        why = None if name == "ruok" else f"Unknown command: {name}"
-    elif door is None or not door.service.serving():
-        why = NOT_SERVING
+        error = None if name == "ruok" else f"Unknown command: {name}"
+    elif server is None or not server.service.is_serving():
+        error = NOT_SERVING
     else:
-        facts = found(node, door)
-    text = json.dumps({**facts, "command": name, "error": why}, indent=2, separators=(",", " : "))
-    return Answer("application/json", text.encode())
+        result = found(node, server)
+    text = json.dumps({**result, "command": name, "error": error}, indent=2, separators=(",", " : "))
+    return ConsoleResponse("application/json", text.encode())

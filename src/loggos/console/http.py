@@ -15,12 +15,12 @@ import h11
 
 from loggos.base.limits import CONSOLE_CONNECTIONS_MAX, CONSOLE_DEADLINE_MS, CONSOLE_REQUEST_BYTES_MAX
 from loggos.base.ports import Network, Server
-from loggos.node.origins import Origins
+from loggos.node.origins import OriginCheck
 
-_OF_BROWSERS = {b"origin", b"referer", b"sec-fetch-site", b"accept-language"}
+_BROWSER_HEADERS = {b"origin", b"referer", b"sec-fetch-site", b"accept-language"}
 
 
-class Answer(NamedTuple):
+class ConsoleResponse(NamedTuple):
     """`status`: of HTTP."""
 
     content_type: str
@@ -28,18 +28,18 @@ class Answer(NamedTuple):
     status: int = 200
 
 
-class Request(NamedTuple):
+class ConsoleRequest(NamedTuple):
     """`accept`: what the asker says that it can read."""
 
     path: str
     accept: str = ""
 
 
-Page = Callable[[Request], Answer]
+Page = Callable[[ConsoleRequest], ConsoleResponse]
 
 
 class _Connection(asyncio.Protocol):
-    def __init__(self, console: Console) -> None:
+    def __init__(self, console: ConsoleServer) -> None:
         self._console = console
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=CONSOLE_REQUEST_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
@@ -48,7 +48,7 @@ class _Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._deadline = asyncio.get_running_loop().call_later(CONSOLE_DEADLINE_MS / 1000, self._transport.abort)
-        self._console.came(self)
+        self._console.track(self)
 
     def abort(self) -> None:
         if self._transport is not None:
@@ -71,8 +71,8 @@ class _Connection(asyncio.Protocol):
     def _answer(self, request: h11.Request) -> None:
         path = request.target.decode("latin-1").partition("?")[0]
         page = self._console.page(path)
-        if why := self._objection(request):
-            self._send(403, "text/plain; charset=utf-8", f"{why}\n".encode(), with_body=request.method != b"HEAD")
+        if reason := self._rejection_reason(request):
+            self._send(403, "text/plain; charset=utf-8", f"{reason}\n".encode(), with_body=request.method != b"HEAD")
         elif request.method not in (b"GET", b"HEAD"):
             self._send(405, "text/plain; charset=utf-8", b"only GET is answered here\n", with_body=True)
         elif page is None:
@@ -80,15 +80,15 @@ class _Connection(asyncio.Protocol):
             self._send(404, "text/plain; charset=utf-8", b"no such page; there are " + known + b"\n", with_body=True)
         else:
             accept = b",".join([value for name, value in request.headers if name == b"accept"]).decode("latin-1")
-            content_type, body, status = page(Request(path, accept))
+            content_type, body, status = page(ConsoleRequest(path, accept))
             self._send(status, content_type, body, with_body=request.method == b"GET")
 
-    def _objection(self, request: h11.Request) -> str:
+    def _rejection_reason(self, request: h11.Request) -> str:
         """Only to browsers: monitoring systems come under any name that they were told. A link from elsewhere is followed."""
         headers = {name: value.decode("latin-1") for name, value in request.headers}
-        is_browser = headers.keys() & _OF_BROWSERS or headers.get(b"user-agent", "").startswith("Mozilla")
+        is_browser = headers.keys() & _BROWSER_HEADERS or headers.get(b"user-agent", "").startswith("Mozilla")
         origins = self._console.origins
-        return origins.objection(headers.get(b"host", ""), headers.get(b"origin"), None) if origins and is_browser else ""
+        return origins.rejection_reason(headers.get(b"host", ""), headers.get(b"origin"), None) if origins and is_browser else ""
 
     def _send(self, status: int, content_type: str, body: bytes, *, with_body: bool) -> None:
         headers = [("content-type", content_type), ("content-length", str(len(body))), ("connection", "close")]
@@ -108,7 +108,7 @@ class _Connection(asyncio.Protocol):
             self._transport.close()
 
 
-class Console:
+class ConsoleServer:
     """`pages`: path → page; one whose path ends with a slash has all below it, but for "/". `await listen(…)` gives the port.
     `refused()` is told of each connection that had to make room."""
 
@@ -116,12 +116,12 @@ class Console:
         self,
         pages: Mapping[str, Page],
         connections_max: int = CONSOLE_CONNECTIONS_MAX,
-        refused: Callable[[], None] = lambda: None,
-        origins: Origins | None = None,
+        on_refused: Callable[[], None] = lambda: None,
+        origins: OriginCheck | None = None,
     ) -> None:
         self.pages, self.origins = dict(pages), origins
         self.open: dict[_Connection, None] = {}  # the oldest first
-        self._connections_max, self._refused = connections_max, refused
+        self._connections_max, self._on_refused = connections_max, on_refused
         self._server: Server | None = None
 
     async def listen(self, network: Network, host: str, port: int) -> int:
@@ -132,16 +132,16 @@ class Console:
         if path in self.pages:
             return self.pages[path]
         parts = path.split("/")
-        folders = ["/".join(parts[:count]) + "/" for count in range(len(parts) - 1, 1, -1)]  # the deepest first
-        return next((self.pages[folder] for folder in folders if folder in self.pages), None)
+        prefixes = ["/".join(parts[:count]) + "/" for count in range(len(parts) - 1, 1, -1)]  # the deepest first
+        return next((self.pages[prefix] for prefix in prefixes if prefix in self.pages), None)
 
-    def came(self, connection: _Connection) -> None:
+    def track(self, connection: _Connection) -> None:
         self.open[connection] = None
         if len(self.open) > self._connections_max:
             oldest = next(iter(self.open))
             del self.open[oldest]
             oldest.abort()
-            self._refused()
+            self._on_refused()
 
     def close(self) -> None:
         if self._server is not None:

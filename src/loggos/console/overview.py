@@ -21,13 +21,13 @@ PAGES: Final = (
 )
 
 
-def overview_of(status: Mapping[str, Any], serves: bool) -> str:
+def render_overview(status: Mapping[str, Any], serves: bool) -> str:
     number, cell = str(status["node"]), str(status["cell"])
     state = "serves" if serves else "takes no clients: it waits for a leader, or to be heard by one"
     release = f"Loggos {status['version']}; " if "version" in status else ""
     body = [
         f"<h1>Node {escape(number)} of {escape(cell)}</h1><p class='soft'>{escape(release)}{state}</p>",
-        _trouble(status),
+        _alerts(status),
         "<div class='tiles'>",
         *(_tile(status[key], name) for key, name in TILES if key in status),
         "</div>",
@@ -47,7 +47,7 @@ def _tile(value: object, name: str) -> str:
     return f"<div class='card'><b>{escape(shown)}</b><span>{name}</span></div>"
 
 
-def _trouble(status: Mapping[str, Any]) -> str:
+def _alerts(status: Mapping[str, Any]) -> str:
     return _refused_writes(status) + _crash_loop(status)
 
 
@@ -59,8 +59,8 @@ def _crash_loop(status: Mapping[str, Any]) -> str:
 
 def _refused_writes(status: Mapping[str, Any]) -> str:
     for key, what in (("writes_stopped", "stopped"), ("writes_refused", "refused, reads go on")):
-        if why := status.get(key):
-            return f"<p class='fails'><b>Writes are {what}: {escape(str(why))}</b></p>"
+        if reason := status.get(key):
+            return f"<p class='fails'><b>Writes are {what}: {escape(str(reason))}</b></p>"
     return ""
 
 

@@ -11,42 +11,42 @@ from urllib.parse import unquote
 from loggos.app.build import Node
 from loggos.console import admin
 from loggos.console.health import TEXT, service_health
-from loggos.console.http import Answer, Page, Request
-from loggos.console.overview import overview_of
+from loggos.console.http import ConsoleResponse, Page, ConsoleRequest
+from loggos.console.overview import render_overview
 
 WHY: Final = "/why/"
 OPENMETRICS: Final = "application/openmetrics-text"
 
 
-def pages_of(node: Node) -> dict[str, Page]:
-    def metrics(request: Request) -> Answer:
+def console_pages(node: Node) -> dict[str, Page]:
+    def metrics(request: ConsoleRequest) -> ConsoleResponse:
         """OpenMetrics, but for who accepts only Prometheus' older text."""
         from prometheus_client import ProcessCollector  # nobody waits for it at the start
 
         process = ProcessCollector(registry=None)  # memory, processor time, descriptors: nothing where there is no /proc
         render = node.member.metrics.render
         if "text/plain" in request.accept and OPENMETRICS not in request.accept:
-            return Answer("text/plain; version=0.0.4; charset=utf-8", render(process, as_text=True))
-        return Answer(f"{OPENMETRICS}; version=1.0.0; charset=utf-8", render(process))
+            return ConsoleResponse("text/plain; version=0.0.4; charset=utf-8", render(process, as_text=True))
+        return ConsoleResponse(f"{OPENMETRICS}; version=1.0.0; charset=utf-8", render(process))
 
-    def overview(_: Request) -> Answer:
-        return Answer("text/html; charset=utf-8", overview_of(node.status(), node.serves).encode())
+    def overview(_: ConsoleRequest) -> ConsoleResponse:
+        return ConsoleResponse("text/html; charset=utf-8", render_overview(node.status(), node.is_serving).encode())
 
-    def health(_: Request) -> Answer:
+    def health(_: ConsoleRequest) -> ConsoleResponse:
         """Whoever routes by the code alone must not send clients to a node that takes none."""
-        if node.serves:
-            return Answer(TEXT, b"serving\n")
-        return Answer(TEXT, b"not serving\n", 503)
+        if node.is_serving:
+            return ConsoleResponse(TEXT, b"serving\n")
+        return ConsoleResponse(TEXT, b"not serving\n", 503)
 
-    def live(_: Request) -> Answer:
+    def live(_: ConsoleRequest) -> ConsoleResponse:
         """For whoever restarts what does not answer: to restart a node that waits for the others only delays them."""
-        return Answer(TEXT, b"alive\n")
+        return ConsoleResponse(TEXT, b"alive\n")
 
-    def why(request: Request) -> Answer:
+    def why(request: ConsoleRequest) -> ConsoleResponse:
         """/why/group/NAME or /why/topic/NAME/0"""
         words = [unquote(word) for word in request.path.removeprefix(WHY).split("/")]
-        told = [line for service in node.services for line in service.why(words)]
-        return Answer("application/json", json.dumps({"why": told}).encode(), 200 if told else 404)
+        lines = [line for service in node.services for line in service.explain(words)]
+        return ConsoleResponse("application/json", json.dumps({"why": lines}).encode(), 200 if lines else 404)
 
     commands = partial(admin.command, node)
     return {
@@ -55,13 +55,13 @@ def pages_of(node: Node) -> dict[str, Page]:
         "/status": _json(node.status),
         "/digest": _json(node.scrub),
         "/health": health,
-        **{f"/health/{name}": lambda _: service_health(node.status(), node.serves) for name in node.config.services},
+        **{f"/health/{name}": lambda _: service_health(node.status(), node.is_serving) for name in node.config.services},
         "/live": live,
         WHY: why,
-        admin.FOLDER: commands,
-        admin.FOLDER.rstrip("/"): lambda _: admin.listing(),
+        admin.COMMANDS_PATH: commands,
+        admin.COMMANDS_PATH.rstrip("/"): lambda _: admin.listing(),
     }
 
 
-def _json(tell: Callable[[], dict[str, Any]]) -> Page:
-    return lambda _: Answer("application/json", json.dumps(tell()).encode())
+def _json(read: Callable[[], dict[str, Any]]) -> Page:
+    return lambda _: ConsoleResponse("application/json", json.dumps(read()).encode())

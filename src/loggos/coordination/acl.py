@@ -46,18 +46,18 @@ def permits(acl: AclList, perm: int, identities: Identities) -> bool:
         if perms & perm:
             if scheme == WORLD and allowed == ANYONE:
                 return True
-            for own_scheme, own in identities:
-                if own_scheme == scheme and _matches(scheme, own, allowed):
+            for client_scheme, client_id in identities:
+                if client_scheme == scheme and _matches(scheme, client_id, allowed):
                     return True
     return False
 
 
-def _matches(scheme: bytes, own: bytes, allowed: bytes) -> bool:
-    return own == allowed or (scheme == IP and _address_matches(own, allowed))
+def _matches(scheme: bytes, client_id: bytes, allowed: bytes) -> bool:
+    return client_id == allowed or (scheme == IP and _address_matches(client_id, allowed))
 
 
-def _address_matches(own: bytes, allowed: bytes) -> bool:
-    address, network = _parse_address(own), _parse_network(allowed)
+def _address_matches(client_id: bytes, allowed: bytes) -> bool:
+    address, network = _parse_address(client_id), _parse_network(allowed)
     return address is not None and network is not None and address.version == network.version and address in network
 
 
@@ -100,10 +100,10 @@ def resolve(acl: AclList, identities: Identities) -> AclList | None:
         if entry.scheme == WORLD and entry.id == ANYONE:
             resolved.append(entry)
         elif entry.scheme == AUTH:
-            own = [Acl(entry.perms, scheme, identity) for scheme, identity in identities if scheme in _AUTHENTICATED]
-            if not own:
+            expanded = [Acl(entry.perms, scheme, identity) for scheme, identity in identities if scheme in _AUTHENTICATED]
+            if not expanded:
                 return None
-            resolved += own
+            resolved += expanded
         else:
             check = _ID_CHECKS.get(entry.scheme)
             if check is None or not check(entry.id):

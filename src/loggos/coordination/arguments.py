@@ -1,4 +1,4 @@
-"""What write requests say: their bodies, read. Single ones by `DECODERS`, the parts of a multi by `read_parts`.
+"""What write requests say: their bodies, read. Single ones by `DECODERS`, the parts of a multi by `read_multi_operations`.
 
 Must not know: the tree, sessions. Source: zookeeper.jute and MultiOperationRecord.java of Apache ZooKeeper 3.9.
 """
@@ -43,7 +43,7 @@ def _auth(reader: Reader) -> Arguments:
     return reader.buffer(), reader.buffer()
 
 
-def _nothing(_: Reader) -> Arguments:
+def _no_arguments(_: Reader) -> Arguments:
     return ()
 
 
@@ -60,7 +60,7 @@ DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
     codec.OP_SET_ACL: _set_acl,
     codec.OP_CHECK: _path_version,
     codec.OP_AUTH: _auth,
-    codec.OP_CLOSE_SESSION: _nothing,
+    codec.OP_CLOSE_SESSION: _no_arguments,
 }
 # what a multi may hold; the last one is read so that it can be refused by itself
 _PART_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
@@ -74,17 +74,17 @@ _PART_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
 }
 
 
-def parts_max(level: int) -> int:
+def multi_operations_max(level: int) -> int:
     """How many a multi may have, by the rules of a feature level: more than fit in a request means any number."""
     return MULTI_OPERATIONS_MAX_BEFORE_LEVEL_4 if level < ZOOKEEPER_39_LEVEL else JUTE_FRAME_BYTES_MAX
 
 
-def read_parts(reader: Reader, level: int) -> list[tuple[int, Arguments]]:
+def read_multi_operations(reader: Reader, level: int) -> list[tuple[int, Arguments]]:
     """The opcode and the arguments of each part of a multi, read by the rules of a feature level; one more than there may be
     where there are more. FrameError: it is no multi."""
     parts: list[tuple[int, Arguments]] = []
-    most = parts_max(level)
-    while len(parts) <= most:
+    limit = multi_operations_max(level)
+    while len(parts) <= limit:
         opcode, done, _ = reader.int32(), reader.boolean(), reader.int32()
         if done:
             break
@@ -93,12 +93,12 @@ def read_parts(reader: Reader, level: int) -> list[tuple[int, Arguments]]:
             raise FrameError(f"operation {opcode} cannot be part of a multi")
         arguments = decode(reader)
         if opcode in _CREATES:
-            opcode = _kind_of_create(opcode, arguments[-1], level)
+            opcode = _create_opcode(opcode, arguments[-1], level)
         parts.append((opcode, arguments))
     return parts
 
 
-def _kind_of_create(opcode: int, flags: int, level: int) -> int:
+def _create_opcode(opcode: int, flags: int, level: int) -> int:
     """As ZooKeeper takes a part that creates: the flag of a container makes one of any. To 3.8 the others are one kind."""
     if flags == codec.FLAG_CONTAINER:
         return codec.OP_CREATE_CONTAINER

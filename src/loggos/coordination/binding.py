@@ -11,17 +11,17 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from loggos.base.errors import FrameError
-from loggos.base.events import Event, Kind, LockBound, LockGone, SessionEnded
+from loggos.base.events import Event, EventType, LockBound, LockReleased, SessionEnded
 from loggos.base.ids import Stamps
 from loggos.base.limits import LOCK_QUEUE_MAX
 from loggos.coordination.commands import BIND_LEVEL, DELETED, Outcome, decode_bind
 from loggos.coordination.tree import Tree
 from loggos.coordination.zookeeper.codec import MARSHALLING_ERROR, NO_NODE, OK, UNIMPLEMENTED
 
-MAKES: Final = (LockBound, LockGone, SessionEnded)
+MAKES: Final = (LockBound, LockReleased, SessionEnded)
 
 
-class Bound(Outcome):
+class BindOutcome(Outcome):
     """Of a BIND that succeeded."""
 
     __slots__ = ("event",)
@@ -44,24 +44,24 @@ def bind(tree: Tree, stamps: Stamps, command: bytes) -> Outcome:
     node = tree.nodes.get(event.path)
     queue = node.children or () if node is not None else ()
     oldest = min([tree.nodes[path].czxid for path in queue], default=None) if len(queue) <= LOCK_QUEUE_MAX else None
-    is_there = node is not None and event.czxid in (node.czxid, oldest)
-    return Bound(event) if is_there else Outcome([NO_NODE])
+    is_held = node is not None and event.czxid in (node.czxid, oldest)
+    return BindOutcome(event) if is_held else Outcome([NO_NODE])
 
 
-def events(outcome: Outcome, kinds: Collection[Kind]) -> Iterator[Event]:
+def events(outcome: Outcome, kinds: Collection[EventType]) -> Iterator[Event]:
     """What a command with this outcome makes of these kinds: nodes that are gone, in order, then sessions that ended."""
-    if isinstance(outcome, Bound) and LockBound in kinds:
+    if isinstance(outcome, BindOutcome) and LockBound in kinds:
         yield outcome.event
-    if outcome.events and LockGone in kinds:
+    if outcome.events and LockReleased in kinds:
         for event in outcome.events:
             if event.kind == DELETED:
-                yield LockGone(event.path, event.czxid)
+                yield LockReleased(event.path, event.czxid)
     if outcome.ended and SessionEnded in kinds:
         for session in outcome.ended:
             yield SessionEnded(session)
 
 
-class Codes:
+class ResultCodesCodec:
     """How outcomes cross to processes that bind to locks and have no copy of the tree: codes alone (node/remote/codec.py)."""
 
     def encode(self, outcome: Outcome, replies: bool) -> bytes:

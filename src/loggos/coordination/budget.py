@@ -16,27 +16,27 @@ from __future__ import annotations
 import logging
 from typing import Final, Protocol
 
-from loggos.base.limits import CLIENTS_HELD_BYTES_MAX, CLIENTS_HELD_LOOK_MS, CLIENTS_HELD_PAUSE_BYTES
+from loggos.base.limits import CLIENTS_HELD_BYTES_MAX, CLIENTS_HELD_CHECK_MS, CLIENTS_HELD_PAUSE_BYTES
 from loggos.base.ports import Clock
 
 logger = logging.getLogger(__name__)
 
-TOO_MUCH: Final = "all clients together held too much, and this one most"
-_SECONDS_AT_LEAST: Final = 1.0  # so that what came just now has a weight, too
+EVICTION_REASON: Final = "all clients together held too much, and this one most"
+_AGE_S_MIN: Final = 1.0  # so that what came just now has a weight, too
 
 
-class Holder(Protocol):
+class BudgetedConnection(Protocol):
     """A client's connection."""
 
     def held_bytes(self) -> int:
         """What it holds now."""
         ...
 
-    def hold_back(self, on: bool) -> None:
+    def set_throttled(self, on: bool) -> None:
         """Read nothing from it; or read again."""
         ...
 
-    def evict(self, why: str) -> None:
+    def evict(self, reason: str) -> None:
         """Disconnect it, and drop all that it holds."""
         ...
 
@@ -49,7 +49,7 @@ class _Account:
         self.since_s = since_s
 
 
-class Budget:
+class ClientMemoryBudget:
     """One per node. `total_bytes`: what is held, as last counted."""
 
     def __init__(
@@ -57,81 +57,81 @@ class Budget:
     ) -> None:
         assert 0 < pause_bytes <= bytes_max, (pause_bytes, bytes_max)
         self._clock, self._bytes_max, self._pause_bytes = clock, bytes_max, pause_bytes
-        self._accounts: dict[Holder, _Account] = {}
-        self._held_back: dict[Holder, None] = {}
-        self._look_at_s = 0.0
-        self._is_relieving = False
+        self._accounts: dict[BudgetedConnection, _Account] = {}
+        self._throttled: dict[BudgetedConnection, None] = {}
+        self._next_check_s = 0.0
+        self._is_evicting = False
         self.total_bytes = 0
         self.evictions = 0
 
     @property
-    def held_back(self) -> int:
+    def throttled_count(self) -> int:
         """How many are not read from because of what they hold."""
-        return len(self._held_back)
+        return len(self._throttled)
 
-    def count(self, holder: Holder) -> None:
+    def update(self, connection: BudgetedConnection) -> None:
         """What the client holds has changed."""
-        account = self._accounts.get(holder)
-        held_bytes = holder.held_bytes()
+        account = self._accounts.get(connection)
+        held_bytes = connection.held_bytes()
         if account is None:
             if not held_bytes:
                 return
-            account = self._accounts[holder] = _Account(self._clock.monotonic())
+            account = self._accounts[connection] = _Account(self._clock.monotonic())
         self.total_bytes += held_bytes - account.held_bytes
         account.held_bytes = held_bytes
         if not held_bytes:
-            del self._accounts[holder]
-        elif self.total_bytes > self._bytes_max and not self._is_relieving:
-            self._relieve()
+            del self._accounts[connection]
+        elif self.total_bytes > self._bytes_max and not self._is_evicting:
+            self._evict_heaviest()
 
-    def forget(self, holder: Holder) -> None:
+    def remove(self, connection: BudgetedConnection) -> None:
         """The client is gone, with all that it held."""
-        account = self._accounts.pop(holder, None)
+        account = self._accounts.pop(connection, None)
         if account is not None:
             self.total_bytes -= account.held_bytes
-        self._held_back.pop(holder, None)
+        self._throttled.pop(connection, None)
 
     def sweep(self, now_s: float) -> None:
         """Now and then: hold back those who hold most, or let all of them go on."""
-        if now_s < self._look_at_s or (self.total_bytes <= self._pause_bytes and not self._held_back):
+        if now_s < self._next_check_s or (self.total_bytes <= self._pause_bytes and not self._throttled):
             return
-        self._look_at_s = now_s + CLIENTS_HELD_LOOK_MS / 1000
+        self._next_check_s = now_s + CLIENTS_HELD_CHECK_MS / 1000
         self._recount()
         if self.total_bytes <= self._pause_bytes:
-            held_back, self._held_back = self._held_back, {}
-            for holder in held_back:
-                holder.hold_back(False)
+            throttled, self._throttled = self._throttled, {}
+            for connection in throttled:
+                connection.set_throttled(False)
             return
-        still_bytes = self.total_bytes  # of those that are read from
-        for holder in self._heaviest_first():
-            if still_bytes <= self._pause_bytes // 2:
+        unthrottled_bytes = self.total_bytes  # of those that are read from
+        for connection in self._heaviest_first():
+            if unthrottled_bytes <= self._pause_bytes // 2:
                 return
-            still_bytes -= self._accounts[holder].held_bytes
-            if holder not in self._held_back:
-                self._held_back[holder] = None
-                holder.hold_back(True)
+            unthrottled_bytes -= self._accounts[connection].held_bytes
+            if connection not in self._throttled:
+                self._throttled[connection] = None
+                connection.set_throttled(True)
 
     def _recount(self) -> None:
         """Output that was taken meanwhile is held no more, and nobody said so."""
-        for holder in list(self._accounts):
-            if holder in self._accounts:  # it may have been evicted meanwhile
-                self.count(holder)
+        for connection in list(self._accounts):
+            if connection in self._accounts:  # it may have been evicted meanwhile
+                self.update(connection)
 
-    def _relieve(self) -> None:
-        self._is_relieving, self._look_at_s = True, 0.0
+    def _evict_heaviest(self) -> None:
+        self._is_evicting, self._next_check_s = True, 0.0
         before_bytes, before = self.total_bytes, self.evictions
-        for holder in self._heaviest_first():
+        for connection in self._heaviest_first():
             if self.total_bytes <= self._bytes_max // 4 * 3:
                 break
             self.evictions += 1
-            holder.evict(TOO_MUCH)
-            self.forget(holder)
-        self._is_relieving = False
+            connection.evict(EVICTION_REASON)
+            self.remove(connection)
+        self._is_evicting = False
         logger.warning(
             "clients held too much", {"held_bytes": before_bytes, "now": self.total_bytes, "evicted": self.evictions - before}
         )
 
-    def _heaviest_first(self) -> list[Holder]:
-        now_s = self._clock.monotonic() + _SECONDS_AT_LEAST
+    def _heaviest_first(self) -> list[BudgetedConnection]:
+        now_s = self._clock.monotonic() + _AGE_S_MIN
         accounts = self._accounts
-        return sorted(accounts, key=lambda holder: accounts[holder].held_bytes * (accounts[holder].since_s - now_s))
+        return sorted(accounts, key=lambda connection: accounts[connection].held_bytes * (accounts[connection].since_s - now_s))

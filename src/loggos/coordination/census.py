@@ -23,7 +23,7 @@ from loggos.coordination.paths import ROOT
 from loggos.coordination.tree import Tree
 
 
-class Total(NamedTuple):
+class SubtreeSize(NamedTuple):
     """Of a node and all below it: how many they are, and the bytes of their paths and of their data."""
 
     nodes: int
@@ -35,7 +35,7 @@ class Total(NamedTuple):
         return self.path_bytes + self.data_bytes
 
 
-NOTHING: Final = Total(0, 0, 0)
+EMPTY_SUBTREE: Final = SubtreeSize(0, 0, 0)
 
 
 class TreeView(Protocol):
@@ -45,15 +45,15 @@ class TreeView(Protocol):
     def tree(self) -> Tree: ...
 
 
-class _Walk:
-    __slots__ = ("_data_bytes", "_nodes", "_path_bytes", "_to_visit", "done", "is_wanted")
+class _SubtreeWalk:
+    __slots__ = ("_data_bytes", "_nodes", "_path_bytes", "_to_visit", "on_done", "is_wanted")
 
-    def __init__(self, path: bytes, done: Callable[[Total], None], is_wanted: Callable[[], bool]) -> None:
-        self.done, self.is_wanted = done, is_wanted
+    def __init__(self, path: bytes, on_done: Callable[[SubtreeSize], None], is_wanted: Callable[[], bool]) -> None:
+        self.on_done, self.is_wanted = on_done, is_wanted
         self._to_visit = [path]
         self._nodes = self._path_bytes = self._data_bytes = 0
 
-    def step(self, tree: Tree, count: int) -> Total | None:
+    def step(self, tree: Tree, count: int) -> SubtreeSize | None:
         """Visit up to `count` nodes; the total, if these were the last."""
         nodes, to_visit = tree.nodes, self._to_visit
         while to_visit and count:
@@ -66,68 +66,68 @@ class _Walk:
                 self._data_bytes += len(node.data or b"")
                 if node.children:
                     to_visit += node.children
-        return None if to_visit else Total(self._nodes, self._path_bytes, self._data_bytes)
+        return None if to_visit else SubtreeSize(self._nodes, self._path_bytes, self._data_bytes)
 
 
-class Census:
+class SubtreeCounter:
     """One per node."""
 
     def __init__(self, machine: TreeView, slice_nodes: int = CENSUS_SLICE_NODES) -> None:
         self._machine, self._slice_nodes = machine, slice_nodes
-        self._walks: deque[_Walk] = deque()
+        self._walks: deque[_SubtreeWalk] = deque()
         # by path, of what takes long to count: what was found, and until when that will do
-        self._known: dict[bytes, tuple[Total, float]] = {}
-        self._asked: dict[bytes, None] = {}  # what of that is being counted
-        self._is_armed = False  # the next turn is on its way
+        self._cache: dict[bytes, tuple[SubtreeSize, float]] = {}
+        self._refreshing: dict[bytes, None] = {}  # what of that is being counted
+        self._is_scheduled = False  # the next turn is on its way
 
-    def ask(self, path: bytes, done: Callable[[Total], None], is_wanted: Callable[[], bool]) -> Total | None:
+    def count(self, path: bytes, on_done: Callable[[SubtreeSize], None], is_wanted: Callable[[], bool]) -> SubtreeSize | None:
         """Of `path` and all below it, now; or None, and `done` is told later, if it `is_wanted` then. OverloadedError: too many
         ask."""
-        total = _Walk(path, done, is_wanted).step(self._machine.tree, self._slice_nodes)
+        total = _SubtreeWalk(path, on_done, is_wanted).step(self._machine.tree, self._slice_nodes)
         if total is not None:
             return total
         if len(self._walks) >= CENSUS_WAITING_MAX:
             raise OverloadedError(f"{len(self._walks)} ask already how many nodes there are: ask again later")
-        self._walks.append(_Walk(path, done, is_wanted))  # from the beginning: what was seen just now may be old by then
-        self._later()
+        self._walks.append(_SubtreeWalk(path, on_done, is_wanted))  # from the beginning: what was seen just now may be old by then
+        self._schedule_slice()
         return None
 
-    def whole(self) -> Total:
+    def estimate_tree(self) -> SubtreeSize:
         """Of the whole tree, as `known`."""
-        return self.known(ROOT)
+        return self.estimate(ROOT)
 
-    def known(self, path: bytes) -> Total:
+    def estimate(self, path: bytes) -> SubtreeSize:
         """Of `path` and all below it: now if that is quick, else as it was found when last asked: the question begins the next
         count, unless the last one was just now."""
-        total, fresh_until_s = self._known.get(path, (NOTHING, 0.0))
-        if path in self._asked or (fresh_until_s and asyncio.get_running_loop().time() < fresh_until_s):
+        total, fresh_until_s = self._cache.get(path, (EMPTY_SUBTREE, 0.0))
+        if path in self._refreshing or (fresh_until_s and asyncio.get_running_loop().time() < fresh_until_s):
             return total
         try:
-            counted = self.ask(path, lambda total: self._found(path, total), lambda: True)
+            counted = self.count(path, lambda total: self._cache_result(path, total), lambda: True)
         except OverloadedError:
             return total
         if counted is None:
-            self._asked[path] = None
+            self._refreshing[path] = None
             return total
-        self._known.pop(path, None)
+        self._cache.pop(path, None)
         return counted
 
-    def _found(self, path: bytes, total: Total) -> None:
-        del self._asked[path]
-        self._known[path] = (total, asyncio.get_running_loop().time() + self.rest_s(total))
+    def _cache_result(self, path: bytes, total: SubtreeSize) -> None:
+        del self._refreshing[path]
+        self._cache[path] = (total, asyncio.get_running_loop().time() + self.cache_ttl_s(total))
 
-    def rest_s(self, total: Total) -> float:
+    def cache_ttl_s(self, total: SubtreeSize) -> float:
         """For so long nothing is counted anew for monitors."""
         return total.nodes * CENSUS_REST_US / 1e6
 
-    def _later(self) -> None:
-        if not self._is_armed:
-            self._is_armed = True
-            asyncio.get_running_loop().call_later(CENSUS_PAUSE_MS / 1000, self._turn)
+    def _schedule_slice(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_later(CENSUS_PAUSE_MS / 1000, self._run_slice)
 
-    def _turn(self) -> None:
+    def _run_slice(self) -> None:
         """One slice, of the first walk that is wanted."""
-        self._is_armed = False
+        self._is_scheduled = False
         walks = self._walks
         while walks and not walks[0].is_wanted():
             walks.popleft()
@@ -135,6 +135,6 @@ class Census:
             return
         total = walks[0].step(self._machine.tree, self._slice_nodes)
         if total is None or len(walks) > 1:
-            self._later()
+            self._schedule_slice()
         if total is not None:
-            walks.popleft().done(total)
+            walks.popleft().on_done(total)

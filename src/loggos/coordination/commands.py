@@ -126,12 +126,12 @@ def encode_requests(session: SessionId, generation: int, first_sequence: int, fr
     return REQUESTS_HEADER.pack(REQUESTS, session, generation, first_sequence, len(frames)) + b"".join(frames)
 
 
-def encode_run(session: SessionId, generation: int, first_sequence: int, count: int, chunks: list[bytes]) -> bytes:
+def encode_request_chunks(session: SessionId, generation: int, first_sequence: int, count: int, chunks: list[bytes]) -> bytes:
     """The same for `count` frames that lie one after another in `chunks`, as they came from a client."""
     return b"".join((REQUESTS_HEADER.pack(REQUESTS, session, generation, first_sequence, count), *chunks))
 
 
-def encode_lone(session: SessionId, generation: int, sequence: int, frame: bytes) -> bytes:
+def encode_single_request(session: SessionId, generation: int, sequence: int, frame: bytes) -> bytes:
     """The same for one frame."""
     return REQUESTS_HEADER.pack(REQUESTS, session, generation, sequence, 1) + frame
 

@@ -20,27 +20,27 @@ from loggos.base.errors import OverloadedError
 from loggos.base.limits import CONTAINER_CHECK_MS, CONTAINERS_REAPED_PER_CHECK_MAX, CONTAINERS_REAPED_PER_TICK_MAX
 from loggos.base.ports import Log
 from loggos.coordination.commands import MACHINE_ID, ReapItem, encode_reap
-from loggos.coordination.machine import CoordinationMachine
+from loggos.coordination.machine import CoordinationStateMachine
 
 
-class Containers:
+class ContainerReaper:
     """The look-out of one node. `tick` every HEARTBEAT_MS with the monotonic clock."""
 
-    def __init__(self, log: Log, machine: CoordinationMachine, check_ms: int = CONTAINER_CHECK_MS) -> None:
+    def __init__(self, log: Log, machine: CoordinationStateMachine, check_ms: int = CONTAINER_CHECK_MS) -> None:
         self._log, self._machine, self._check_ms = log, machine, check_ms
         self._seen: dict[bytes, int] = {}  # path -> pzxid, of those that were empty at the last look
         self._due: deque[ReapItem] = deque()
-        self._next_look_ms: int | None = None  # None: this node does not lead
+        self._next_scan_ms: int | None = None  # None: this node does not lead
         self.reaps_proposed = 0
 
     def tick(self, monotonic_ms: int, leading: bool) -> None:
         if not leading:
-            if self._next_look_ms is not None:
-                self._seen, self._due, self._next_look_ms = {}, deque(), None
+            if self._next_scan_ms is not None:
+                self._seen, self._due, self._next_scan_ms = {}, deque(), None
             return
-        if self._next_look_ms is None or monotonic_ms >= self._next_look_ms:
-            self._next_look_ms = monotonic_ms + self._check_ms
-            self.look()
+        if self._next_scan_ms is None or monotonic_ms >= self._next_scan_ms:
+            self._next_scan_ms = monotonic_ms + self._check_ms
+            self.scan()
         if self._due:
             self.reap()
 
@@ -49,10 +49,10 @@ class Containers:
         """Whether empty containers are waiting to be deleted."""
         return bool(self._due)
 
-    def look(self) -> None:
+    def scan(self) -> None:
         """What is empty as it was at the last look is due."""
         tree = self._machine.tree
-        empty = [ReapItem(path, tree.nodes[path].pzxid) for path in islice(tree.emptied, CONTAINERS_REAPED_PER_CHECK_MAX)]
+        empty = [ReapItem(path, tree.nodes[path].pzxid) for path in islice(tree.empty_containers, CONTAINERS_REAPED_PER_CHECK_MAX)]
         self._due = deque(item for item in empty if self._seen.get(item.path) == item.pzxid)
         self._seen = dict(empty)
 

@@ -14,7 +14,7 @@ from loggos.node.metrics import BUCKETS, Histogram
 
 if TYPE_CHECKING:
     from loggos.coordination.service import CoordinationService
-    from loggos.coordination.zookeeper.server import ZooKeeperDoor
+    from loggos.coordination.zookeeper.server import ZooKeeperServer
 
 REQUEST_CLASSES: Final = ("reads", "pings", "syncs", "auths", "watch_requests", "other_requests")
 
@@ -48,7 +48,7 @@ class Counters:
     latency_buckets: list[int] = field(default_factory=lambda: [0] * 64)  # doubling from 1 us; no reads answered at once
     requests: dict[str, int] = field(default_factory=lambda: dict.fromkeys(REQUEST_CLASSES, 0))  # all but writes
 
-    def measured(self, seconds: float, count: int) -> None:
+    def record_latency(self, seconds: float, count: int) -> None:
         """`count` requests took `seconds` each."""
         if not self.latency_count or seconds < self.latency_min_s:
             self.latency_min_s = seconds
@@ -78,7 +78,7 @@ class Counters:
         return {"write": float(self.writes), **kinds}
 
 
-class Figures(Protocol):
+class MetricSink(Protocol):
     """Where figures are registered: each is read when somebody asks for it."""
 
     def gauge(self, name: str, help_text: str, read: Callable[[], float]) -> None: ...
@@ -110,25 +110,25 @@ COUNTED: Final = (  # fields of Counters
 )
 
 
-def register(service: CoordinationService, figures: Figures) -> None:
+def register(service: CoordinationService, metrics: MetricSink) -> None:
     """The service's figures."""
     counters, machine = service.counters, service.machine
     for attribute, name, help_text in COUNTED:
-        figures.counter(name, help_text, lambda attribute=attribute: getattr(counters, attribute))  # type: ignore[misc]
-    figures.counters_by("kind", "requests", "Requests taken", counters.requests_by_kind)
-    figures.histogram(counters.latencies)
-    figures.counter("expiries_proposed", "Sessions whose end this node proposed", lambda: service.liveness.expiries_proposed)
-    figures.counter("loop_stalls", "Times at which this process stood still for long", lambda: service.liveness.stalls)
-    figures.counter("clients_evicted", "Clients disconnected for what they held", lambda: service.budget.evictions)
-    figures.gauge("clients_held_back", "Clients not read from for what they hold", lambda: service.budget.held_back)
-    figures.gauge("clients_held_bytes", "Half requests, waiting requests, unread output", lambda: service.budget.total_bytes)
-    figures.gauge("clients", "Sessions with a connection to this node", lambda: len(service.clients))
-    figures.gauge("watches", "Watches of clients of this node", lambda: len(service.watches))
-    figures.gauge("znodes", "Znodes in the tree", lambda: len(machine.tree.nodes))
-    figures.gauge("sessions", "Sessions in the cell", lambda: len(machine.sessions))
+        metrics.counter(name, help_text, lambda attribute=attribute: getattr(counters, attribute))  # type: ignore[misc]
+    metrics.counters_by("kind", "requests", "Requests taken", counters.requests_by_kind)
+    metrics.histogram(counters.latencies)
+    metrics.counter("expiries_proposed", "Sessions whose end this node proposed", lambda: service.session_tracker.expiries_proposed)
+    metrics.counter("loop_stalls", "Times at which this process stood still for long", lambda: service.session_tracker.stalls)
+    metrics.counter("clients_evicted", "Clients disconnected for what they held", lambda: service.budget.evictions)
+    metrics.gauge("clients_held_back", "Clients not read from for what they hold", lambda: service.budget.throttled_count)
+    metrics.gauge("clients_held_bytes", "Half requests, waiting requests, unread output", lambda: service.budget.total_bytes)
+    metrics.gauge("clients", "Sessions with a connection to this node", lambda: len(service.clients))
+    metrics.gauge("watches", "Watches of clients of this node", lambda: len(service.watches))
+    metrics.gauge("znodes", "Znodes in the tree", lambda: len(machine.tree.nodes))
+    metrics.gauge("sessions", "Sessions in the cell", lambda: len(machine.sessions))
 
 
-def register_door(door: ZooKeeperDoor, figures: Figures) -> None:
+def register_server(server: ZooKeeperServer, metrics: MetricSink) -> None:
     """A door's figures."""
-    figures.gauge("client_connections", "Connections to this node, with a session or without", lambda: len(door.connections))
-    figures.gauge("requests_outstanding", "Requests taken and not answered yet", door.outstanding)
+    metrics.gauge("client_connections", "Connections to this node, with a session or without", lambda: len(server.connections))
+    metrics.gauge("requests_outstanding", "Requests taken and not answered yet", server.outstanding)

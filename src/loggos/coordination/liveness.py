@@ -26,7 +26,7 @@ from loggos.base.limits import (
     SESSION_MARKS_MAX,
     SESSIONS_EXPIRED_PER_COMMAND_MAX,
     SESSIONS_EXPIRED_PER_TICK_MAX,
-    TOUCHES_PER_NOTE_MAX,
+    SESSIONS_PER_HEARTBEAT_MAX,
 )
 from loggos.base.ports import Log
 from loggos.coordination.commands import MACHINE_ID, ExpireItem, encode_expire
@@ -46,14 +46,14 @@ class SessionsView(Protocol):
     def sessions(self) -> Mapping[SessionId, SessionView]: ...
 
 
-class Touched(Protocol):
+class HeartbeatSource(Protocol):
     """A connection whose client sent something since the last relay."""
 
     session: SessionId
-    touched: bool
+    heartbeat_pending: bool
 
 
-class Progress:
+class ApplyTimeline:
     """By when the log had come to an index, as the leader saw it: never too early, and late by little more than a step."""
 
     def __init__(self, marks_max: int = SESSION_MARKS_MAX) -> None:
@@ -65,7 +65,7 @@ class Progress:
         """What was applied before counts as applied now."""
         self._marks = [(index, now_ms)]
 
-    def note(self, index: Index, now_ms: int) -> None:
+    def record(self, index: Index, now_ms: int) -> None:
         last_index, last_ms = self._marks[-1]
         if index > last_index and now_ms - last_ms >= self._step_ms:
             self._marks.append((index, now_ms))
@@ -73,7 +73,7 @@ class Progress:
     def is_full(self) -> bool:
         return len(self._marks) >= self._marks_max
 
-    def forget(self, before_ms: int) -> None:
+    def trim(self, before_ms: int) -> None:
         """Nobody asks for what was applied before then. If much is left, every other mark has to do."""
         first = max(bisect_left(self._marks, before_ms, key=lambda mark: mark[1]) - 1, 0)
         del self._marks[:first]
@@ -81,21 +81,21 @@ class Progress:
             self._step_ms *= 2
             self._marks = self._marks[::2]
 
-    def when_ms(self, index: Index, now_ms: int) -> int:
+    def applied_at_ms(self, index: Index, now_ms: int) -> int:
         at = bisect_left(self._marks, (index,))
         return self._marks[at][1] if at < len(self._marks) else now_ms
 
 
-class Liveness:
+class SessionTracker:
     """Touches and expiry of one node. `tick` every HEARTBEAT_MS with the monotonic clock."""
 
     def __init__(self, log: Log, machine: SessionsView) -> None:
         self._log = log
         self._machine = machine
-        self._touched: list[Touched] = []
+        self._pending_heartbeats: list[HeartbeatSource] = []
         self._clock = LeaseClock(log)
         self.leases: Leases[SessionId] = Leases()
-        self._progress = Progress()
+        self._timeline = ApplyTimeline()
         self.leading = False
         self.expiries_proposed = 0
 
@@ -109,10 +109,10 @@ class Liveness:
 
     # --- what happens to sessions ----------------------------------------------------------------------------------------
 
-    def touch(self, client: Touched) -> None:
+    def record_heartbeat(self, client: HeartbeatSource) -> None:
         """The first byte of a client since the last relay; `client.touched` keeps further ones from coming here."""
-        client.touched = True
-        self._touched.append(client)
+        client.heartbeat_pending = True
+        self._pending_heartbeats.append(client)
 
     def renew(self, session: SessionId) -> None:
         """A full lease from now on, if the session still exists."""
@@ -120,59 +120,59 @@ class Liveness:
         if state is not None:
             self.leases.grant(session, state.timeout_ms, self.now_ms())
 
-    def ended(self, session: SessionId) -> None:
+    def session_ended(self, session: SessionId) -> None:
         self.leases.drop(session)
 
     def leader_changed(self, is_self: bool) -> None:
         became_leader = is_self and not self.leading
         self.leading = is_self
         if became_leader:
-            self.fresh_leases()
+            self.reset_leases()
 
-    def fresh_leases(self) -> None:
+    def reset_leases(self) -> None:
         """On becoming leader: what was heard of before is not known here (rule 13)."""
         now_ms = self.now_ms()
-        self._progress.begin(self._log.index, now_ms)
+        self._timeline.begin(self._log.index, now_ms)
         self.leases.grant_all(self._machine.sessions, now_ms)
 
     # --- the tick --------------------------------------------------------------------------------------------------------
 
     def tick(self, monotonic_ms: int) -> None:
         self._clock.tick(monotonic_ms)
-        self._note_progress()
-        self.relay()
+        self._record_progress()
+        self.relay_heartbeats()
         if self.may_expire():
             self.expire()
 
-    def _note_progress(self) -> None:
+    def _record_progress(self) -> None:
         now_ms = self.now_ms()
-        self._progress.note(self._log.index, now_ms)
-        if self._progress.is_full():
+        self._timeline.record(self._log.index, now_ms)
+        if self._timeline.is_full():
             longest_ms = max((state.timeout_ms for state in self._machine.sessions.values()), default=0)
-            self._progress.forget(now_ms - longest_ms)
+            self._timeline.trim(now_ms - longest_ms)
 
-    def relay(self) -> None:
+    def relay_heartbeats(self) -> None:
         """Bring the gathered touches to the leader; without one they are kept."""
         leader = self._log.leader
-        if not self._touched or (leader == NO_NODE and not self.leading):
+        if not self._pending_heartbeats or (leader == NO_NODE and not self.leading):
             return
-        touched, self._touched = self._touched, []
-        sessions = [client.session for client in touched]
-        for client in touched:
-            client.touched = False
+        clients, self._pending_heartbeats = self._pending_heartbeats, []
+        sessions = [client.session for client in clients]
+        for client in clients:
+            client.heartbeat_pending = False
         if self.leading:
             for session in sessions:
                 self.renew(session)
             return
-        for first in range(0, len(sessions), TOUCHES_PER_NOTE_MAX):
-            part = sessions[first : first + TOUCHES_PER_NOTE_MAX]
-            self._log.tell(leader, MACHINE_ID, struct.pack(f">{len(part)}q", *part))
+        for first in range(0, len(sessions), SESSIONS_PER_HEARTBEAT_MAX):
+            part = sessions[first : first + SESSIONS_PER_HEARTBEAT_MAX]
+            self._log.send_to_peer(leader, MACHINE_ID, struct.pack(f">{len(part)}q", *part))
 
-    def heard(self, sender: NodeId, note: bytes) -> None:
+    def receive_heartbeats(self, sender: NodeId, message: bytes) -> None:
         """Touches that another node gathered."""
-        if not self.leading or len(note) % 8:
+        if not self.leading or len(message) % 8:
             return
-        for session in struct.unpack(f">{len(note) // 8}q", note):
+        for session in struct.unpack(f">{len(message) // 8}q", message):
             self.renew(SessionId(session))
 
     def may_expire(self) -> bool:
@@ -183,11 +183,11 @@ class Liveness:
         """Propose the end of sessions whose lease ran out; each is looked at again in case the proposal comes to nothing."""
         now_ms = self.now_ms()
         items = []
-        for session in self.leases.due(now_ms, SESSIONS_EXPIRED_PER_TICK_MAX):
+        for session in self.leases.pop_expired(now_ms, SESSIONS_EXPIRED_PER_TICK_MAX):
             state = self._machine.sessions.get(session)
             if state is None:
                 continue
-            left_ms = self._progress.when_ms(state.last_seen, now_ms) + state.timeout_ms - now_ms
+            left_ms = self._timeline.applied_at_ms(state.last_seen, now_ms) + state.timeout_ms - now_ms
             if left_ms > 0:
                 self.leases.grant(session, left_ms, now_ms)
             else:

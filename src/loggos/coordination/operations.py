@@ -36,7 +36,7 @@ _FLAGS_KNOWN: Final = (0, 1, 2, 3, codec.FLAG_CONTAINER)
 _FLAGS_UNIMPLEMENTED: Final = (5, 6)  # TTL, sequential TTL
 
 
-class Refusal(ClientError):
+class OperationRejection(ClientError):
     """The operation may not or cannot be done; `code` is ZooKeeper's. `limit`: if one of ours is why, which, and what to do."""
 
     def __init__(self, code: int, limit: str = "") -> None:
@@ -45,7 +45,7 @@ class Refusal(ClientError):
         self.limit = limit
 
 
-class Run:
+class ApplyContext:
     """What the operations of one command share: who asks, when, and what has come of it."""
 
     __slots__ = (
@@ -67,7 +67,7 @@ class Run:
         self.limit = ""  # of the last refusal that has one
 
 
-class Operations:
+class TreeOperations:
     """The operations over one tree and its sessions."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, acls: AclTable) -> None:
@@ -76,70 +76,70 @@ class Operations:
         self.acls = acls
 
     def create(
-        self, run: Run, path: bytes, data: bytes | None, acl: AclList, flags: int, container: bool = False
+        self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int, container: bool = False
     ) -> tuple[bytes, Znode]:
         """Gives the path as created (with its sequence number) and the node. As in ZooKeeper the request says whether it is a
         container, whatever the flags say of an owner."""
         tree, session = self.tree, run.session
         if flags not in _FLAGS_KNOWN:
-            raise Refusal(codec.UNIMPLEMENTED if flags in _FLAGS_UNIMPLEMENTED else codec.BAD_ARGUMENTS)
+            raise OperationRejection(codec.UNIMPLEMENTED if flags in _FLAGS_UNIMPLEMENTED else codec.BAD_ARGUMENTS)
         parent_path = paths.parent_of(path)
         if parent_path is None:
-            raise Refusal(codec.BAD_ARGUMENTS)
+            raise OperationRejection(codec.BAD_ARGUMENTS)
         acl = self.resolve_acl(acl, session)
         parent = self.node_at(parent_path)
-        self.demand(parent.acl, codec.PERM_CREATE, session)
+        self.require_permission(parent.acl, codec.PERM_CREATE, session)
         if flags & codec.FLAG_SEQUENTIAL:
             path += self.sequence_suffix(parent)
         if not paths.is_valid(path):
-            raise Refusal(codec.BAD_ARGUMENTS)
+            raise OperationRejection(codec.BAD_ARGUMENTS)
         if path in tree.nodes:
-            raise Refusal(codec.NODE_EXISTS)
+            raise OperationRejection(codec.NODE_EXISTS)
         if parent.owner > 0:
-            raise Refusal(codec.NO_CHILDREN_FOR_EPHEMERALS)
+            raise OperationRejection(codec.NO_CHILDREN_FOR_EPHEMERALS)
         names_max = LISTING_BYTES_MAX if run.stamps.level >= LARGE_PARENTS_LEVEL else LISTING_BYTES_MAX_BEFORE_LEVEL_4
         held = parent.children.listing_bytes if parent.children else 0
         if held + len(path) + _LISTING_OVERHEAD_BYTES > names_max and listing_bytes_with(parent, path) > names_max:
             what = f"a listing of a node's children takes at most {names_max + _LISTING_OVERHEAD_BYTES:,} bytes"
             above = parent_path.decode("utf-8", "replace")
-            raise Refusal(codec.QUOTA_EXCEEDED, f"{what}, and {above} is full: use several parents")
+            raise OperationRejection(codec.QUOTA_EXCEEDED, f"{what}, and {above} is full: use several parents")
         owner: int = CONTAINER if container else 0
         if flags & codec.FLAG_EPHEMERAL and not container:
             if len(session.ephemerals) >= EPHEMERALS_PER_SESSION_MAX:
                 what = f"a session owns at most {EPHEMERALS_PER_SESSION_MAX:,} ephemeral nodes"
-                raise Refusal(codec.QUOTA_EXCEEDED, f"{what}: use several sessions")
+                raise OperationRejection(codec.QUOTA_EXCEEDED, f"{what}: use several sessions")
             owner = session.id
         # Checked. From here on nothing fails.
         node = tree.create(path, parent_path, data, acl, run.index, run.wall_ms, owner)
         if owner > 0:
             session.ephemerals[path] = None
             if tree.undo is not None:
-                tree.undo.append((self._undo_own, (session, path)))
+                tree.undo.append((self._undo_add_ephemeral, (session, path)))
         run.events.append(_new_tuple(TreeEvent, (run.position, CREATED, path, run.index, acl, parent.acl, 0)))
         return path, node
 
-    def _undo_own(self, session: Session, path: bytes) -> None:
+    def _undo_add_ephemeral(self, session: Session, path: bytes) -> None:
         del session.ephemerals[path]
 
-    def _undo_disown(self, session: Session, path: bytes) -> None:
+    def _undo_remove_ephemeral(self, session: Session, path: bytes) -> None:
         session.ephemerals[path] = None
 
     def sequence_suffix(self, parent: Znode) -> bytes:
         """The number of creates below the parent so far, in ten digits."""
         return b"%010d" % parent.creates
 
-    def delete(self, run: Run, path: bytes, version: int) -> None:
+    def delete(self, run: ApplyContext, path: bytes, version: int) -> None:
         parent_path = paths.parent_of(path)
         if parent_path is None or path in paths.RESERVED_PATHS:
-            raise Refusal(codec.BAD_ARGUMENTS)
-        self.demand(self.node_at(parent_path).acl, codec.PERM_DELETE, run.session)
+            raise OperationRejection(codec.BAD_ARGUMENTS)
+        self.require_permission(self.node_at(parent_path).acl, codec.PERM_DELETE, run.session)
         node = self.node_at(path)
-        self.demand_version(node.version, version)
+        self.require_version(node.version, version)
         if node.children:
-            raise Refusal(codec.NOT_EMPTY)
+            raise OperationRejection(codec.NOT_EMPTY)
         self._remove(run, path, parent_path, node)
 
-    def _remove(self, run: Run, path: bytes, parent_path: bytes, node: Znode) -> None:
+    def _remove(self, run: ApplyContext, path: bytes, parent_path: bytes, node: Znode) -> None:
         tree = self.tree
         parent_acl = tree.nodes[parent_path].acl
         tree.delete(path, parent_path, run.index)
@@ -147,50 +147,50 @@ class Operations:
             owner = self.sessions[SessionId(node.owner)]
             del owner.ephemerals[path]
             if tree.undo is not None:
-                tree.undo.append((self._undo_disown, (owner, path)))
+                tree.undo.append((self._undo_remove_ephemeral, (owner, path)))
         run.events.append(_new_tuple(TreeEvent, (run.position, DELETED, path, run.index, node.acl, parent_acl, node.czxid)))
 
-    def reap(self, run: Run, path: bytes) -> None:
+    def reap(self, run: ApplyContext, path: bytes) -> None:
         """Delete a container that was left empty, in nobody's name: the caller has checked all."""
         self._remove(run, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
 
-    def set_data(self, run: Run, path: bytes, data: bytes | None, version: int) -> Znode:
-        self.demand_valid(path)
+    def set_data(self, run: ApplyContext, path: bytes, data: bytes | None, version: int) -> Znode:
+        self.require_valid_path(path)
         node = self.node_at(path)
-        self.demand(node.acl, codec.PERM_WRITE, run.session)
-        self.demand_version(node.version, version)
+        self.require_permission(node.acl, codec.PERM_WRITE, run.session)
+        self.require_version(node.version, version)
         self.tree.set_data(path, node, data, run.index, run.wall_ms)
         run.events.append(TreeEvent(run.position, CHANGED, path, Index(run.index), node.acl))
         return node
 
-    def set_acl(self, run: Run, path: bytes, acl: AclList, version: int) -> Znode:
+    def set_acl(self, run: ApplyContext, path: bytes, acl: AclList, version: int) -> Znode:
         """Moves only aversion; no watch fires."""
-        self.demand_valid(path)
+        self.require_valid_path(path)
         acl = self.resolve_acl(acl, run.session)
         node = self.node_at(path)
-        self.demand(node.acl, codec.PERM_ADMIN, run.session)
-        self.demand_version(node.aversion, version)
+        self.require_permission(node.acl, codec.PERM_ADMIN, run.session)
+        self.require_version(node.aversion, version)
         self.tree.set_acl(path, node, acl)
         return node
 
-    def check(self, run: Run, path: bytes, version: int) -> Znode:
-        self.demand_valid(path)
+    def check(self, run: ApplyContext, path: bytes, version: int) -> Znode:
+        self.require_valid_path(path)
         node = self.node_at(path)
-        self.demand(node.acl, codec.PERM_READ, run.session)
-        self.demand_version(node.version, version)
+        self.require_permission(node.acl, codec.PERM_READ, run.session)
+        self.require_version(node.version, version)
         return node
 
-    def authenticate(self, run: Run, scheme: bytes, identity: bytes) -> None:
+    def authenticate(self, run: ApplyContext, scheme: bytes, identity: bytes) -> None:
         """Add an identity that the door has verified to the session's, until its next attach."""
         session, proved = run.session, (scheme, identity)
         if proved in session.identities:
             return
         if len(session.identities) > AUTH_IDS_PER_CONNECTION_MAX:
             what = f"a session proves at most {AUTH_IDS_PER_CONNECTION_MAX} identities besides its first"
-            raise Refusal(codec.AUTH_FAILED, f"{what}: use several sessions")
+            raise OperationRejection(codec.AUTH_FAILED, f"{what}: use several sessions")
         session.identities = (*session.identities, proved)
 
-    def end_session(self, run: Run, session: Session) -> None:
+    def end_session(self, run: ApplyContext, session: Session) -> None:
         """Forget a session and delete what it owns, in the order of the paths. The caller called sessions.before_change."""
         for path in sorted(session.ephemerals):
             self._remove(run, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
@@ -200,23 +200,23 @@ class Operations:
 
     # --- demands ------------------------------------------------------------------------------------------------------------
 
-    def demand_valid(self, path: bytes) -> None:
+    def require_valid_path(self, path: bytes) -> None:
         if path not in self.tree.nodes and not paths.is_valid(path):
-            raise Refusal(codec.BAD_ARGUMENTS)
+            raise OperationRejection(codec.BAD_ARGUMENTS)
 
     def node_at(self, path: bytes) -> Znode:
         node = self.tree.nodes.get(path)
         if node is None:
-            raise Refusal(codec.NO_NODE)
+            raise OperationRejection(codec.NO_NODE)
         return node
 
-    def demand(self, acl: AclList, perm: int, session: Session) -> None:
+    def require_permission(self, acl: AclList, perm: int, session: Session) -> None:
         if acl is not OPEN_ACL and not access.permits(acl, perm, session.identities):
-            raise Refusal(codec.NO_AUTH)
+            raise OperationRejection(codec.NO_AUTH)
 
-    def demand_version(self, actual: int, expected: int) -> None:
+    def require_version(self, actual: int, expected: int) -> None:
         if not self.version_matches(actual, expected):
-            raise Refusal(codec.BAD_VERSION)
+            raise OperationRejection(codec.BAD_VERSION)
 
     def version_matches(self, actual: int, expected: int) -> bool:
         """-1 asks for any version."""
@@ -227,5 +227,5 @@ class Operations:
             return acl
         resolved = access.resolve(acl, session.identities)
         if resolved is None:
-            raise Refusal(codec.INVALID_ACL)
+            raise OperationRejection(codec.INVALID_ACL)
         return self.acls.intern(resolved)

@@ -43,8 +43,8 @@ from loggos.base.limits import (
 )
 from loggos.base.ports import Clock, Entropy, Log, Spawner
 from loggos.coordination.acl import OPEN_ACL, permits
-from loggos.coordination.budget import Budget
-from loggos.coordination.census import Census
+from loggos.coordination.budget import ClientMemoryBudget
+from loggos.coordination.census import SubtreeCounter
 from loggos.coordination.commands import (
     ATTACH,
     ATTACH_HEADER,
@@ -57,12 +57,12 @@ from loggos.coordination.commands import (
     TreeEvent,
     encode_attach,
 )
-from loggos.coordination.containers import Containers
+from loggos.coordination.containers import ContainerReaper
 from loggos.coordination.figures import Counters
-from loggos.coordination.liveness import Liveness
-from loggos.coordination.machine import CoordinationMachine, Plain, encode_stat_reply
+from loggos.coordination.liveness import SessionTracker
+from loggos.coordination.machine import CoordinationStateMachine, FastPathResult, encode_stat_reply
 from loggos.coordination.watches import EVENT_CHILDREN, WatchTable
-from loggos.coordination.zookeeper.codec import PERM_READ, PLAIN_WRITES, SPARING_WRITES
+from loggos.coordination.zookeeper.codec import PERM_READ, BATCHED_WRITES, LOW_SPACE_WRITES
 
 logger = logging.getLogger(__name__)
 
@@ -96,7 +96,7 @@ class ServiceOptions:
     standalone: bool = False
     observer: bool = False
     members: Callable[[], bytes] = bytes
-    facts: Callable[[], Mapping[str, object]] = dict
+    extra_stats: Callable[[], Mapping[str, object]] = dict
     refuses_writes: Callable[[], str] = str
     crash_loop: Callable[[], str] = str
 
@@ -114,7 +114,7 @@ class ServiceOptions:
         return max(FRAME_DEADLINE_MS, self.timeout_ms_max)
 
 
-class Sender(Protocol):
+class Flushable(Protocol):
     """Whoever has output queued."""
 
     def flush(self) -> None:
@@ -122,26 +122,26 @@ class Sender(Protocol):
         ...
 
 
-class Client(Sender, Protocol):
+class ClientConnection(Flushable, Protocol):
     """A door's connection as the service sees it."""
 
     session: SessionId
     generation: int
-    touched: bool
+    heartbeat_pending: bool
 
     def flush_writes(self) -> bool:
         """Hand the gathered writes to the log by `propose`. False: the log is full, try again later."""
         ...
 
-    def answered(self, replies: list[bytes], from_position: int, to_position: int) -> None:
+    def queue_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
         """Queue the replies of the operations in [from_position, to_position) of the run that is being applied."""
         ...
 
-    def answered_alone(self, reply: bytes) -> None:
+    def queue_single_reply(self, reply: bytes) -> None:
         """Both of a run of one operation."""
         ...
 
-    def run_done(self, outcome: Outcome) -> None:
+    def batch_applied(self, outcome: Outcome) -> None:
         """All replies of a run are queued: answer the reads that waited for it."""
         ...
 
@@ -149,7 +149,7 @@ class Client(Sender, Protocol):
 
     def notify(self, event: int, path: bytes, index: int) -> None: ...
 
-    def has_unknown(self) -> bool:
+    def has_writes_in_flight(self) -> bool:
         """Is a proposal of this client with the log?"""
         ...
 
@@ -157,7 +157,7 @@ class Client(Sender, Protocol):
         """The session ended: send what is queued, then close."""
         ...
 
-    def close(self, why: str) -> None: ...
+    def close(self, reason: str) -> None: ...
 
 
 class CoordinationService:
@@ -166,7 +166,7 @@ class CoordinationService:
     def __init__(
         self,
         log: Log,
-        machine: CoordinationMachine,
+        machine: CoordinationStateMachine,
         clock: Clock,
         entropy: Entropy,
         spawner: Spawner,
@@ -180,37 +180,37 @@ class CoordinationService:
         self.index = log.index
         self.counters = Counters()
         self.budget = self.make_budget()
-        self.census = Census(machine)
-        self.watches: WatchTable[Client] = WatchTable()
-        self.liveness = self.make_liveness()
-        self.containers = Containers(log, machine, self.options.container_check_ms)
-        self.clients: dict[SessionId, Client] = {}
-        self._attaching: dict[int, Client] = {}
-        self._held: dict[int, bytes] = {}  # commands of those attaching that wait for a leader
+        self.subtree_counter = SubtreeCounter(machine)
+        self.watches: WatchTable[ClientConnection] = WatchTable()
+        self.session_tracker = self.make_session_tracker()
+        self.container_reaper = ContainerReaper(log, machine, self.options.container_check_ms)
+        self.clients: dict[SessionId, ClientConnection] = {}
+        self._attaching: dict[int, ClientConnection] = {}
+        self._held_attaches: dict[int, bytes] = {}  # commands of those attaching that wait for a leader
         self._next_nonce = entropy.below(1 << 62)
-        self._gathering: list[Client] = []
+        self._gathering: list[ClientConnection] = []
         self._flush_scheduled = False
-        self._stalled: OrderedDict[Client, None] = OrderedDict()  # to find a dict's first key takes a walk over gone ones
-        self._dirty: dict[Sender, None] = {}
+        self._stalled: OrderedDict[ClientConnection, None] = OrderedDict()  # to find a dict's first key takes a walk over gone ones
+        self._dirty: dict[Flushable, None] = {}
         self._leaderless_since_s: float | None = clock.monotonic()
-        self.refusal = ""  # why writes that need room are refused now
-        self.plain_writes = PLAIN_WRITES  # those that are taken now
+        self.write_refusal = ""  # why writes that need room are refused now
+        self.accepted_writes = BATCHED_WRITES  # those that are taken now
         self.tick_hooks: list[Callable[[float], None]] = []
         self._ticker: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    def make_liveness(self) -> Liveness:
-        return Liveness(self.log, self.machine)
+    def make_session_tracker(self) -> SessionTracker:
+        return SessionTracker(self.log, self.machine)
 
-    def make_budget(self) -> Budget:
-        return Budget(self.clock, self.options.held_bytes_max, self.options.held_pause_bytes)
+    def make_budget(self) -> ClientMemoryBudget:
+        return ClientMemoryBudget(self.clock, self.options.held_bytes_max, self.options.held_pause_bytes)
 
     # --- life ------------------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Follow the log and begin to tick. Needs the running loop."""
         self._loop = asyncio.get_running_loop()
-        self.log.follow(MACHINE_ID, self)
+        self.log.subscribe(MACHINE_ID, self)
         self.index = self.log.index
         leader = self.log.leader
         self.leader_changed(leader, leader == self.node and leader != NO_NODE)
@@ -233,35 +233,35 @@ class CoordinationService:
         if self.options.timeout_ms_min < 4 * IDLE_TICK_MS:  # the first session could expire before its first touch is relayed
             return False
         has_sessions = self.machine.sessions or self.clients or self._attaching
-        return not has_sessions and self._leaderless_since_s is None and not self.containers.has_due
+        return not has_sessions and self._leaderless_since_s is None and not self.container_reaper.has_due
 
     def tick(self) -> None:
         """Every HEARTBEAT_MS: touches, expiry, empty containers, what could not be proposed, deadlines of doors."""
         now_s = self.clock.monotonic()
-        self.refusal = self.options.refuses_writes()
-        self.plain_writes = SPARING_WRITES if self.refusal else PLAIN_WRITES
-        self.liveness.tick(int(now_s * 1000))
-        self.containers.tick(int(now_s * 1000), self.liveness.leading)
+        self.write_refusal = self.options.refuses_writes()
+        self.accepted_writes = LOW_SPACE_WRITES if self.write_refusal else BATCHED_WRITES
+        self.session_tracker.tick(int(now_s * 1000))
+        self.container_reaper.tick(int(now_s * 1000), self.session_tracker.leading)
         self._retry_stalled()
         self.budget.sweep(now_s)
         for hook in self.tick_hooks:
             hook(now_s)
-        if not self.serving() and (self.clients or self._attaching):
+        if not self.is_serving() and (self.clients or self._attaching):
             self.close_all("no leader is known: this node can serve no session")
-        elif self._attaching and not self.admits():
+        elif self._attaching and not self.accepts_sessions():
             for client in list(self._attaching.values()):
                 client.close("no leader is known: another node may know one")
 
-    def serving(self) -> bool:
+    def is_serving(self) -> bool:
         """May this node serve sessions now? For a while it may without a leader, so that an election disturbs nobody."""
         return self._leaderless_ms() < self.options.leaderless_close_ms
 
-    def admits(self) -> bool:
+    def accepts_sessions(self) -> bool:
         """May this node take up sessions now? It gives up sooner than for those it has: the client is about to choose a node."""
-        patience_ms = self.options.leaderless_close_ms
+        limit_ms = self.options.leaderless_close_ms
         if not self.options.standalone:  # there are others to choose from
-            patience_ms = min(LEADERLESS_REFUSE_MS, patience_ms)
-        return self._leaderless_ms() < patience_ms
+            limit_ms = min(LEADERLESS_REFUSE_MS, limit_ms)
+        return self._leaderless_ms() < limit_ms
 
     def _leaderless_ms(self) -> float:
         """For how long no leader has been known; 0 while one is."""
@@ -270,7 +270,7 @@ class CoordinationService:
 
     # --- what doors ask for ----------------------------------------------------------------------------------------------
 
-    def attach(self, client: Client, session: SessionId, timeout_ms: int, password: bytes, address: str) -> int:
+    def attach(self, client: ClientConnection, session: SessionId, timeout_ms: int, password: bytes, address: str) -> int:
         """Commit a (re)connect; `client.attached` is called with the answer. Gives the nonce for `forget`. OverloadedError: not
         taken."""
         nonce = self._next_nonce
@@ -279,29 +279,29 @@ class CoordinationService:
         command = encode_attach(session, self.node, nonce, min(max(timeout_ms, low), high), password, address)
         self._attaching[nonce] = client
         if self.log.leader == NO_NODE:
-            self._held[nonce] = command
+            self._held_attaches[nonce] = command
         elif not self.propose(command):
             del self._attaching[nonce]
             raise OverloadedError("the log takes no connect request now")
         return nonce
 
     def _propose_held(self) -> None:
-        held, self._held = self._held, {}
+        held, self._held_attaches = self._held_attaches, {}
         for nonce, command in held.items():
             if not self.propose(command):
                 self._attaching[nonce].close("the log is full")
 
-    def forget(self, client: Client, nonce: int) -> None:
+    def forget(self, client: ClientConnection, nonce: int) -> None:
         """The client's connection is gone. Its session lives on until it expires."""
         self._attaching.pop(nonce, None)
-        self._held.pop(nonce, None)
+        self._held_attaches.pop(nonce, None)
         if self.clients.get(client.session) is client:
             del self.clients[client.session]
         self._stalled.pop(client, None)
         self._dirty.pop(client, None)
         self.watches.remove_watcher(client)
 
-    def gathered(self, client: Client) -> None:
+    def schedule_flush_writes(self, client: ClientConnection) -> None:
         """The client has writes to hand over: once per client and loop turn."""
         self._gathering.append(client)
         if not self._flush_scheduled:
@@ -338,13 +338,13 @@ class CoordinationService:
         """`done(index)` once this node has applied all that was acknowledged anywhere before now; None: not known."""
         self.log.read_barrier(done)
 
-    def dirty(self, client: Sender) -> None:
+    def schedule_flush(self, client: Flushable) -> None:
         """The client has output queued outside of its own read: sent at the end of the batch."""
         self._dirty[client] = None
 
     # --- the log's follower ----------------------------------------------------------------------------------------------
 
-    def wants(self, command: bytes) -> bool:
+    def wants_reply(self, command: bytes) -> bool:
         kind = command[0]
         if kind == REQUESTS:
             _, session, generation, _, _ = REQUESTS_HEADER.unpack_from(command)
@@ -352,18 +352,18 @@ class CoordinationService:
             return client is not None and client.generation == generation
         return kind == ATTACH and ATTACH_HEADER.unpack_from(command)[2] == self.node
 
-    def is_attended(self) -> bool:
+    def has_waiters(self) -> bool:
         return bool(self.clients or self._attaching)
 
-    def needs_all(self) -> bool:
+    def needs_every_command(self) -> bool:
         return len(self.watches) > 0
 
-    def applied_plainly(self, index: Index, plain: Plain) -> None:
-        _, session, xid, _, node = plain
+    def applied_fast(self, index: Index, result: FastPathResult) -> None:
+        _, session, xid, _, node = result
         self.index = index
         client = self.clients.get(session.id)
         if client is not None and client.generation == session.generation:
-            client.answered_alone(encode_stat_reply(xid, index, node))
+            client.queue_single_reply(encode_stat_reply(xid, index, node))
 
     def applied(self, index: Index, command: bytes, outcome: Outcome) -> None:
         self.index = index
@@ -372,13 +372,13 @@ class CoordinationService:
             return
         client = self.clients.get(outcome.session) if outcome.session else None
         if client is not None and client.generation == outcome.generation:
-            self._answer(client, outcome)
+            self._send_replies(client, outcome)
         elif outcome.events and self.watches:
             self._fire(outcome, None)
         for session in outcome.ended:
-            self._ended(session, command[0] == EXPIRE)
+            self._session_ended(session, command[0] == EXPIRE)
 
-    def _answer(self, client: Client, outcome: Outcome) -> None:
+    def _send_replies(self, client: ClientConnection, outcome: Outcome) -> None:
         """A run of a client of this node was applied, or refused."""
         if outcome.refused or outcome.replies is None:
             client.close("its session moved to another connection, or is gone")
@@ -386,10 +386,10 @@ class CoordinationService:
         if outcome.limit:
             logger.warning("limit reached", {"session": f"{client.session:#x}", "why": outcome.limit})
         position = self._fire(outcome, client) if outcome.events and self.watches else 0
-        client.answered(outcome.replies, position, len(outcome.replies))
-        client.run_done(outcome)
+        client.queue_replies(outcome.replies, position, len(outcome.replies))
+        client.batch_applied(outcome)
 
-    def _fire(self, outcome: Outcome, client: Client | None) -> int:
+    def _fire(self, outcome: Outcome, client: ClientConnection | None) -> int:
         """Tell watchers; the run's own client gets its replies up to each event's operation first. Gives how many it got."""
         position = 0
         replies = outcome.replies
@@ -398,13 +398,13 @@ class CoordinationService:
                 if watcher is client and replies is not None:
                     before = self.replies_before(event)
                     if before > position:
-                        client.answered(replies, position, before)
+                        client.queue_replies(replies, position, before)
                         position = before
-                if self.may_hear(watcher, event, kind):
+                if self.may_notify(watcher, event, kind):
                     watcher.notify(kind, path, event.index)
         return position
 
-    def may_hear(self, watcher: Client, event: TreeEvent, kind: int) -> bool:
+    def may_notify(self, watcher: ClientConnection, event: TreeEvent, kind: int) -> bool:
         """May it read the node that the event is about? If not, its watch is used up without a word (CVE-2024-23944)."""
         acl = event.parent_acl if kind == EVENT_CHILDREN else event.acl
         if acl is OPEN_ACL:
@@ -419,7 +419,7 @@ class CoordinationService:
     def _attached(self, answer: Attached) -> None:
         """A session has a new connection somewhere: here, or on another node."""
         if answer.session:
-            self.liveness.renew(answer.session)
+            self.session_tracker.renew(answer.session)
             old = self.clients.get(answer.session)
             if old is not None and old.generation < answer.generation:
                 old.close("its session was attached by a newer connection")
@@ -438,12 +438,12 @@ class CoordinationService:
             self.counters.sessions_refused += 1
         client.attached(answer)
 
-    def _ended(self, session: SessionId, is_expired: bool) -> None:
+    def _session_ended(self, session: SessionId, is_expired: bool) -> None:
         """Said in the log of events by the node that served it last, and of one that expired by the leader, too."""
         self.counters.sessions_ended += 1
-        self.liveness.ended(session)
+        self.session_tracker.session_ended(session)
         client = self.clients.pop(session, None)
-        if client is not None or (is_expired and self.liveness.leading):
+        if client is not None or (is_expired and self.session_tracker.leading):
             logger.info("session expired" if is_expired else "session closed", {"session": f"{session:#x}"})
         if client is not None:
             client.finish()
@@ -458,47 +458,47 @@ class CoordinationService:
 
     def interrupted(self) -> None:
         self.counters.interruptions += 1
-        held = dict.fromkeys(self._attaching[nonce] for nonce in self._held)
-        unknown = [client for client in self._all_clients() if self.fate_unknown(client) and client not in held]
+        held = dict.fromkeys(self._attaching[nonce] for nonce in self._held_attaches)
+        unknown = [client for client in self._all_clients() if self.has_unknown_outcome(client) and client not in held]
         if unknown:
             logger.info("clients disconnected", {"count": len(unknown), "why": "the outcome of their last requests is unknown"})
         for client in unknown:
             client.close("the outcome of its last requests is unknown")
 
-    def fate_unknown(self, client: Client) -> bool:
+    def has_unknown_outcome(self, client: ClientConnection) -> bool:
         """Rule 12: may a proposal of this client be applied, or lost, without us knowing which?"""
-        return client.has_unknown()
+        return client.has_writes_in_flight()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
         if leader != NO_NODE:
             self._leaderless_since_s = None
         elif self._leaderless_since_s is None:
             self._leaderless_since_s = self.clock.monotonic()
-        self.liveness.leader_changed(is_self)
+        self.session_tracker.leader_changed(is_self)
         if leader != NO_NODE:
             self._propose_held()
             self._retry_stalled()
 
-    def forgotten(self) -> None:
+    def on_discarded(self) -> None:
         self.close_all("this node is brought up to date by a snapshot")
 
     def restored(self) -> None:
         self.index = self.log.index
         self.close_all("this node was brought up to date by a snapshot: events were skipped")
 
-    def peer_note(self, sender: NodeId, note: bytes) -> None:
-        self.liveness.heard(sender, note)
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        self.session_tracker.receive_heartbeats(sender, message)
 
     # --- for people ------------------------------------------------------------------------------------------------------
 
-    def close_all(self, why: str) -> None:
+    def close_all(self, reason: str) -> None:
         clients = self._all_clients()
         if clients:
-            logger.info("clients disconnected", {"count": len(clients), "why": why})
+            logger.info("clients disconnected", {"count": len(clients), "why": reason})
         for client in clients:
-            client.close(why)
+            client.close(reason)
 
-    def _all_clients(self) -> list[Client]:
+    def _all_clients(self) -> list[ClientConnection]:
         return [*self._attaching.values(), *self.clients.values()]
 
     @property
@@ -508,7 +508,7 @@ class CoordinationService:
             return "standalone"
         if self.options.observer:
             return "observer"
-        return "leader" if self.liveness.leading else "follower"
+        return "leader" if self.session_tracker.leading else "follower"
 
     def metrics(self) -> dict[str, int | float]:
         """Counters and gauges by name."""
@@ -523,11 +523,11 @@ class CoordinationService:
             watches=watches.watches,
             watched_paths=watches.paths,
             znodes=len(self.machine.tree.nodes),
-            expiries_proposed=self.liveness.expiries_proposed,
-            reaps_proposed=self.containers.reaps_proposed,
-            stalls=self.liveness.stalls,
+            expiries_proposed=self.session_tracker.expiries_proposed,
+            reaps_proposed=self.container_reaper.reaps_proposed,
+            stalls=self.session_tracker.stalls,
             clients_held_bytes=self.budget.total_bytes,
-            clients_held_back=self.budget.held_back,
+            clients_held_back=self.budget.throttled_count,
             clients_evicted=self.budget.evictions,
             index=self.index,
         )

@@ -57,14 +57,14 @@ class Session:
 class SessionTable(dict[SessionId, Session]):
     """Every live session by id. Read it freely; only the machine changes it."""
 
-    __slots__ = ("epoch", "saver")
+    __slots__ = ("epoch", "copy_on_write")
 
     def __init__(self) -> None:
         super().__init__()
         self.epoch = 0
-        self.saver: Callable[[Session], None] | None = None
+        self.copy_on_write: Callable[[Session], None] | None = None
 
     def before_change(self, session: Session) -> None:
         """A running snapshot keeps the session as it is now (rule 19)."""
-        if self.saver is not None:
-            self.saver(session)
+        if self.copy_on_write is not None:
+            self.copy_on_write(session)

@@ -5,7 +5,7 @@ How a walk shows the state of its start: beginning one raises `epoch`; what is m
 The walk goes down from the root, encoding nodes of an older epoch and marking them. What is about to change before the walk
 came by is encoded then, by `saver`, and marked. So every item is encoded once, as it was. What a delete hides from the walk was
 saved by that delete, and so was all below it, which went before. There is one walk at a time: a new one ends the one before, so
-a walk for a digest is not begun while a snapshot's is under way (`is_walked`).
+a walk for a digest is not begun while a snapshot's is under way (`has_active_walk`).
 
 Format: records, u32 length then body, cut into slices between records; the first is the magic, the last holds the counts.
 Children and a session's ephemerals are not stored: they follow from the paths and owners. A container's owner is CONTAINER.
@@ -22,7 +22,7 @@ from typing import Any, Final
 from loggos.base.errors import FrameError, InternalError
 from loggos.base.ids import SessionId
 from loggos.base.limits import RESTORE_STEP_ITEMS, SCRUB_SLICE_ITEMS, SNAPSHOT_SLICE_BYTES, SNAPSHOT_SLICE_ITEMS
-from loggos.base.steps import Digesting
+from loggos.base.steps import DigestSteps
 from loggos.coordination.acl import OPEN_ACL, AclTable, read_acl
 from loggos.coordination.paths import ROOT
 from loggos.coordination.sessions import Session, SessionTable
@@ -41,7 +41,7 @@ _SESSION: Final = struct.Struct(">Bqi16sBqqqBH")
 _NULL_DATA: Final = 0xFFFFFFFF  # in the place of the data's length: null, which is not the same as empty
 _END: Final = struct.Struct(">BQQ")  # kind, nodes, sessions
 _DIGEST_MASK: Final = 0xFFFFFFFFFFFFFFFF
-_WHOLE: Final = object()
+_DONE: Final = object()
 
 
 def encode_node(path: bytes, node: Znode) -> bytes:
@@ -86,12 +86,12 @@ def encode_session(session: Session) -> bytes:
     return b"".join(parts)
 
 
-def is_walked(tree: Tree) -> bool:
+def has_active_walk(tree: Tree) -> bool:
     """Is a walk over this state under way?"""
-    return tree.saver is not None
+    return tree.copy_on_write is not None
 
 
-class Walk(ABC):
+class StateWalk(ABC):
     """One walk over the state as it is when this is built. What is encoded goes to `add`, which counts it in `_bytes`."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int) -> None:
@@ -102,8 +102,8 @@ class Walk(ABC):
         self._nodes, self._session_ids = len(tree.nodes), list(sessions)
         self._bytes = 0  # of this slice
         self._nodes_done = self._sessions_done = 0
-        tree.saver = self.save_node
-        sessions.saver = self.save_session
+        tree.copy_on_write = self.save_node
+        sessions.copy_on_write = self.save_session
 
     @abstractmethod
     def add(self, record: bytes) -> None: ...
@@ -128,21 +128,21 @@ class Walk(ABC):
     def steps(self) -> Iterator[None]:
         """Saves every item not yet saved; yields after each bounded piece of work."""
         try:
-            looked_at = 0
+            visited = 0
             for _ in self._items():
-                looked_at += 1
-                if looked_at >= self._slice_items or self._bytes >= SNAPSHOT_SLICE_BYTES:
-                    looked_at = self._bytes = 0
+                visited += 1
+                if visited >= self._slice_items or self._bytes >= SNAPSHOT_SLICE_BYTES:
+                    visited = self._bytes = 0
                     yield
             if (self._nodes_done, self._sessions_done) != (self._nodes, len(self._session_ids)):
                 raise InternalError(f"a walk over the state saw {self._nodes_done} of {self._nodes} nodes: report this defect")
         finally:
-            self.leave()
+            self.detach()
 
-    def leave(self) -> None:
+    def detach(self) -> None:
         """What changes from now on is no more kept for this walk."""
         if self.is_newest():
-            self._tree.saver = self._sessions.saver = None
+            self._tree.copy_on_write = self._sessions.copy_on_write = None
 
     def _items(self) -> Iterator[None]:
         """Saves every item not yet saved; yields after each."""
@@ -167,7 +167,7 @@ class Walk(ABC):
             yield
 
 
-class Snapshot(Walk):
+class SnapshotWalk(StateWalk):
     """The walk that keeps what it saw."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int = SNAPSHOT_SLICE_ITEMS) -> None:
@@ -193,7 +193,7 @@ class Snapshot(Walk):
         yield self._take()
 
 
-class Sum(Walk):
+class DigestWalk(StateWalk):
     """The walk that adds up what `digest` adds up at once."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int = SCRUB_SLICE_ITEMS) -> None:
@@ -204,18 +204,18 @@ class Sum(Walk):
         self._total += _hash(record)
         self._bytes += len(record)
 
-    def digesting(self) -> Digesting:
+    def digesting(self) -> DigestSteps:
         """The digest in bounded steps, the first of which does nothing. None: a snapshot was begun meanwhile and has the walk."""
-        steps, is_whole = self.steps(), False
+        steps, is_done = self.steps(), False
         try:
-            while not is_whole:
+            while not is_done:
                 yield
                 if not self.is_newest():
                     return None
-                is_whole = next(steps, _WHOLE) is _WHOLE
+                is_done = next(steps, _DONE) is _DONE
             return self._total & _DIGEST_MASK
         finally:
-            self.leave()
+            self.detach()
 
 
 def digest(tree: Tree, sessions: SessionTable) -> int:
@@ -235,10 +235,10 @@ def _hash(record: bytes) -> int:
 # --- restore -----------------------------------------------------------------------------------------------------------------
 
 
-Restored = tuple[Tree, SessionTable]
+RestoredTree = tuple[Tree, SessionTable]
 
 
-def restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, Restored]:
+def restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, RestoredTree]:
     """Tree and sessions of a snapshot, made in steps of about a millisecond, a chunk at a time. InternalError if it is not whole
     or not one."""
     try:
@@ -247,8 +247,8 @@ def restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, 
         raise InternalError(f"a snapshot holds an unreadable record, or a node without parent or owner: {error!r}") from error
 
 
-def _restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, Restored]:
-    state = _State(acls)
+def _restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, RestoredTree]:
+    state = _RestoreState(acls)
     rest, number = b"", 0
     for chunk in chunks:
         data, at = rest + chunk if rest else chunk, 0
@@ -264,7 +264,7 @@ def _restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None,
         raise InternalError(f"a snapshot ends in the middle of a record ({len(rest)} bytes)")
     if not state.is_ended:
         raise InternalError("a snapshot ends before its last record")
-    yield from _linking(state.tree, state.sessions)
+    yield from _link_nodes(state.tree, state.sessions)
     return state.tree, state.sessions
 
 
@@ -273,7 +273,7 @@ def _end_of_record(data: bytes, at: int) -> int:
     return at + 4 + _LENGTH.unpack_from(data, at)[0] if len(data) - at >= 4 else len(data) + 1
 
 
-class _State:
+class _RestoreState:
     """What the records so far have made."""
 
     def __init__(self, acls: AclTable) -> None:
@@ -300,7 +300,7 @@ class _State:
             raise InternalError(f"a snapshot holds a record of kind {kind} that does not belong")
 
 
-def emptying(*tables: dict[Any, Any]) -> Iterator[None]:
+def clear_incrementally(*tables: dict[Any, Any]) -> Iterator[None]:
     """Give what they hold back, in steps of about a millisecond."""
     for table in tables:
         while table:
@@ -324,7 +324,7 @@ def _restore_node(record: bytes, tree: Tree, acls: AclTable) -> None:
     path = record[_NODE.size : path_end]
     tree.nodes[path] = node
     if owner == CONTAINER:
-        tree.note_emptied(path, node)  # until a child of it is linked
+        tree.mark_empty(path, node)  # until a child of it is linked
 
 
 def _restore_session(record: bytes, sessions: SessionTable) -> None:
@@ -338,7 +338,7 @@ def _restore_session(record: bytes, sessions: SessionTable) -> None:
     sessions[session.id] = session
 
 
-def _linking(tree: Tree, sessions: SessionTable) -> Generator[None, None, None]:
+def _link_nodes(tree: Tree, sessions: SessionTable) -> Generator[None, None, None]:
     """Children and ephemerals, from paths and owners."""
     if ROOT not in tree.nodes:
         raise InternalError("a snapshot holds no root")

@@ -22,7 +22,7 @@ CONTAINER: Final = -(1 << 63)  # in the place of a container's owner
 _NAME_LENGTH_BYTES: Final = 4  # before each name in a listing
 
 
-class Children(dict[bytes, int | None]):
+class ChildSet(dict[bytes, int | None]):
     """The paths of a node's children in order of creation, and how many bytes the listing of their names takes on the wire.
 
     To encode half a million names takes 200 ms, and whoever watches such a parent lists it at every change. So only the first few
@@ -105,7 +105,7 @@ class Znode:
         self.ctime = self.mtime = wall_ms
         self.version = self.aversion = self.creates = 0
         self.owner = owner
-        self.children: Children | None = None
+        self.children: ChildSet | None = None
         self.epoch = epoch
 
 
@@ -164,12 +164,12 @@ class Tree:
 
     def __init__(self) -> None:
         self.nodes: dict[bytes, Znode] = {}
-        self.emptied: dict[bytes, None] = {}  # the containers that have had a child and have none
+        self.empty_containers: dict[bytes, None] = {}  # the containers that have had a child and have none
         self.epoch = 0
-        self.saver: Callable[[bytes, Znode], None] | None = None
+        self.copy_on_write: Callable[[bytes, Znode], None] | None = None
         self.undo: list[tuple[Callable[..., None], tuple[Any, ...]]] | None = None
 
-    def plant(self) -> None:
+    def add_reserved_nodes(self) -> None:
         """The nodes that exist from the start, as ZooKeeper has them: not created by anyone, so not counted as creates."""
         for path in RESERVED_PATHS:
             self.nodes[path] = Znode(b"", READ_ACL if path == CONFIG else OPEN_ACL, 0, 0, 0, self.epoch)
@@ -184,10 +184,10 @@ class Tree:
         """Enter a node in its parent's children."""
         children = parent.children
         if children is None:
-            children = parent.children = Children()
+            children = parent.children = ChildSet()
         children.add(path)
         if parent.owner == CONTAINER:
-            self.emptied.pop(parent_of(path) or ROOT, None)
+            self.empty_containers.pop(parent_of(path) or ROOT, None)
 
     def unlink(self, path: bytes, parent: Znode) -> None:
         """Take a node out of its parent's children."""
@@ -197,12 +197,12 @@ class Tree:
         if not children:
             parent.children = None
             if parent.owner == CONTAINER:
-                self.note_emptied(parent_of(path) or ROOT, parent)
+                self.mark_empty(parent_of(path) or ROOT, parent)
 
-    def note_emptied(self, path: bytes, container: Znode) -> None:
+    def mark_empty(self, path: bytes, container: Znode) -> None:
         """It has no children now."""
         if container.creates:
-            self.emptied[path] = None
+            self.empty_containers[path] = None
 
     # --- changes: the caller has checked everything -----------------------------------------------------------------------
 
@@ -210,8 +210,8 @@ class Tree:
         self, path: bytes, parent_path: bytes, data: bytes | None, acl: AclList, index: int, wall_ms: int, owner: int
     ) -> Znode:
         parent = self.nodes[parent_path]
-        if self.saver is not None:
-            self.saver(parent_path, parent)
+        if self.copy_on_write is not None:
+            self.copy_on_write(parent_path, parent)
         if self.undo is not None:
             self.undo.append((self._undo_create, (path, parent, parent.creates, parent.pzxid)))
         assert path not in self.nodes, path
@@ -229,27 +229,27 @@ class Tree:
     def delete(self, path: bytes, parent_path: bytes, index: int) -> None:
         parent, node = self.nodes[parent_path], self.nodes[path]
         assert not node.children and path != ROOT, path
-        if self.saver is not None:
-            self.saver(parent_path, parent)
-            self.saver(path, node)
+        if self.copy_on_write is not None:
+            self.copy_on_write(parent_path, parent)
+            self.copy_on_write(path, node)
         if self.undo is not None:
             self.undo.append((self._undo_delete, (path, node, parent, parent.pzxid)))
         self.unlink(path, parent)
         del self.nodes[path]
         parent.pzxid = index
         if node.owner == CONTAINER:
-            self.emptied.pop(path, None)
+            self.empty_containers.pop(path, None)
 
     def _undo_delete(self, path: bytes, node: Znode, parent: Znode, pzxid: int) -> None:
         self.nodes[path] = node
         self.link(path, parent)
         parent.pzxid = pzxid
         if node.owner == CONTAINER:
-            self.note_emptied(path, node)
+            self.mark_empty(path, node)
 
     def set_data(self, path: bytes, node: Znode, data: bytes | None, index: int, wall_ms: int) -> None:
-        if self.saver is not None:
-            self.saver(path, node)
+        if self.copy_on_write is not None:
+            self.copy_on_write(path, node)
         if self.undo is not None:
             self.undo.append((self._undo_set_data, (node, node.data, node.version, node.mzxid, node.mtime)))
         node.data = data
@@ -263,8 +263,8 @@ class Tree:
 
     def set_acl(self, path: bytes, node: Znode, acl: AclList) -> None:
         assert self.undo is None, "setACL is not part of a multi"
-        if self.saver is not None:
-            self.saver(path, node)
+        if self.copy_on_write is not None:
+            self.copy_on_write(path, node)
         node.acl = acl
         node.aversion = next_version(node.aversion)
 

@@ -33,7 +33,7 @@ EVENT_CHILDREN: Final = 4
 W = TypeVar("W")  # a watcher, told apart by identity
 
 
-class Firing(NamedTuple):
+class WatchFiring(NamedTuple):
     """Tell `watcher` that `event` happened to `path`."""
 
     watcher: Any
@@ -46,7 +46,7 @@ def parent_of(path: bytes) -> bytes:
     return path[: path.rfind(b"/")] or b"/"
 
 
-class Summary(NamedTuple):
+class WatchSummary(NamedTuple):
     connections: int
     paths: int
     watches: int
@@ -68,10 +68,10 @@ class WatchTable(Generic[W]):
 
     def add(self, watcher: W, path: bytes, mode: int) -> None:
         """Register; a second time changes nothing."""
-        own = self._by_watcher.get(watcher)
-        if own is None:
-            own = self._by_watcher[watcher] = ({}, {}, {}, {})
-        paths = own[mode]
+        registered = self._by_watcher.get(watcher)
+        if registered is None:
+            registered = self._by_watcher[watcher] = ({}, {}, {}, {})
+        paths = registered[mode]
         if path in paths:
             return
         paths[path] = None
@@ -84,7 +84,7 @@ class WatchTable(Generic[W]):
         data, child, persistent, recursive = self._by_path
         return path in data or path in child or path in persistent or path in recursive
 
-    def _unwatched(self, path: bytes, mode: int) -> dict[W, None] | None:
+    def _pop_watchers(self, path: bytes, mode: int) -> dict[W, None] | None:
         """Nobody watches the path in this mode any more. Gives who did."""
         watchers = self._by_path[mode].pop(path, None)
         if watchers is not None and not self._is_watched(path):
@@ -92,52 +92,52 @@ class WatchTable(Generic[W]):
         return watchers
 
     def count_of(self, watcher: W) -> int:
-        own = self._by_watcher.get(watcher)
-        return sum(map(len, own)) if own is not None else 0
+        registered = self._by_watcher.get(watcher)
+        return sum(map(len, registered)) if registered is not None else 0
 
     def contains(self, watcher: W, path: bytes, modes: tuple[int, ...]) -> bool:
-        own = self._by_watcher.get(watcher)
-        return own is not None and any(path in own[mode] for mode in modes)
+        registered = self._by_watcher.get(watcher)
+        return registered is not None and any(path in registered[mode] for mode in modes)
 
     def remove(self, watcher: W, path: bytes, modes: tuple[int, ...]) -> bool:
         """Remove the watcher's watches of these modes on `path`. False: there was none."""
-        own = self._by_watcher.get(watcher)
-        if own is None:
+        registered = self._by_watcher.get(watcher)
+        if registered is None:
             return False
         found = False
         for mode in modes:
-            if path in own[mode]:
-                del own[mode][path]
+            if path in registered[mode]:
+                del registered[mode][path]
                 self._drop(mode, path, watcher)
                 found = True
-        self._forget_if_idle(watcher, own)
+        self._forget_if_idle(watcher, registered)
         return found
 
     def remove_watcher(self, watcher: W) -> None:
         """The connection is gone, and its watches with it."""
-        own = self._by_watcher.pop(watcher, None)
-        if own is None:
+        registered = self._by_watcher.pop(watcher, None)
+        if registered is None:
             return
         for mode in MODES:
-            for path in own[mode]:
+            for path in registered[mode]:
                 self._drop(mode, path, watcher)
 
     def _drop(self, mode: int, path: bytes, watcher: W) -> None:
         watchers = self._by_path[mode][path]
         del watchers[watcher]
         if not watchers:
-            self._unwatched(path, mode)
+            self._pop_watchers(path, mode)
         self._count -= 1
 
-    def _forget_if_idle(self, watcher: W, own: tuple[dict[bytes, None], ...]) -> None:
-        if not any(own):
+    def _forget_if_idle(self, watcher: W, registered: tuple[dict[bytes, None], ...]) -> None:
+        if not any(registered):
             del self._by_watcher[watcher]
 
     # --- firing ----------------------------------------------------------------------------------------------------------
 
-    def fire(self, kind: int, path: bytes) -> list[Firing]:
+    def fire(self, kind: int, path: bytes) -> list[WatchFiring]:
         """Whom a change of kind CREATED, DELETED or CHANGED to `path` concerns, in order; one-shot watches are used up."""
-        firings: list[Firing] = []
+        firings: list[WatchFiring] = []
         if not self._count:
             return firings
         if kind == CHANGED:
@@ -152,58 +152,58 @@ class WatchTable(Generic[W]):
             self._fire_parent(firings, parent_of(path))
         return firings
 
-    def _fire_node(self, firings: list[Firing], path: bytes, event: int, one_shot: tuple[int, ...]) -> None:
-        told: dict[W, None] = {}
+    def _fire_node(self, firings: list[WatchFiring], path: bytes, event: int, one_shot: tuple[int, ...]) -> None:
+        to_notify: dict[W, None] = {}
         for mode in one_shot:
-            self._use_up(told, mode, path)
+            self._consume(to_notify, mode, path)
         persistent = self._by_path[PERSISTENT].get(path)
         if persistent:
-            told.update(persistent)
+            to_notify.update(persistent)
         if self._by_path[RECURSIVE]:
-            self._collect_recursive(told, path)
-        if told:
-            firings.extend([Firing(watcher, event, path) for watcher in told])
+            self._collect_recursive(to_notify, path)
+        if to_notify:
+            firings.extend([WatchFiring(watcher, event, path) for watcher in to_notify])
 
-    def _fire_parent(self, firings: list[Firing], parent: bytes) -> None:
-        told: dict[W, None] = {}
-        self._use_up(told, CHILD, parent)
+    def _fire_parent(self, firings: list[WatchFiring], parent: bytes) -> None:
+        to_notify: dict[W, None] = {}
+        self._consume(to_notify, CHILD, parent)
         persistent = self._by_path[PERSISTENT].get(parent)
         if persistent:
-            told.update(persistent)
-        if told:
-            firings.extend([Firing(watcher, EVENT_CHILDREN, parent) for watcher in told])
+            to_notify.update(persistent)
+        if to_notify:
+            firings.extend([WatchFiring(watcher, EVENT_CHILDREN, parent) for watcher in to_notify])
 
-    def _use_up(self, told: dict[W, None], mode: int, path: bytes) -> None:
-        watchers = self._unwatched(path, mode)
+    def _consume(self, to_notify: dict[W, None], mode: int, path: bytes) -> None:
+        watchers = self._pop_watchers(path, mode)
         if watchers is None:
             return
         self._count -= len(watchers)
-        told.update(watchers)
+        to_notify.update(watchers)
         for watcher in watchers:
-            own = self._by_watcher[watcher]
-            del own[mode][path]
-            self._forget_if_idle(watcher, own)
+            registered = self._by_watcher[watcher]
+            del registered[mode][path]
+            self._forget_if_idle(watcher, registered)
 
-    def _collect_recursive(self, told: dict[W, None], path: bytes) -> None:
+    def _collect_recursive(self, to_notify: dict[W, None], path: bytes) -> None:
         table = self._by_path[RECURSIVE]
         while True:
             watchers = table.get(path)
             if watchers:
-                told.update(watchers)
+                to_notify.update(watchers)
             if path == b"/":
                 return
             path = parent_of(path)
 
     # --- for people ------------------------------------------------------------------------------------------------------
 
-    def summary(self) -> Summary:
-        return Summary(len(self._by_watcher), self._paths, self._count)
+    def summary(self) -> WatchSummary:
+        return WatchSummary(len(self._by_watcher), self._paths, self._count)
 
     def by_watcher(self) -> Iterator[tuple[W, list[bytes]]]:
-        for watcher, own in self._by_watcher.items():
+        for watcher, registered in self._by_watcher.items():
             paths: dict[bytes, None] = {}
             for mode in MODES:
-                paths.update(own[mode])
+                paths.update(registered[mode])
             yield watcher, list(paths)
 
     def by_path(self) -> Iterator[tuple[bytes, list[W]]]:

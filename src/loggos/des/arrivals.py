@@ -12,21 +12,21 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from loggos.base.errors import InputError
-from loggos.des.dice import Dice
+from loggos.des.dice import RandomSource
 from loggos.des.kernel import Kernel
-from loggos.des.laws import Law, exponential
+from loggos.des.laws import Distribution, exponential
 
 
-def poisson(rate_per_s: float, dice: Dice) -> Iterator[float]:
+def poisson(rate_per_s: float, rng: RandomSource) -> Iterator[float]:
     """Arrivals without memory at a constant rate."""
     if not 0.0 < rate_per_s < math.inf:
         raise InputError(f"a rate of {rate_per_s} arrivals a second: it is above 0 and finite")
-    return renewal(exponential(1.0 / rate_per_s), dice)
+    return renewal(exponential(1.0 / rate_per_s), rng)
 
 
-def renewal(gaps: Law, dice: Dice) -> Iterator[float]:
+def renewal(gaps: Distribution, rng: RandomSource) -> Iterator[float]:
     """Arrivals whose gaps are independent and of one law."""
-    return _accumulated(gaps.sampler(dice))
+    return _accumulated(gaps.sampler(rng))
 
 
 def batches(times: Iterable[float], size: Callable[[], int]) -> Iterator[float]:
@@ -46,24 +46,24 @@ def recorded(times_s: Sequence[float], *, speed_up: float = 1.0) -> Iterator[flo
     """
     if not 0.0 < speed_up < math.inf:
         raise InputError(f"speed_up {speed_up}: it is above 0 and finite")
-    for place, time_s in enumerate(times_s):
+    for index, time_s in enumerate(times_s):
         if not math.isfinite(time_s):
-            raise InputError(f"recorded arrival {time_s} at place {place}: a time is a finite number of seconds")
-        if place and time_s < times_s[place - 1]:
+            raise InputError(f"recorded arrival {time_s} at place {index}: a time is a finite number of seconds")
+        if index and time_s < times_s[index - 1]:
             raise InputError(
-                f"recorded arrival at place {place} is {times_s[place - 1] - time_s:g} s before its predecessor: "
+                f"recorded arrival at place {index} is {times_s[index - 1] - time_s:g} s before its predecessor: "
                 "the clock was set back, or several recordings were joined; sort them, or cut at the gap"
             )
     first_s = times_s[0] if times_s else 0.0
     return ((time_s - first_s) / speed_up for time_s in times_s)
 
 
-def thinned(rate_per_s: Callable[[float], float], rate_max_per_s: float, dice: Dice) -> Iterator[float]:
+def thinned(rate_per_s: Callable[[float], float], rate_max_per_s: float, rng: RandomSource) -> Iterator[float]:
     """A Poisson process whose rate changes with time, from one at its highest rate of which some arrivals are left out."""
-    return _thinned(poisson(rate_max_per_s, dice), rate_per_s, rate_max_per_s, dice)
+    return _thinned(poisson(rate_max_per_s, rng), rate_per_s, rate_max_per_s, rng)
 
 
-def piecewise(rates: Sequence[tuple[float, float]], dice: Dice, *, period_s: float = math.inf) -> Iterator[float]:
+def piecewise(rates: Sequence[tuple[float, float]], rng: RandomSource, *, period_s: float = math.inf) -> Iterator[float]:
     """A Poisson process of constant rates by parts: `(from_s, rate_per_s)`, the first from 0; again after every `period_s`.
 
     It ends where the last rate is 0 and there is no period. Raises InputError for parts out of order and negative rates.
@@ -82,11 +82,11 @@ def piecewise(rates: Sequence[tuple[float, float]], dice: Dice, *, period_s: flo
         within_s = time_s % period_s if period_s < math.inf else time_s
         return rates[bisect_right(starts, within_s) - 1][1]
 
-    candidates = itertools.takewhile(lambda time_s: time_s < end_s, poisson(highest, dice))
-    return _thinned(candidates, rate_per_s, highest, dice)
+    candidates = itertools.takewhile(lambda time_s: time_s < end_s, poisson(highest, rng))
+    return _thinned(candidates, rate_per_s, highest, rng)
 
 
-def feed(kernel: Kernel, times: Iterable[float], action: Callable[[float], object]) -> None:
+def schedule_arrivals(kernel: Kernel, times: Iterable[float], action: Callable[[float], object]) -> None:
     """Calls `action(time)` at each of the times; the next is drawn when one is due."""
     source = iter(times)
 
@@ -109,9 +109,9 @@ def _accumulated(gap: Callable[[], float]) -> Iterator[float]:
 
 
 def _thinned(
-    candidates: Iterable[float], rate_per_s: Callable[[float], float], rate_max_per_s: float, dice: Dice
+    candidates: Iterable[float], rate_per_s: Callable[[float], float], rate_max_per_s: float, rng: RandomSource
 ) -> Iterator[float]:
-    uniform = dice.random
+    uniform = rng.random
     for time_s in candidates:
         rate = rate_per_s(time_s)
         if not 0.0 <= rate <= rate_max_per_s:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Protocol, TypeAlias
 
 
-class Dice(Protocol):
+class RandomSource(Protocol):
     """Chance. `random.Random(seed)` is one."""
 
     def random(self) -> float:
@@ -19,4 +19,4 @@ class Dice(Protocol):
 
 
 # The stream for a purpose, the same for the same name. `lambda purpose: random.Random(f"{seed} {purpose}")` is one.
-Streams: TypeAlias = Callable[[str], Dice]
+RandomStreams: TypeAlias = Callable[[str], RandomSource]

@@ -75,7 +75,7 @@ class Kernel:
         timer.action = None
         self._cancelled += 1
         if self._cancelled > DES_IDLE_TIMERS_MIN and 2 * self._cancelled > len(self._heap):
-            self._sweep()
+            self._purge_cancelled()
         return True
 
     def stop(self) -> None:
@@ -106,7 +106,7 @@ class Kernel:
             self.now_s = max(self.now_s, until_s)
         return ran
 
-    def _sweep(self) -> None:
+    def _purge_cancelled(self) -> None:
         """Takes cancelled timers out. In place: `run` holds the list."""
         self._heap[:] = [event for event in self._heap if event[2] is not _fire or event[3].action is not None]
         heapq.heapify(self._heap)

@@ -28,19 +28,19 @@ class Station(ABC):
 
     __slots__ = (
         "_busy_s", "_done", "_jobs_s", "_kernel", "_since_s",
-        "arrived", "completed", "in_system", "is_up", "lost", "refused", "room", "servers", "speed",
+        "arrived", "completed", "in_system", "is_up", "lost", "refused", "capacity", "servers", "speed",
     )  # fmt: skip
 
     def __init__(
-        self, kernel: Kernel, done: Callable[[Any], object], *, servers: int = 1, room: float = math.inf, speed: float = 1.0
+        self, kernel: Kernel, done: Callable[[Any], object], *, servers: int = 1, capacity: float = math.inf, speed: float = 1.0
     ) -> None:
-        if servers < 1 or room < servers:
-            raise InputError(f"a station of {servers} servers with room for {room} jobs: at least one server, and room for each")
+        if servers < 1 or capacity < servers:
+            raise InputError(f"a station of {servers} servers with room for {capacity} jobs: at least one server, and room for each")
         self._kernel = kernel
         self._done = done
         self.servers = servers
-        self.room = room
-        self.speed = _checked(speed)
+        self.capacity = capacity
+        self.speed = _check_speed(speed)
         self.is_up = True
         self.in_system = 0
         self.arrived = self.completed = self.refused = self.lost = 0  # arrived: those refused included
@@ -51,23 +51,23 @@ class Station(ABC):
         """A job of so much work comes. False: it was refused."""
         assert work_s >= 0.0, f"a job of {work_s} s"
         self.arrived += 1
-        if not self.is_up or self.in_system >= self.room:
+        if not self.is_up or self.in_system >= self.capacity:
             self.refused += 1
             return False
-        self._account()
+        self._update_integrals()
         self.in_system += 1
         self._admit(work_s, token)
         return True
 
     def set_speed(self, speed: float) -> None:
         """From now on a server does `speed` ≥ 0 seconds of work in a second."""
-        _checked(speed)
-        self._account()
+        _check_speed(speed)
+        self._update_integrals()
         self._change_speed(speed)
 
     def fail(self) -> list[Any]:
         """Everything stops and is lost: the tokens, in the order of arrival."""
-        self._account()
+        self._update_integrals()
         tokens = self._clear()
         assert len(tokens) == self.in_system, "a job is neither served nor waiting"
         self.lost += len(tokens)
@@ -89,7 +89,7 @@ class Station(ABC):
         """Servers at work, integrated until now; over servers and time: the utilisation."""
         return self._busy_s + min(self.in_system, self.servers) * (self._kernel.now_s - self._since_s)
 
-    def _account(self) -> None:
+    def _update_integrals(self) -> None:
         """Before `in_system` changes."""
         now_s, present = self._kernel.now_s, self.in_system
         if present:
@@ -99,7 +99,7 @@ class Station(ABC):
         self._since_s = now_s
 
     def _leave(self) -> None:
-        self._account()
+        self._update_integrals()
         self.in_system -= 1
         self.completed += 1
 
@@ -119,9 +119,9 @@ class FifoStation(Station):
     __slots__ = ("_number", "_serving", "_waiting")
 
     def __init__(
-        self, kernel: Kernel, done: Callable[[Any], object], *, servers: int = 1, room: float = math.inf, speed: float = 1.0
+        self, kernel: Kernel, done: Callable[[Any], object], *, servers: int = 1, capacity: float = math.inf, speed: float = 1.0
     ) -> None:
-        super().__init__(kernel, done, servers=servers, room=room, speed=speed)
+        super().__init__(kernel, done, servers=servers, capacity=capacity, speed=speed)
         self._serving: dict[int, tuple[float, Any, float]] = {}  # number of its end: work left, token, since when; oldest first
         self._waiting: deque[tuple[float, Any]] = deque()
         self._number = 0
@@ -137,9 +137,9 @@ class FifoStation(Station):
         now_s = self._kernel.now_s
         self._serving[number] = (work_s, token, now_s)
         if self.speed > 0.0:
-            self._kernel.at(now_s + work_s / self.speed, self._end, number)
+            self._kernel.at(now_s + work_s / self.speed, self._complete, number)
 
-    def _end(self, number: int) -> None:
+    def _complete(self, number: int) -> None:
         job = self._serving.pop(number, None)
         if job is None:
             return  # its speed has changed since, or the station has failed
@@ -162,7 +162,7 @@ class FifoStation(Station):
         return tokens
 
 
-class SharingStation(Station):
+class ProcessorSharingStation(Station):
     """Processor sharing: n jobs on c servers are served all at once, each at speed · min(1, c / n).
 
     `_attained_s` is the work that a job present all the time would have been given; a job ends when it has grown by its work.
@@ -171,9 +171,9 @@ class SharingStation(Station):
     __slots__ = ("_attained_s", "_at_s", "_ends", "_number", "_planned")
 
     def __init__(
-        self, kernel: Kernel, done: Callable[[Any], object], *, servers: int = 1, room: float = math.inf, speed: float = 1.0
+        self, kernel: Kernel, done: Callable[[Any], object], *, servers: int = 1, capacity: float = math.inf, speed: float = 1.0
     ) -> None:
-        super().__init__(kernel, done, servers=servers, room=room, speed=speed)
+        super().__init__(kernel, done, servers=servers, capacity=capacity, speed=speed)
         self._attained_s = 0.0
         self._at_s = kernel.now_s  # when it was that
         self._ends: list[tuple[float, int, Any]] = []  # a heap: attained work at its end, number of arrival, token
@@ -184,7 +184,7 @@ class SharingStation(Station):
         self._advance(len(self._ends))
         self._number += 1
         heapq.heappush(self._ends, (self._attained_s + work_s, self._number, token))
-        self._plan()
+        self._schedule_completion()
 
     def _advance(self, jobs: int) -> None:
         """Up to now, for the jobs present until now."""
@@ -195,37 +195,37 @@ class SharingStation(Station):
             self._attained_s = 0.0  # nobody is left who counts from it: it stays small, and so exact
         self._at_s = now_s
 
-    def _plan(self) -> None:
+    def _schedule_completion(self) -> None:
         self._planned += 1
         ends = self._ends
         if ends and self.speed > 0.0:
             rate = self.speed * min(1.0, self.servers / len(ends))
             delay_s = max(ends[0][0] - self._attained_s, 0.0) / rate
-            self._kernel.at(self._kernel.now_s + delay_s, self._end, self._planned)
+            self._kernel.at(self._kernel.now_s + delay_s, self._complete, self._planned)
 
-    def _end(self, planned: int) -> None:
+    def _complete(self, planned: int) -> None:
         if planned != self._planned:
             return  # somebody came or left since, or the speed has changed
         self._advance(len(self._ends))
         end_s, _, token = heapq.heappop(self._ends)
         self._attained_s = end_s  # up to rounding it is there already
         self._leave()
-        self._plan()
+        self._schedule_completion()
         self._done(token)
 
     def _change_speed(self, speed: float) -> None:
         self._advance(len(self._ends))
         self.speed = speed
-        self._plan()
+        self._schedule_completion()
 
     def _clear(self) -> list[Any]:
         tokens = [token for _, _, token in sorted(self._ends, key=lambda end: end[1])]
         self._ends.clear()
-        self._plan()
+        self._schedule_completion()
         return tokens
 
 
-def _checked(speed: float) -> float:
+def _check_speed(speed: float) -> float:
     if not 0.0 <= speed < math.inf:
         raise InputError(f"a server of speed {speed}: it is finite and not negative; 0 is a stall")
     return speed

@@ -2,7 +2,7 @@
 
 - Quantiles are exact: of all values, by linear interpolation between order statistics (Hyndman and Fan's type 7).
 - Values of one run depend on each other. They are cut into sections long enough to be nearly independent; the spread of the
-  statistic over the sections gives its interval (batch means, for quantiles and ratios alike). Independent runs: `over_runs`.
+  statistic over the sections gives its interval (batch means, for quantiles and ratios alike). Independent runs: `replication_estimate`.
 - What an empty system shows at first is cut off: by a given share, or where MSER-5 says.
 Sources: Law, Simulation Modeling and Analysis (5th ed.), chapter 9; Asmussen and Glynn, Stochastic Simulation (2007), III.5, IV.5
 (sectioning); White, An effective truncation heuristic for bias reduction in simulation output (1997); Abramowitz and Stegun 26.7.
@@ -45,10 +45,10 @@ def mean(values: Sequence[float]) -> float:
 def quantile(ordered: Sequence[float], share: float) -> float:
     """The value below which `share` (0 to 1) of `ordered` lies; `ordered` is sorted, with at least one value."""
     assert ordered and 0.0 <= share <= 1.0
-    place = share * (len(ordered) - 1)
-    below = int(place)
+    index = share * (len(ordered) - 1)
+    below = int(index)
     above = min(below + 1, len(ordered) - 1)
-    return ordered[below] + (place - below) * (ordered[above] - ordered[below])
+    return ordered[below] + (index - below) * (ordered[above] - ordered[below])
 
 
 def quantile_of(share: float) -> Callable[[Sequence[float]], float]:
@@ -56,7 +56,7 @@ def quantile_of(share: float) -> Callable[[Sequence[float]], float]:
     return lambda values: quantile(sorted(values), share)
 
 
-def over_runs(values: Sequence[float], confidence: float = CONFIDENCE) -> Estimate:
+def replication_estimate(values: Sequence[float], confidence: float = CONFIDENCE) -> Estimate:
     """The mean of independent results, one per run, with Student's interval.
 
     Raises InputError for fewer than two: one run has no spread.
@@ -68,7 +68,7 @@ def over_runs(values: Sequence[float], confidence: float = CONFIDENCE) -> Estima
     return Estimate(middle, middle - half, middle + half)
 
 
-def sectioned(
+def batch_estimate(
     values: Sequence[float],
     statistic: Callable[[Sequence[float]], float] = mean,
     *,
@@ -88,7 +88,7 @@ def sectioned(
     return Estimate(whole, whole - half, whole + half)
 
 
-def warm_up(values: Sequence[float]) -> int:
+def warm_up_length(values: Sequence[float]) -> int:
     """How many of the first values to leave out: MSER-5, never more than half.
 
     The truncation with the least standard error of the mean of what remains, over means of five values.
@@ -96,39 +96,39 @@ def warm_up(values: Sequence[float]) -> int:
     groups = [mean(values[start : start + MSER_GROUP]) for start in range(0, len(values) - MSER_GROUP + 1, MSER_GROUP)]
     best, least = 0, math.inf
     total = squares = 0.0
-    for place in range(len(groups) - 1, -1, -1):
-        total += groups[place]
-        squares += groups[place] * groups[place]
-        remaining = len(groups) - place
+    for index in range(len(groups) - 1, -1, -1):
+        total += groups[index]
+        squares += groups[index] * groups[index]
+        remaining = len(groups) - index
         error = (squares - total * total / remaining) / (remaining * remaining)
-        if place <= len(groups) // 2 and error <= least:
-            best, least = place, error
+        if index <= len(groups) // 2 and error <= least:
+            best, least = index, error
     return best * MSER_GROUP
 
 
-def student_t(confidence: float, freedom: int) -> float:
+def student_t(confidence: float, dof: int) -> float:
     """The t with P(|T| ≤ t) = confidence, T of Student's law with `freedom` ≥ 1 degrees of freedom."""
-    assert 0.0 < confidence < 1.0 and freedom >= 1
+    assert 0.0 < confidence < 1.0 and dof >= 1
     low, high = 0.0, 1.0
-    while _within(high, freedom) < confidence:
+    while _t_probability(high, dof) < confidence:
         low, high = high, 2.0 * high
     for _ in range(80):
         middle = (low + high) / 2.0
-        if _within(middle, freedom) < confidence:
+        if _t_probability(middle, dof) < confidence:
             low = middle
         else:
             high = middle
     return (low + high) / 2.0
 
 
-def _within(t: float, freedom: int) -> float:
+def _t_probability(t: float, dof: int) -> float:
     """P(|T| ≤ t): the finite sums of Abramowitz and Stegun 26.7.3 and 26.7.4."""
-    angle = math.atan2(t, math.sqrt(freedom))
+    angle = math.atan2(t, math.sqrt(dof))
     cosine2 = math.cos(angle) ** 2
-    is_odd = freedom % 2
+    is_odd = dof % 2
     term = math.cos(angle) if is_odd else 1.0
     total = 0.0
-    for step in range(1 + is_odd, freedom, 2):
+    for step in range(1 + is_odd, dof, 2):
         total += term
         term *= cosine2 * step / (step + 1)
     if is_odd:

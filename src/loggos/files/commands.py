@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from loggos.base.machine import Command
-from loggos.files.blocks.records import Mode
+from loggos.files.blocks.records import AdminState
 
 
-class Moment(NamedTuple):
+class ChangeOrigin(NamedTuple):
     """What a rule knows beside its change: who sent it, and the log's wall clock."""
 
     node: int
@@ -24,10 +24,10 @@ class Moment(NamedTuple):
     now_ms: int
 
 
-Rules = dict[type[Command], Callable[[Any, Moment], int]]
+ChangeHandlers = dict[type[Command], Callable[[Any, ChangeOrigin], int]]
 
 
-class Batch(Command, frozen=True, tag=1):
+class ChangeBatch(Command, frozen=True, tag=1):
     """`changes`: encoded, of the kinds below."""
 
     node: int
@@ -36,7 +36,7 @@ class Batch(Command, frozen=True, tag=1):
     changes: tuple[msgspec.Raw, ...]
 
 
-class Sweep(Command, frozen=True, tag=2):
+class SweepDeleted(Command, frozen=True, tag=2):
     """Let go of a part of what deleted trees hold."""
 
 
@@ -53,12 +53,12 @@ class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
     address: str = ""
 
 
-class Asked(Command, frozen=True):
+class UserChange(Command, frozen=True):
     by: Caller
     path: str
 
 
-class Creation(msgspec.Struct, frozen=True, gc=False, array_like=True):
+class CreateOptions(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """How a file is made. `unmasked`: the mode where a default ACL takes the place of the client's umask."""
 
     mode: int
@@ -69,12 +69,12 @@ class Creation(msgspec.Struct, frozen=True, gc=False, array_like=True):
     unmasked: int | None = None
 
 
-class MakeFolders(Asked, frozen=True, tag=10):
+class MakeDirectories(UserChange, frozen=True, tag=10):
     mode: int = 0o755
     unmasked: int | None = None
 
 
-class Onto(IntEnum):
+class RenameMode(IntEnum):
     """What a rename does where its target exists."""
 
     MOVE_INTO = 0  # if that is a folder; whatever is impossible gives 0 and no refusal
@@ -82,66 +82,66 @@ class Onto(IntEnum):
     OVERWRITE = 2
 
 
-class Rename(Asked, frozen=True, tag=11):
+class Rename(UserChange, frozen=True, tag=11):
     target: str
-    onto: Onto = Onto.REFUSE
+    onto: RenameMode = RenameMode.REFUSE
 
 
-class Delete(Asked, frozen=True, tag=12):
+class Delete(UserChange, frozen=True, tag=12):
     recursive: bool = False
 
 
-class Write(Asked, frozen=True, tag=13):
+class WriteFile(UserChange, frozen=True, tag=13):
     """A whole upload at once. Without a `creation` it appends."""
 
-    creation: Creation | None
+    creation: CreateOptions | None
     extents: bytes
 
 
-class Begin(Asked, frozen=True, tag=14):
+class BeginUpload(UserChange, frozen=True, tag=14):
     """Gives the lease for an upload of at least `size` bytes."""
 
-    creation: Creation | None
+    creation: CreateOptions | None
     size: int = 0
 
 
-class Close(Asked, frozen=True, tag=15):
+class CompleteUpload(UserChange, frozen=True, tag=15):
     """The upload's bytes become the file's, wherever that lies by now, and its lease ends."""
 
     lease: int
-    creation: Creation | None
+    creation: CreateOptions | None
     extents: bytes
 
 
-class Truncate(Asked, frozen=True, tag=16):
+class Truncate(UserChange, frozen=True, tag=16):
     length: int
 
 
-class Concat(Asked, frozen=True, tag=17):
+class Concat(UserChange, frozen=True, tag=17):
     sources: tuple[str, ...]
 
 
-class SetReplication(Asked, frozen=True, tag=18):
+class SetReplication(UserChange, frozen=True, tag=18):
     replication: int
 
 
-class SetPermission(Asked, frozen=True, tag=20):
+class SetPermission(UserChange, frozen=True, tag=20):
     mode: int
 
 
-class SetOwner(Asked, frozen=True, tag=21):
+class SetOwner(UserChange, frozen=True, tag=21):
     owner: str
     group: str
 
 
-class SetTimes(Asked, frozen=True, tag=22):
+class SetTimes(UserChange, frozen=True, tag=22):
     """-1 leaves one as it is."""
 
     modified_ms: int
     accessed_ms: int
 
 
-class SetQuota(Asked, frozen=True, tag=23):
+class SetQuota(UserChange, frozen=True, tag=23):
     """None leaves one as it is, -1 lifts it."""
 
     names: int | None
@@ -156,43 +156,43 @@ class AclEdit(IntEnum):
     REMOVE_ALL = 4
 
 
-class EditAcl(Asked, frozen=True, tag=24):
+class EditAcl(UserChange, frozen=True, tag=24):
     edit: AclEdit
     entries: tuple[str, ...] = ()
 
 
-class SetXattr(Asked, frozen=True, tag=25):
+class SetXattr(UserChange, frozen=True, tag=25):
     name: str
     value: bytes
     may_create: bool = True
     may_replace: bool = True
 
 
-class RemoveXattr(Asked, frozen=True, tag=26):
+class RemoveXattr(UserChange, frozen=True, tag=26):
     name: str
 
 
-class AllowSnapshots(Asked, frozen=True, tag=30):
+class AllowSnapshots(UserChange, frozen=True, tag=30):
     is_allowed: bool = True
 
 
-class TakeSnapshot(Asked, frozen=True, tag=31):
+class TakeSnapshot(UserChange, frozen=True, tag=31):
     name: str
 
 
-class RenameSnapshot(Asked, frozen=True, tag=32):
+class RenameSnapshot(UserChange, frozen=True, tag=32):
     old: str
     name: str
 
 
-class DropSnapshot(Asked, frozen=True, tag=33):
+class DropSnapshot(UserChange, frozen=True, tag=33):
     name: str
 
 
 # --- what data processes do by themselves ---------------------------------------------------------------------------------------
 
 
-class Join(Command, frozen=True, tag=40):
+class JoinStore(Command, frozen=True, tag=40):
     """The sender has said which of its replicas are gone, and the others count. The first to join makes the root."""
 
     rack: str
@@ -205,18 +205,18 @@ class SetFull(Command, frozen=True, tag=41):
 
 class SetMode(Command, frozen=True, tag=42):
     node: int
-    mode: Mode
+    mode: AdminState
 
 
-class Reserve(Command, frozen=True, tag=43):
+class AcquireLease(Command, frozen=True, tag=43):
     """Gives a lease for blocks alone."""
 
 
-class Release(Command, frozen=True, tag=44):
+class ReleaseLease(Command, frozen=True, tag=44):
     lease: int
 
 
-class Allocate(Command, frozen=True, tag=45):
+class AllocateBlock(Command, frozen=True, tag=45):
     """Gives a block, which the lease keeps alive."""
 
     lease: int
@@ -225,7 +225,7 @@ class Allocate(Command, frozen=True, tag=45):
     holders: tuple[int, ...]
 
 
-class Commit(Command, frozen=True, tag=46):
+class CommitBlock(Command, frozen=True, tag=46):
     """So much of the block is durable on these nodes, and no other holds it. `is_last`: it will not grow."""
 
     block: int
@@ -234,34 +234,34 @@ class Commit(Command, frozen=True, tag=46):
     is_last: bool
 
 
-class Seal(Command, frozen=True, tag=47):
+class SealBlock(Command, frozen=True, tag=47):
     block: int
 
 
-class Damaged(Command, frozen=True, tag=48):
+class ReportCorrupt(Command, frozen=True, tag=48):
     block: int
     node: int
 
 
-class Copied(Command, frozen=True, tag=49):
+class ReplicaCopied(Command, frozen=True, tag=49):
     """The sender has all of a sealed block on its disk, every piece verified."""
 
     block: int
 
 
-class Trim(Command, frozen=True, tag=50):
+class TrimReplicas(Command, frozen=True, tag=50):
     """Forget the replicas that the block can do without."""
 
     block: int
 
 
-class Move(Command, frozen=True, tag=51):
+class MoveReplica(Command, frozen=True, tag=51):
     block: int
     source: int
     target: int
 
 
-class Relocate(Command, frozen=True, tag=52):
+class RelocateExtents(Command, frozen=True, tag=52):
     """The same bytes of a file lie elsewhere: `old`, from its extent number `first`, gives way to `new`. It is named by its
     leaf, so that all snapshots that share this follow."""
 

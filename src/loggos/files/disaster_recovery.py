@@ -8,24 +8,24 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.recovery_floor import RecoveryFloor
-from loggos.files.blocks.records import Mode
-from loggos.files.ids import Given
-from loggos.files.machine import FilesMachine
+from loggos.files.blocks.records import AdminState
+from loggos.files.ids import LastId
+from loggos.files.machine import FilesStateMachine
 
 REMOVED: Final = 0  # the epoch of a store that a recovery decommissioned; no process has it
 
 
-def recover_files(machine: FilesMachine, node: int, voters: Collection[int], floor: RecoveryFloor) -> int:
+def recover_files(machine: FilesStateMachine, node: int, voters: Collection[int], floor: RecoveryFloor) -> int:
     """Raise file and block ids, and decommission the stores of removed nodes, so that uploads do not wait for them.
 
     Those stores stay holders of their blocks, and return to service when a later recovery names them as voters. Returns the
     number of blocks of which `node` has no replica.
     """
-    machine.ids.table.put(Given(floor.next_id(machine.ids.last)))
+    machine.ids.table.put(LastId(floor.next_id(machine.ids.last)))
     stores = machine.blocks.stores
     for store in list(stores):
-        if store.node not in voters and store.mode is Mode.SERVICE:
-            stores.put(replace(store, mode=Mode.DECOMMISSION, epoch=REMOVED))
+        if store.node not in voters and store.mode is AdminState.SERVICE:
+            stores.put(replace(store, mode=AdminState.DECOMMISSION, epoch=REMOVED))
         elif store.node in voters and store.epoch == REMOVED:
-            stores.put(replace(store, mode=Mode.SERVICE))
+            stores.put(replace(store, mode=AdminState.SERVICE))
     return sum(1 for block in machine.blocks.all if block.length and node not in block.holders)

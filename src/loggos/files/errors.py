@@ -9,7 +9,7 @@ from loggos.base.errors import ClientError
 _FS, _HDFS = "org.apache.hadoop.fs", "org.apache.hadoop.hdfs.protocol"
 
 
-class Kind(Enum):
+class ErrorKind(Enum):
     """The value is Java's class. One that Java's client does not know reaches its caller as a RemoteException."""
 
     IO = "java.io.IOException"
@@ -17,22 +17,22 @@ class Kind(Enum):
     ARGUMENT = "java.lang.IllegalArgumentException"
     UNSUPPORTED = "java.lang.UnsupportedOperationException"
     SECURITY = "java.lang.SecurityException"
-    ILLEGAL = "org.apache.hadoop.HadoopIllegalArgumentException"
-    DENIED = "org.apache.hadoop.security.AccessControlException"
+    HADOOP_ARGUMENT = "org.apache.hadoop.HadoopIllegalArgumentException"
+    ACCESS_DENIED = "org.apache.hadoop.security.AccessControlException"
     IMPERSONATION = "org.apache.hadoop.security.authorize.AuthorizationException"
     RETRY = "org.apache.hadoop.ipc.RetriableException"  # nothing was done
     BLOCK_MISSING = "org.apache.hadoop.hdfs.BlockMissingException"
     EXISTS = f"{_FS}.FileAlreadyExistsException"
     PATH = f"{_FS}.InvalidPathException"
-    BELOW_FILE = f"{_FS}.ParentNotDirectoryException"
-    NOT_FOLDER = f"{_FS}.PathIsNotDirectoryException"
+    PARENT_NOT_DIRECTORY = f"{_FS}.ParentNotDirectoryException"
+    NOT_DIRECTORY = f"{_FS}.PathIsNotDirectoryException"
     NOT_EMPTY = f"{_FS}.PathIsNotEmptyDirectoryException"
     ACL = f"{_HDFS}.AclException"
     BEING_WRITTEN = f"{_HDFS}.AlreadyBeingCreatedException"
     NAME_QUOTA = f"{_HDFS}.NSQuotaExceededException"
     SPACE_QUOTA = f"{_HDFS}.DSQuotaExceededException"
     LONG_NAME = f"{_HDFS}.FSLimitException$PathComponentTooLongException"
-    FULL_FOLDER = f"{_HDFS}.FSLimitException$MaxDirectoryItemsExceededException"
+    DIRECTORY_FULL = f"{_HDFS}.FSLimitException$MaxDirectoryItemsExceededException"
     SNAPSHOT = f"{_HDFS}.SnapshotException"
     READ_ONLY = f"{_HDFS}.SnapshotAccessControlException"
     NO_XATTR = f"{_HDFS}.XAttrNotFoundException"
@@ -40,17 +40,17 @@ class Kind(Enum):
     UNKNOWN = "loggos.OutcomeUnknownException"  # it may have been done
 
     @property
-    def short(self) -> str:
+    def class_name(self) -> str:
         return self.value.replace("$", ".").rpartition(".")[2]
 
 
-class Refusal(ClientError):
+class FilesError(ClientError):
     """Nothing has changed, unless its kind is UNKNOWN."""
 
-    def __init__(self, kind: Kind, why: str) -> None:
-        super().__init__(why)
-        self.kind, self.why = kind, why
+    def __init__(self, kind: ErrorKind, reason: str) -> None:
+        super().__init__(reason)
+        self.kind, self.reason = kind, reason
 
 
-def absent(path: str) -> Refusal:
-    return Refusal(Kind.NOT_FOUND, f"File does not exist: {path}")
+def file_not_found(path: str) -> FilesError:
+    return FilesError(ErrorKind.NOT_FOUND, f"File does not exist: {path}")

@@ -9,13 +9,13 @@ from loggos.base.table import Record, Table
 ROOT: Final = 16_385  # as in HDFS, where tools know it
 
 
-class Given(Record, frozen=True):
+class LastId(Record, frozen=True):
     last: int
 
 
-class Ids:
+class IdAllocator:
     def __init__(self) -> None:
-        self.table: Table[int, Given] = Table(Given, lambda given: 0)
+        self.table: Table[int, LastId] = Table(LastId, lambda given: 0)
 
     @property
     def last(self) -> int:
@@ -24,5 +24,5 @@ class Ids:
 
     def next(self) -> int:
         number = self.last + 1
-        self.table.put(Given(number))
+        self.table.put(LastId(number))
         return number

@@ -12,127 +12,127 @@ from typing import Any, ClassVar, Final, Union
 import msgspec
 from msgspec.structs import replace
 
-from loggos.base.events import Event, LockBound, LockGone, PartDraining, PartFenced, PartLive
+from loggos.base.events import Event, LockBound, LockReleased, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, Refused, TableMachine
+from loggos.base.machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
-from loggos.files.blocks.rules import Blocks
-from loggos.files.commands import Asked, Batch, Join, Moment, Rules, Sweep
-from loggos.files.errors import Kind, Refusal
-from loggos.files.ids import ROOT, Ids
-from loggos.files.namespace.attributes import Attributes
-from loggos.files.namespace.contents import Contents, kin
-from loggos.files.namespace.leases import Leases
-from loggos.files.namespace.names import Names
-from loggos.files.namespace.records import SUPERGROUP, Folder
-from loggos.files.namespace.snapshots import Snapshots
-from loggos.files.namespace.tree import Tree
+from loggos.files.blocks.rules import BlockManager
+from loggos.files.commands import UserChange, ChangeBatch, JoinStore, ChangeOrigin, ChangeHandlers, SweepDeleted
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.ids import ROOT, IdAllocator
+from loggos.files.namespace.attributes import AttributeOps
+from loggos.files.namespace.contents import FileOps, batching_key
+from loggos.files.namespace.leases import LeaseManager
+from loggos.files.namespace.names import DirectoryOps
+from loggos.files.namespace.records import SUPERGROUP, Directory
+from loggos.files.namespace.snapshots import SnapshotManager
+from loggos.files.namespace.tree import InodeTree
 
 FILES: Final = 4  # the machine's id
-PART: Final = "data"
-HOLDER: Final = b"\0files"  # for whom locks are bound
+REGISTRATION: Final = "data"
+LOCK_HOLDER: Final = b"\0files"  # for whom locks are bound
 
-Result = int | tuple[Kind, str]  # what a rule gave, or why it refused
+ChangeResult = int | tuple[ErrorKind, str]  # what a rule gave, or why it refused
 
 
-class Receipt(Record, frozen=True):
+class BatchReceipt(Record, frozen=True):
     """Of a node's data process. `epoch`: under which it may send, 0 for none. `done`: epoch and serial of its last batch."""
 
     node: int
     epoch: int
     done: tuple[int, int]
-    results: tuple[Result, ...] = ()
+    results: tuple[ChangeResult, ...] = ()
 
 
-class Bound(Record, frozen=True):
+class BoundLock(Record, frozen=True):
     token: int
     path: bytes
 
 
-def lock_lost(token: int) -> Refusal:
-    return Refusal(Kind.LOCK_LOST, f"The lock with the token {token} is not held, so nothing was changed: take it again")
+def lock_lost(token: int) -> FilesError:
+    return FilesError(ErrorKind.LOCK_LOST, f"The lock with the token {token} is not held, so nothing was changed: take it again")
 
 
-class FilesMachine(TableMachine):
+class FilesStateMachine(TableStateMachine):
     ID = FILES
     LEVEL = 4
-    HEARS = (PartLive, PartDraining, PartFenced, LockBound, LockGone)
+    HEARS = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
 
-    BLOCKS: ClassVar[type[Blocks]] = Blocks
-    TREE: ClassVar[type[Tree]] = Tree
-    LEASES: ClassVar[type[Leases]] = Leases
-    CONTENTS: ClassVar[type[Contents]] = Contents
+    BLOCKS: ClassVar[type[BlockManager]] = BlockManager
+    TREE: ClassVar[type[InodeTree]] = InodeTree
+    LEASES: ClassVar[type[LeaseManager]] = LeaseManager
+    CONTENTS: ClassVar[type[FileOps]] = FileOps
 
     def __init__(self) -> None:
-        self.receipts: Table[int, Receipt] = Table(Receipt, lambda receipt: receipt.node)
-        self.bound: Table[int, Bound] = Table(Bound, lambda bound: bound.token)
-        self.ids = ids = Ids()
+        self.receipts: Table[int, BatchReceipt] = Table(BatchReceipt, lambda receipt: receipt.node)
+        self.bound_locks: Table[int, BoundLock] = Table(BoundLock, lambda bound_locks: bound_locks.token)
+        self.ids = ids = IdAllocator()
         self.blocks = blocks = self.BLOCKS()
         self.tree = tree = self.TREE(ids, blocks)
         self.leases = leases = self.LEASES(ids, blocks, tree)
-        self.snapshots = snapshots = Snapshots(tree)
-        self.names = names = Names(ids, tree, leases, snapshots)
+        self.snapshots = snapshots = SnapshotManager(tree)
+        self.names = names = DirectoryOps(ids, tree, leases, snapshots)
         self.contents = self.CONTENTS(ids, blocks, tree, leases, names)
-        self._changes: Rules = {Join: self._join}
-        for rules in (blocks.rules, leases.rules, snapshots.rules, names.rules, self.contents.rules, Attributes(tree).rules):
-            self._changes.update(rules)
-        every: Any = Union[tuple(self._changes)]  # noqa: UP007 (made of values)
+        self._change_handlers: ChangeHandlers = {JoinStore: self._join}
+        for handlers in (blocks.handlers, leases.handlers, snapshots.handlers, names.handlers, self.contents.handlers, AttributeOps(tree).handlers):
+            self._change_handlers.update(handlers)
+        every: Any = Union[tuple(self._change_handlers)]  # noqa: UP007 (made of values)
         self._decode_change = msgspec.msgpack.Decoder(every).decode
-        of_names = tree.folders, tree.leaves, tree.unreferred, leases.all, snapshots.allowed, snapshots.all
-        tables = self.receipts, self.bound, ids.table, blocks.stores, blocks.all, *of_names
-        super().__init__(tables, {Batch: self._batch, Sweep: self._sweep})
+        namespace_tables = tree.directories, tree.leaves, tree.deleted, leases.all, snapshots.snapshottable, snapshots.all
+        tables = self.receipts, self.bound_locks, ids.table, blocks.stores, blocks.all, *namespace_tables
+        super().__init__(tables, {ChangeBatch: self._apply_batch, SweepDeleted: self._sweep})
 
-    def _batch(self, batch: Batch, index: Index, stamps: Stamps) -> int:
+    def _apply_batch(self, batch: ChangeBatch, index: Index, stamps: Stamps) -> int:
         """Gives how many changes were refused."""
-        if not self.is_due(batch):
-            raise Refused("this batch was applied before, or its sender is fenced")
+        if not self.is_applicable(batch):
+            raise CommandRejectedError("this batch was applied before, or its sender is fenced")
         changes = [self._decode_change(change) for change in batch.changes]
-        moment = Moment(batch.node, batch.epoch, stamps.wall_ms)
-        results: tuple[Result, ...] = ()
-        for alike, (*some,) in groupby(changes, kin):
-            is_done = alike and len(some) > 1 and self.contents.write_together(some, moment)
-            results += (0,) * len(some) if is_done else tuple([self._attempt(change, moment) for change in some])
+        origin = ChangeOrigin(batch.node, batch.epoch, stamps.wall_ms)
+        results: tuple[ChangeResult, ...] = ()
+        for group_key, (*some,) in groupby(changes, batching_key):
+            is_done = group_key and len(some) > 1 and self.contents.write_batch(some, origin)
+            results += (0,) * len(some) if is_done else tuple([self._apply_change(change, origin) for change in some])
         self.receipts.put(replace(self.receipts[batch.node], done=(batch.epoch, batch.serial), results=results))
         return sum([not isinstance(result, int) for result in results])
 
-    def is_due(self, batch: Batch) -> bool:
+    def is_applicable(self, batch: ChangeBatch) -> bool:
         receipt = self.receipts.get(batch.node)
         return receipt is not None and receipt.epoch == batch.epoch != 0 and (batch.epoch, batch.serial) > receipt.done
 
-    def _attempt(self, change: Command, moment: Moment) -> Result:
+    def _apply_change(self, change: Command, origin: ChangeOrigin) -> ChangeResult:
         try:
-            if isinstance(change, Asked):
+            if isinstance(change, UserChange):
                 self.check_lock(change.by.token)
-            return self._changes[type(change)](change, moment)
-        except Refusal as refusal:
-            return refusal.kind, refusal.why
+            return self._change_handlers[type(change)](change, origin)
+        except FilesError as error:
+            return error.kind, error.reason
 
     def check_lock(self, token: int) -> None:
-        if token and token not in self.bound:
+        if token and token not in self.bound_locks:
             raise lock_lost(token)
 
-    def _join(self, change: Join, moment: Moment) -> int:
-        self.blocks.join(moment.node, moment.epoch, change.rack)
-        if ROOT not in self.tree.folders:
-            self.tree.folders.put(Folder(ROOT, ROOT, change.superuser, SUPERGROUP, 0o755, moment.now_ms))
+    def _join(self, change: JoinStore, origin: ChangeOrigin) -> int:
+        self.blocks.join(origin.node, origin.epoch, change.rack)
+        if ROOT not in self.tree.directories:
+            self.tree.directories.put(Directory(ROOT, ROOT, change.superuser, SUPERGROUP, 0o755, origin.now_ms))
         return 0
 
-    def _sweep(self, command: Sweep, index: Index, stamps: Stamps) -> int:
+    def _sweep(self, command: SweepDeleted, index: Index, stamps: Stamps) -> int:
         self.tree.sweep()
-        return len(self.tree.unreferred)
+        return len(self.tree.deleted)
 
-    def hear(self, index: Index, stamps: Stamps, event: Event) -> bool:
+    def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
         match event:
-            case LockGone(czxid=token) if token in self.bound:
-                self.bound.drop(token)
+            case LockReleased(czxid=token) if token in self.bound_locks:
+                self.bound_locks.drop(token)
                 self.leases.abandon_all(lambda lease: lease.token == token, stamps.wall_ms)
-            case LockBound(path, token, holder) if holder == HOLDER:
-                self.bound.put(Bound(token, path))
-            case PartLive(node, part, epoch) if part == PART:
-                self.receipts.put(replace(self.receipts.get(node) or Receipt(node, 0, (0, 0)), epoch=epoch))
-            case PartDraining(node, part) if part == PART:
+            case LockBound(path, token, holder) if holder == LOCK_HOLDER:
+                self.bound_locks.put(BoundLock(token, path))
+            case RegistrationLive(node, part, epoch) if part == REGISTRATION:
+                self.receipts.put(replace(self.receipts.get(node) or BatchReceipt(node, 0, (0, 0)), epoch=epoch))
+            case RegistrationDraining(node, part) if part == REGISTRATION:
                 self.blocks.leave(node)
-            case PartFenced(node, part) if part == PART and node in self.receipts:
+            case RegistrationFenced(node, part) if part == REGISTRATION and node in self.receipts:
                 self.receipts.put(replace(self.receipts[node], epoch=0))
                 self.blocks.leave(node)
                 self.leases.abandon_all(lambda lease: lease.node == node, stamps.wall_ms)

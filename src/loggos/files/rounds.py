@@ -8,15 +8,15 @@ import asyncio
 from loggos.base.ids import Index
 from loggos.base.ports import Log
 from loggos.files.limits import ROUND_GAP_MS, ROUND_GAP_MS_MAX
-from loggos.files.site import settle
+from loggos.files.site import resolve_future
 
 
-def gap_s(sharers: int) -> float:
+def round_gap_s(waiters: int) -> float:
     """From the beginning of a round that so many shared to that of the next."""
-    return min((sharers - 1) * ROUND_GAP_MS, ROUND_GAP_MS_MAX) / 1000
+    return min((waiters - 1) * ROUND_GAP_MS, ROUND_GAP_MS_MAX) / 1000
 
 
-class Barriers:
+class ReadBarriers:
     """Read barriers, one at a time. Who comes while one is out waits for the next, which begins after he came."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, log: Log) -> None:
@@ -33,13 +33,13 @@ class Barriers:
         return passed
 
     def _begin(self) -> None:
-        sharers, self._waiting, began_s = self._waiting, [], self._loop.time()
+        waiters, self._waiting, began_s = self._waiting, [], self._loop.time()
 
         def done(index: Index | None) -> None:
-            for each in sharers:
-                settle(each, index is not None)
-            self._loop.call_at(began_s + gap_s(len(sharers) + len(self._waiting)), self._begin)
+            for each in waiters:
+                resolve_future(each, index is not None)
+            self._loop.call_at(began_s + round_gap_s(len(waiters) + len(self._waiting)), self._begin)
 
-        self._is_busy = bool(sharers)
-        if sharers:
+        self._is_busy = bool(waiters)
+        if waiters:
             self._log.read_barrier(done)

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Final, Protocol, TypeVar
 
 import msgspec
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.files.limits import BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, REPLICATION_MAX, SLICE_ITEMS
-from loggos.files.machine import PART, FilesMachine
+from loggos.files.machine import REGISTRATION, FilesStateMachine
 from loggos.node.config import NodeConfig
-from loggos.node.members.machine import MembersMachine
-from loggos.node.members.registration import Registration
+from loggos.node.members.machine import MembersStateMachine
+from loggos.node.members.registration import RegistrationManager
 
 if TYPE_CHECKING:
     from loggos.node.remote.client import RemoteLog
@@ -28,7 +28,7 @@ Positive = Annotated[int, msgspec.Meta(ge=1)]
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 
-class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class FilesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """[files]; docs/FILES.md says what each key means."""
 
     port: Port = 9870
@@ -54,32 +54,32 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ValueError(f"files.trusted has {network!r}: write an address, or a network such as 10.0.0.0/8") from None
 
 
-class Locks(Protocol):
-    def bind(self, path: bytes, token: int, holder: bytes, answer: Callable[[bool | None], None]) -> None: ...
+class LockBinder(Protocol):
+    def bind(self, path: bytes, token: int, holder: bytes, on_done: Callable[[bool | None], None]) -> None: ...
 
 
-class Site(Protocol):
+class FilesContext(Protocol):
     @property
     def config(self) -> NodeConfig: ...
     @property
-    def section(self) -> Section: ...
+    def section(self) -> FilesConfig: ...
     @property
-    def world(self) -> World: ...
+    def env(self) -> Environment: ...
     @property
     def log(self) -> RemoteLog: ...
     @property
-    def machine(self) -> FilesMachine: ...
+    def machine(self) -> FilesStateMachine: ...
     @property
-    def members(self) -> MembersMachine: ...
+    def members(self) -> MembersStateMachine: ...
     @property
-    def registration(self) -> Registration: ...
+    def registration(self) -> RegistrationManager: ...
     @property
-    def locks(self) -> Locks: ...
+    def locks(self) -> LockBinder: ...
 
 
-def address_of(site: Site, node: int, protocol: str) -> str:
+def address_of(context: FilesContext, node: int, protocol: str) -> str:
     """Where a node's data process speaks it, or did last; "" if it does not say."""
-    part = site.members.parts.get((node, PART))
+    part = context.members.registrations.get((node, REGISTRATION))
     return next((address.at for address in part.addresses if address.protocol == protocol), "") if part else ""
 
 
@@ -91,7 +91,7 @@ async def paced(items: Iterable[Item], every: int = SLICE_ITEMS) -> AsyncIterato
             await asyncio.sleep(0)
 
 
-def settle(future: asyncio.Future[Item], value: Item) -> None:
+def resolve_future(future: asyncio.Future[Item], value: Item) -> None:
     """Unless whoever waited has given up."""
     if not future.done():
         future.set_result(value)

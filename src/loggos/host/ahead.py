@@ -17,29 +17,29 @@ from loggos.host.child import EXIT_FAILED, main
 _DESCRIPTORS_MAX: Final = 1 << 16  # that are looked at and closed in the new process
 
 
-class Ahead:
-    """Looks like asyncio's `Process`, as far as children.py needs it. Make it by `fork_ahead`, then `begin` once in a loop."""
+class PreforkedProcess:
+    """Looks like asyncio's `Process`, as far as children.py needs it. Make it by `prefork`, then `begin` once in a loop."""
 
-    def __init__(self, pid: int, directory: str, orders: int, output: int) -> None:
+    def __init__(self, pid: int, directory: str, stdin_fd: int, output: int) -> None:
         self.pid, self.directory = pid, directory
-        self._orders, self._output = orders, output
+        self._stdin_fd, self._output = stdin_fd, output
         self.stdout: asyncio.StreamReader
         self._ended: asyncio.Future[int]
 
-    async def begin(self, told: bytes) -> None:
+    async def begin(self, request: bytes) -> None:
         """Say what to run. The pipe stays open: its end is the process's."""
         loop = asyncio.get_running_loop()
         self.stdout = asyncio.StreamReader()
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(self.stdout), os.fdopen(self._output, "rb"))
         self._ended = loop.create_future()
         descriptor = os.pidfd_open(self.pid)
-        loop.add_reader(descriptor, self._has_ended, loop, descriptor)
-        os.write(self._orders, told)
+        loop.add_reader(descriptor, self._on_exit, loop, descriptor)
+        os.write(self._stdin_fd, request)
 
-    def _has_ended(self, loop: asyncio.AbstractEventLoop, descriptor: int) -> None:
+    def _on_exit(self, loop: asyncio.AbstractEventLoop, descriptor: int) -> None:
         loop.remove_reader(descriptor)
         os.close(descriptor)
-        os.close(self._orders)
+        os.close(self._stdin_fd)
         _, status = os.waitpid(self.pid, 0)
         self._ended.set_result(os.waitstatus_to_exitcode(status))
 
@@ -52,21 +52,21 @@ class Ahead:
         os.kill(self.pid, number)
 
 
-def fork_ahead(directory: str) -> Ahead | None:
+def prefork(directory: str) -> PreforkedProcess | None:
     """For this directory. Call it while this process has one thread and no loop."""
     if not hasattr(os, "pidfd_open"):
         return None
-    (orders, ours), (theirs, output) = os.pipe(), os.pipe()
+    (stdin_fd, ours), (theirs, output) = os.pipe(), os.pipe()
     sys.stdout.flush()
     sys.stderr.flush()
     pid = os.fork()
     if pid:
-        os.close(orders)
+        os.close(stdin_fd)
         os.close(output)
-        return Ahead(pid, directory, ours, theirs)
+        return PreforkedProcess(pid, directory, ours, theirs)
     code = EXIT_FAILED
     try:
-        os.dup2(orders, 0)
+        os.dup2(stdin_fd, 0)
         os.dup2(output, 1)
         os.closerange(3, _DESCRIPTORS_MAX)
         code = main(directory)

@@ -26,36 +26,36 @@ from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import CHILD_LOCK_WAIT_MS
 from loggos.base.ports import Program
 from loggos.host.children import RELEASE
-from loggos.host.logs import EventLog, gathered
-from loggos.host.loop import collect_briefly, keep_buffers, run
-from loggos.host.world import HostWorld
+from loggos.host.logs import EventLog, capture_logging
+from loggos.host.loop import shorten_gc_pauses, tune_malloc, run
+from loggos.host.world import HostEnvironment
 
 LOG: Final = "process.log"
 EXIT_FAILED: Final = 1
-EXIT_LEFT_ALONE: Final = 3
+EXIT_ORPHANED: Final = 3
 _LIFELINE: Final = 0
-_LOCK_LOOK_S: Final = 0.01
+_LOCK_POLL_S: Final = 0.01
 
 
 def main(directory: str) -> int:
     """The exit code."""
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
-    told = json.loads(_first_line())
-    threading.Thread(target=_end_with_parent, name="lifeline", daemon=True).start()
-    if told["path"] is None:
+    request = json.loads(_first_line())
+    threading.Thread(target=_exit_with_parent, name="lifeline", daemon=True).start()
+    if request["path"] is None:
         os.environ.pop("PYTHONPATH", None)
     else:
-        os.environ["PYTHONPATH"] = told["path"]
+        os.environ["PYTHONPATH"] = request["path"]
     try:
-        refuse_other_release(told["release"])
-        program = load(told["program"])
-        collect_briefly()
-        keep_buffers()
-        with open(os.devnull, "w") as nobody, gathered(EventLog(Path(directory) / LOG, None, nobody), time.monotonic):
-            return run(lambda: live(program, told["given"].encode("latin-1"), directory))
+        check_release(request["release"])
+        program = load(request["program"])
+        shorten_gc_pauses()
+        tune_malloc()
+        with open(os.devnull, "w") as devnull, capture_logging(EventLog(Path(directory) / LOG, None, devnull), time.monotonic):
+            return run(lambda: run_program(program, request["given"].encode("latin-1"), directory))
     except LoggosError as error:
-        say(str(error))
+        report_to_parent(str(error))
         return EXIT_FAILED
 
 
@@ -65,18 +65,18 @@ def _first_line() -> bytes:
     while not line.endswith(b"\n"):
         piece = os.read(_LIFELINE, 1 << 16)
         if not piece:
-            os._exit(EXIT_LEFT_ALONE)
+            os._exit(EXIT_ORPHANED)
         line += piece
     return line
 
 
-def _end_with_parent() -> None:
+def _exit_with_parent() -> None:
     while os.read(_LIFELINE, 1 << 10):
         pass
-    os._exit(EXIT_LEFT_ALONE)
+    os._exit(EXIT_ORPHANED)
 
 
-def refuse_other_release(release: str) -> None:
+def check_release(release: str) -> None:
     """ConfigError: the package was replaced under a running node."""
     if release != RELEASE:
         raise ConfigError(f"this node runs Loggos {release}, and {RELEASE} is installed now: restart the node")
@@ -92,29 +92,29 @@ def load(name: str) -> Program:
     return program
 
 
-async def live(program: Program, given: bytes, directory: str) -> int:
-    world = enter(directory)
-    task = world.spawner.spawn(program(world, given), "program")
-    world.loop.add_signal_handler(signal.SIGTERM, task.cancel)
+async def run_program(program: Program, arguments: bytes, directory: str) -> int:
+    env = open_environment(directory)
+    task = env.spawner.spawn(program(env, arguments), "program")
+    env.loop.add_signal_handler(signal.SIGTERM, task.cancel)
     await asyncio.wait([task])
-    await world.close()
+    await env.close()
     return 0
 
 
-def enter(directory: str) -> HostWorld:
+def open_environment(directory: str) -> HostEnvironment:
     """The world of this process, once its directory is free. ConfigError: it cannot be used."""
     deadline = time.monotonic() + CHILD_LOCK_WAIT_MS / 1000
     while True:
         try:
-            return HostWorld(directory, on_failure=fail)
+            return HostEnvironment(directory, on_failure=fail)
         except ConfigError:
             if time.monotonic() > deadline:
                 raise
-        end_former(directory)
-        time.sleep(_LOCK_LOOK_S)
+        kill_previous(directory)
+        time.sleep(_LOCK_POLL_S)
 
 
-def end_former(directory: str) -> None:
+def kill_previous(directory: str) -> None:
     """Kill what an earlier life of this process left running on the directory. It lets go of it some time after."""
     holders = lock_holders(directory)
     for process in psutil.process_iter(["cmdline"]):
@@ -137,11 +137,11 @@ def lock_holders(directory: str) -> list[int]:
 
 
 def fail(task: str, error: BaseException) -> None:
-    say(f"{type(error).__name__}: {error}")
+    report_to_parent(f"{type(error).__name__}: {error}")
     os._exit(EXIT_FAILED)
 
 
-def say(text: str) -> None:
+def report_to_parent(text: str) -> None:
     try:
         os.write(1, text.replace("\n", " ").encode() + b"\n")
     except OSError:

@@ -20,26 +20,26 @@ from loggos.base.limits import CHILD_OUTPUT_BYTES_KEPT
 from loggos.base.ports import Program, Spawner
 
 if TYPE_CHECKING:
-    from loggos.host.ahead import Ahead
+    from loggos.host.ahead import PreforkedProcess
 
 RELEASE: Final = f"{__version__} of {__released__}"
 _READ_BYTES: Final = 64 << 10
 
 
-class HostChild:
+class HostChildProcess:
     """ports.Child."""
 
-    def __init__(self, process: asyncio.subprocess.Process | Ahead) -> None:
+    def __init__(self, process: asyncio.subprocess.Process | PreforkedProcess) -> None:
         self._process = process
         self._output = b""
-        self._over = asyncio.Event()
-        self._how = ""
+        self._exited = asyncio.Event()
+        self._exit_reason = ""
 
     @property
     def pid(self) -> int:
         return self._process.pid
 
-    async def listen(self) -> None:
+    async def read_output(self) -> None:
         """Take in what it says, to its end."""
         output = self._process.stdout
         assert output is not None
@@ -47,14 +47,14 @@ class HostChild:
             self._output = (self._output + piece)[-CHILD_OUTPUT_BYTES_KEPT:]
         code = await self._process.wait()
         lines = self._output.decode(errors="replace").split("\n")
-        said = next((line.strip() for line in reversed(lines) if line.strip()), "")
-        how = f"killed by {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
-        self._how = f"{said} ({how})" if said else how
-        self._over.set()
+        last_line = next((line.strip() for line in reversed(lines) if line.strip()), "")
+        status = f"killed by {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
+        self._exit_reason = f"{last_line} ({status})" if last_line else status
+        self._exited.set()
 
-    async def ended(self) -> str:
-        await self._over.wait()
-        return self._how
+    async def wait(self) -> str:
+        await self._exited.wait()
+        return self._exit_reason
 
     def stop(self) -> None:
         self._signal(signal.SIGTERM)
@@ -64,61 +64,61 @@ class HostChild:
         self._signal(signal.SIGKILL)
 
     def _signal(self, number: signal.Signals) -> None:
-        if not self._over.is_set():
+        if not self._exited.is_set():
             try:
                 self._process.send_signal(number)
             except ProcessLookupError:
                 pass
 
 
-class HostChildren:
+class HostProcessLauncher:
     """ports.Children, for the process whose data directory is `root`."""
 
     def __init__(self, root: Path, spawner: Spawner) -> None:
         self._root, self._spawner = root, spawner
-        self.ahead: Ahead | None = None  # one that waits for its program
-        self._running: dict[HostChild, None] = {}
+        self.preforked: PreforkedProcess | None = None  # one that waits for its program
+        self._running: dict[HostChildProcess, None] = {}
 
-    async def start(self, program: Program, given: bytes, directory: str) -> HostChild:
-        place = str((self._root / directory).absolute())
+    async def start(self, program: Program, arguments: bytes, directory: str) -> HostChildProcess:
+        path = str((self._root / directory).absolute())
         name = f"{program.__module__}:{program.__qualname__}"
-        told = {"release": RELEASE, "program": name, "given": given.decode("latin-1"), "path": os.environ.get("PYTHONPATH")}
-        order = json.dumps(told).encode() + b"\n"
-        ahead, self.ahead = self.ahead, None
-        if ahead is not None and ahead.directory == place:
-            await ahead.begin(order)
-            return self._started(ahead, directory)
+        request = {"release": RELEASE, "program": name, "given": arguments.decode("latin-1"), "path": os.environ.get("PYTHONPATH")}
+        request_line = json.dumps(request).encode() + b"\n"
+        preforked, self.preforked = self.preforked, None
+        if preforked is not None and preforked.directory == path:
+            await preforked.begin(request_line)
+            return self._started(preforked, directory)
         process = await asyncio.create_subprocess_exec(
             sys.executable,
             "-P",  # nothing is imported from the working directory
             "-m",
             "loggos.host.child",
-            place,
+            path,
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             env=_environment(os.environ),
         )
         assert process.stdin is not None
         if not process.stdin.is_closing():  # the child may have died already, and uvloop raises on a write to a closed pipe
-            process.stdin.write(order)
+            process.stdin.write(request_line)
         return self._started(process, directory)
 
-    def _started(self, process: asyncio.subprocess.Process | Ahead, directory: str) -> HostChild:
-        child = HostChild(process)
+    def _started(self, process: asyncio.subprocess.Process | PreforkedProcess, directory: str) -> HostChildProcess:
+        child = HostChildProcess(process)
         self._running[child] = None
-        self._spawner.spawn(self._listen(child), f"child-{directory}")
+        self._spawner.spawn(self._watch(child), f"child-{directory}")
         return child
 
-    async def _listen(self, child: HostChild) -> None:
-        await child.listen()
+    async def _watch(self, child: HostChildProcess) -> None:
+        await child.read_output()
         del self._running[child]
 
-    async def end(self) -> None:
+    async def kill_all(self) -> None:
         """None outlives this world."""
         for child in self._running:
             child.kill()
         for child in list(self._running):
-            await child.ended()
+            await child.wait()
 
 
 def _environment(own: Mapping[str, str]) -> dict[str, str]:

@@ -22,7 +22,7 @@ from typing import Final
 
 from loggos.base.limits import DIRECT_BULK_BYTES, DIRECT_WRITE_BYTES_MAX, JOURNAL_SECTOR_BYTES
 from loggos.base.ports import Buffer
-from loggos.host.pages import begins_on_page
+from loggos.host.pages import is_page_aligned
 
 WriteSync = Callable[[int, Sequence[Buffer], int], int]
 NONE: Final = -1
@@ -44,16 +44,16 @@ class DirectBuffer(threading.local):
     def __init__(self) -> None:
         self._memory: mmap.mmap | None = None
 
-    def place(self, size_bytes: int) -> memoryview:
+    def view(self, size_bytes: int) -> memoryview:
         if self._memory is None:
             self._memory = mmap.mmap(-1, DIRECT_BULK_BYTES, flags=mmap.MAP_PRIVATE)  # begins on a page
         return memoryview(self._memory)[:size_bytes]
 
     def fill(self, chunks: Sequence[Buffer], size_bytes: int) -> Buffer:
         """The chunks, one after another; to be written before the next call."""
-        if len(chunks) == 1 and begins_on_page(chunks[0]):
+        if len(chunks) == 1 and is_page_aligned(chunks[0]):
             return chunks[0]
-        memory, at = self.place(size_bytes), 0
+        memory, at = self.view(size_bytes), 0
         for chunk in chunks:
             end = at + len(chunk)
             memory[at:end] = chunk
@@ -71,6 +71,6 @@ def fits_bulk(offset: int, size_bytes: int) -> bool:
     return not (offset | size_bytes) % mmap.PAGESIZE and 0 < size_bytes <= DIRECT_BULK_BYTES
 
 
-def is_refusal(error: OSError) -> bool:
+def is_unsupported(error: OSError) -> bool:
     """Does the error say that this file takes no such writes, rather than that one failed?"""
     return error.errno in (errno.EINVAL, errno.EOPNOTSUPP)

@@ -29,7 +29,7 @@ from loggos.base.limits import BULK_PAGES_BYTES, CACHE_DROPPED_BYTES, DIRECT_WRI
 from loggos.base.ports import Buffer
 from loggos.host import direct
 from loggos.host.journal_thread import JournalThread, Write
-from loggos.host.pages import Pages, begins_on_page
+from loggos.host.pages import BufferPool, is_page_aligned
 
 Result = TypeVar("Result")
 Names = list[str]
@@ -42,7 +42,7 @@ _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 class SystemCalls:
     """The system calls that make bytes durable. OSError."""
 
-    can_join: bool = hasattr(os, "RWF_DSYNC")  # is there `write_sync`?
+    has_write_sync: bool = hasattr(os, "RWF_DSYNC")  # is there `write_sync`?
 
     def sync(self, descriptor: int) -> None:
         """Make all of a file durable."""
@@ -74,7 +74,7 @@ class HostFile:
         # May it hold bytes that were never synced, as far as this handle knows? An earlier process may have left some. Then a
         # sync of one range is not enough.
         self._is_unsynced = True
-        self.is_read = True
+        self.keep_cached = True
         self._end = self._dropped = 0  # of what was written last; what ends there or before left the page cache
         self._direct: int | None = None  # a descriptor past the page cache; direct.NONE: not this file; None: not tried yet
 
@@ -86,13 +86,13 @@ class HostFile:
     async def read(self, offset: int, size_bytes: int) -> bytes:
         return await self._disk.run(self._read, offset, size_bytes)
 
-    async def read_once(self, offset: int, size_bytes: int) -> Buffer:
-        return await self._disk.run(self._read_once, offset, self._disk.place(size_bytes))
+    async def read_uncached(self, offset: int, size_bytes: int) -> Buffer:
+        return await self._disk.run(self._read_uncached, offset, self._disk.allocate_buffer(size_bytes))
 
     def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
         if not self._is_open or not hasattr(os, "RWF_NOWAIT"):
             return None
-        found = self._disk.place(size_bytes)
+        found = self._disk.allocate_buffer(size_bytes)
         try:
             return found if os.preadv(self._descriptor, [found], offset, os.RWF_NOWAIT) == size_bytes else None
         except OSError:
@@ -115,7 +115,7 @@ class HostFile:
     def _close(self) -> None:
         self._is_open = False
         self._disk.files.pop(self, None)
-        self._leave_direct()
+        self._close_direct()
         os.close(self._descriptor)
 
     # --- in the threads ---
@@ -124,7 +124,7 @@ class HostFile:
         try:
             return os.fstat(self._descriptor).st_size
         except OSError as error:
-            raise _refused("examine", self.path, error) from error
+            raise _storage_error("examine", self.path, error) from error
 
     def _read(self, offset: int, size_bytes: int) -> bytes:
         pieces: list[bytes] = []
@@ -137,25 +137,25 @@ class HostFile:
                 offset += len(piece)
                 size_bytes -= len(piece)
         except OSError as error:
-            raise _refused("read", self.path, error) from error
+            raise _storage_error("read", self.path, error) from error
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
-    def _read_once(self, offset: int, place: memoryview) -> Buffer:
+    def _read_uncached(self, offset: int, buffer: memoryview) -> Buffer:
         """The usual way says what is wrong, if this one fails."""
-        size_bytes = len(place)
+        size_bytes = len(buffer)
         if direct.fits_bulk(offset, size_bytes) and (descriptor := self._disk.calls.open_direct(self._descriptor)) != direct.NONE:
             try:
                 with suppress(OSError):
-                    aligned = place if begins_on_page(place) else self._disk.direct_buffer.place(size_bytes)
+                    aligned = buffer if is_page_aligned(buffer) else self._disk.direct_buffer.view(size_bytes)
                     if os.preadv(descriptor, [aligned], offset) == size_bytes:
-                        return place if aligned is place else bytes(aligned)
+                        return buffer if aligned is buffer else bytes(aligned)
             finally:
                 os.close(descriptor)
         return self._read(offset, size_bytes)
 
     def write_now(self, offset: int, chunks: Sequence[Buffer]) -> None:
         """Write all chunks, here and now. StorageError, OutOfSpaceError."""
-        self._disk.refuse_if_failed(self.path)
+        self._disk.raise_if_failed(self.path)
         if not self._is_open:
             raise StorageError(f"{self.path}: it is closed")
         self._is_unsynced = True
@@ -167,7 +167,7 @@ class HostFile:
             raise self._failed("write", error) from error
 
     def _is_bulk(self, offset: int, size_bytes: int) -> bool:
-        return not self.is_read and size_bytes > DIRECT_WRITE_BYTES_MAX and direct.fits_bulk(offset, size_bytes)
+        return not self.keep_cached and size_bytes > DIRECT_WRITE_BYTES_MAX and direct.fits_bulk(offset, size_bytes)
 
     def _write_all(self, offset: int, chunks: Sequence[Buffer]) -> None:
         for start in range(0, len(chunks), _VECTORS_MAX):
@@ -190,7 +190,7 @@ class HostFile:
 
     def sync_now(self) -> None:
         """Make the file's bytes durable, here and now. StorageError."""
-        self._disk.refuse_if_failed(self.path)
+        self._disk.raise_if_failed(self.path)
         self._is_unsynced = False
         try:
             self._disk.calls.sync(self._descriptor)
@@ -201,11 +201,11 @@ class HostFile:
     def write_sync_now(self, offset: int, chunks: Sequence[Buffer]) -> None:
         """Write all chunks and make them durable, here and now; in one system call if that will do. StorageError,
         OutOfSpaceError."""
-        if not self._can_join(chunks):
+        if not self._can_write_sync(chunks):
             self.write_now(offset, chunks)
             self.sync_now()
             return
-        self._disk.refuse_if_failed(self.path)
+        self._disk.raise_if_failed(self.path)
         size_bytes = sum(map(len, chunks))
         try:
             is_direct = direct.fits(offset, size_bytes) or self._is_bulk(offset, size_bytes)
@@ -223,7 +223,7 @@ class HostFile:
     def _drop(self, end: int) -> None:
         """What is durable leaves the page cache where nobody reads it: its pages take what is written next, and a page that the
         system has to find anew costs several times what the copy into it does. The last page stays, for it is written again."""
-        if not self.is_read and end - self._dropped >= CACHE_DROPPED_BYTES:
+        if not self.keep_cached and end - self._dropped >= CACHE_DROPPED_BYTES:
             end -= end % _PAGE_BYTES
             self._disk.calls.drop(self._descriptor, self._dropped, end)
             self._dropped = end
@@ -238,26 +238,26 @@ class HostFile:
         try:
             return write(self._direct, [self._disk.direct_buffer.fill(chunks, size_bytes)], offset)
         except OSError as error:
-            if not direct.is_refusal(error):
+            if not direct.is_unsupported(error):
                 raise
-            self._leave_direct()
+            self._close_direct()
             return direct.NONE
 
-    def _leave_direct(self) -> None:
+    def _close_direct(self) -> None:
         if self._direct is not None and self._direct != direct.NONE:
             os.close(self._direct)
         self._direct = direct.NONE
 
-    def _can_join(self, chunks: Sequence[Buffer]) -> bool:
+    def _can_write_sync(self, chunks: Sequence[Buffer]) -> bool:
         """Does one system call write all this and sync all that has to be?"""
-        return self._disk.calls.can_join and self._is_open and not self._is_unsynced and len(chunks) <= _VECTORS_MAX
+        return self._disk.calls.has_write_sync and self._is_open and not self._is_unsynced and len(chunks) <= _VECTORS_MAX
 
     def _failed(self, what: str, error: OSError) -> StorageError | OutOfSpaceError:
         """Remember a failure for good, unless the disk is full."""
         self._is_unsynced = True
         if error.errno not in _FULL:
             self._disk.failed[self.path] = None
-        return _refused(what, self.path, error)
+        return _storage_error(what, self.path, error)
 
 
 class HostDisk:
@@ -276,7 +276,7 @@ class HostDisk:
         self.failed: dict[str, None] = {}
         self.files: dict[HostFile, None] = {}  # that are open
         self.direct_buffer = direct.DirectBuffer()
-        self._pages = Pages(BULK_PAGES_BYTES)
+        self._buffer_pool = BufferPool(BULK_PAGES_BYTES)
         self._loop = loop
         self._lock = _lock_directory(root)
         self._journal = JournalThread(loop)
@@ -287,7 +287,7 @@ class HostDisk:
         """Finish what was handed over, stop the threads, unlock the directory. In the loop's thread, and holding up the loop: see
         `finish`. What the disk does not confirm in time is abandoned; then the directory stays locked until the process ends."""
         if self._stop_journal(self._close_timeout_s):
-            self._let_go()
+            self._release()
 
     async def finish(self) -> None:
         """The same as `close`, without holding up the loop."""
@@ -296,13 +296,13 @@ class HostDisk:
         if pending and (await asyncio.wait(pending, timeout=timeout_s))[1]:
             timeout_s = 0.0  # it has had its time
         if self._stop_journal(timeout_s):
-            await self._loop.run_in_executor(None, self._let_go)
+            await self._loop.run_in_executor(None, self._release)
 
     def _stop_journal(self, timeout_s: float) -> bool:
         self._is_closed = True
         return self._journal.stop(timeout_s)
 
-    def _let_go(self) -> None:
+    def _release(self) -> None:
         self._others.shutdown(wait=True)
         for file in list(self.files):
             file._close()
@@ -319,7 +319,7 @@ class HostDisk:
         """On the thread for everything but the journal."""
         return await self._loop.run_in_executor(self._others, work, *args)
 
-    def refuse_if_failed(self, path: str) -> None:
+    def raise_if_failed(self, path: str) -> None:
         if path in self.failed:
             raise StorageError(f"{path}: an earlier write or sync failed, so none is believed; restart the node")
 
@@ -345,7 +345,7 @@ class HostDisk:
         except FileExistsError as error:
             raise StorageError(f"cannot create {path}: it exists already") from error
         except OSError as error:
-            raise _refused("open", path, error) from error
+            raise _storage_error("open", path, error) from error
 
     async def list(self, directory: str) -> Names:
         return await self.run(self._list, directory)
@@ -356,7 +356,7 @@ class HostDisk:
         except (FileNotFoundError, NotADirectoryError):
             return []
         except OSError as error:
-            raise _refused("list", directory, error) from error
+            raise _storage_error("list", directory, error) from error
 
     async def make_directory(self, path: str) -> None:
         await self._change("make directory", path, lambda: self._resolve(path).mkdir(0o700, parents=True, exist_ok=True))
@@ -385,14 +385,14 @@ class HostDisk:
         found = await self.run(self._volume)
         return found.f_blocks * found.f_frsize or _UNKNOWN_BYTES
 
-    def place(self, size_bytes: int) -> memoryview:
-        return self._pages.place(size_bytes)
+    def allocate_buffer(self, size_bytes: int) -> memoryview:
+        return self._buffer_pool.allocate(size_bytes)
 
     def _volume(self) -> os.statvfs_result:
         try:
             return os.statvfs(self.root)
         except OSError as error:
-            raise _refused("examine", ".", error) from error
+            raise _storage_error("examine", ".", error) from error
 
     async def _change(self, what: str, path: str, work: Callable[[], None]) -> None:
         def attempt() -> None:
@@ -401,7 +401,7 @@ class HostDisk:
             except FileNotFoundError:
                 raise
             except OSError as error:
-                raise _refused(what, path, error) from error
+                raise _storage_error(what, path, error) from error
 
         await self.run(attempt)
 
@@ -446,18 +446,18 @@ def _lock_directory(root: Path) -> int:
         make_directory(root)
         descriptor = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:
-        why = f"{error.strerror}; give another with --data, or mend its permissions"
-        raise ConfigError(f"data directory {root}: {why}") from error
+        reason = f"{error.strerror}; give another with --data, or mend its permissions"
+        raise ConfigError(f"data directory {root}: {reason}") from error
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         os.close(descriptor)
-        why = "is in use by another process; stop that one or give another directory"
-        raise ConfigError(f"data directory {root} {why}") from error
+        reason = "is in use by another process; stop that one or give another directory"
+        raise ConfigError(f"data directory {root} {reason}") from error
     return descriptor
 
 
-def _refused(what: str, path: str, error: OSError) -> StorageError | OutOfSpaceError:
+def _storage_error(what: str, path: str, error: OSError) -> StorageError | OutOfSpaceError:
     """Our error for the system's."""
     if error.errno in _FULL:
         what = "the quota is used up" if error.errno == errno.EDQUOT else "no space left"

@@ -23,9 +23,9 @@ from queue import SimpleQueue
 from typing import NamedTuple, Protocol
 
 from loggos.base.errors import OutOfSpaceError, StorageError
-from loggos.base.limits import JOURNAL_HOLD_BYTES_MAX, SYNCS_TOGETHER_MAX
+from loggos.base.limits import JOURNAL_HOLD_BYTES_MAX, PARALLEL_SYNCS_MAX
 from loggos.base.ports import Buffer
-from loggos.host.syncers import Syncers
+from loggos.host.syncers import SyncPool
 
 Outcome = StorageError | OutOfSpaceError | None
 
@@ -58,7 +58,7 @@ class JournalThread:
         self._held: list[Write] = []  # until the end of the turn
         self._pending: deque[Write] = deque()
         self._done: deque[Outcome] = deque()  # of the first ones pending
-        self._syncers: Syncers[list[Write], list[Outcome]] | None = None  # none where only one file is written at a time
+        self._sync_pool: SyncPool[list[Write], list[Outcome]] | None = None  # none where only one file is written at a time
         self._thread = threading.Thread(target=self._work, name="loggos-journal", daemon=True)
         self._thread.start()
 
@@ -87,8 +87,8 @@ class JournalThread:
         self._queue.put(None)
         self._thread.join(timeout_s)
         is_done = not self._thread.is_alive()
-        if self._syncers is not None:
-            self._syncers.stop()
+        if self._sync_pool is not None:
+            self._sync_pool.stop()
         self._complete()
         for future in self.pending():
             future.cancel()
@@ -131,8 +131,8 @@ class JournalThread:
             files.setdefault(write.file, []).append(write)
         if len(files) == 1:
             return _write_file(batch)
-        self._syncers = self._syncers or Syncers(_write_file, SYNCS_TOGETHER_MAX)
-        outcomes = dict(zip(files, map(iter, self._syncers.all(list(files.values()))), strict=True))
+        self._sync_pool = self._sync_pool or SyncPool(_write_file, PARALLEL_SYNCS_MAX)
+        outcomes = dict(zip(files, map(iter, self._sync_pool.all(list(files.values()))), strict=True))
         return [next(outcomes[write.file]) for write in batch]
 
     # --- in the loop's thread ---

@@ -69,7 +69,7 @@ class EventLog:
         return self._file
 
 
-class _Allowance:
+class _TokenBucket:
     """How many lines of one kind may be written now."""
 
     __slots__ = ("at_s", "left", "left_out")
@@ -95,16 +95,16 @@ class EventHandler(logging.Handler):
     def __init__(self, log: Logger, monotonic: Callable[[], float]) -> None:
         super().__init__(logging.INFO)
         self._log, self._monotonic = log, monotonic
-        self._allowances: dict[str, _Allowance] = {}
+        self._buckets: dict[str, _TokenBucket] = {}
 
     def emit(self, record: logging.LogRecord) -> None:
         is_event = isinstance(record.args, Mapping)
         now_s = self._monotonic()
         kind = str(record.msg) if is_event else record.name
-        allowance = self._allowances.get(kind)
-        if allowance is None:
-            allowance = self._allowances[kind] = _Allowance(now_s)
-        if not allowance.take(now_s) and record.levelno < logging.CRITICAL:
+        bucket = self._buckets.get(kind)
+        if bucket is None:
+            bucket = self._buckets[kind] = _TokenBucket(now_s)
+        if not bucket.take(now_s) and record.levelno < logging.CRITICAL:
             return
         fields: dict[str, Any] = {}
         if isinstance(record.args, Mapping):
@@ -113,13 +113,13 @@ class EventHandler(logging.Handler):
             fields.update(by=record.name, level=record.levelname.lower(), message=record.getMessage())
         if record.exc_info and record.exc_info[1] is not None:
             fields["error"] = f"{type(record.exc_info[1]).__name__}: {record.exc_info[1]}"
-        if allowance.left_out:
-            fields["left_out"], allowance.left_out = allowance.left_out, 0
+        if bucket.left_out:
+            fields["left_out"], bucket.left_out = bucket.left_out, 0
         self._log(kind if is_event else "logged", **fields)
 
 
 @contextmanager
-def gathered(log: Logger, monotonic: Callable[[], float]) -> Iterator[None]:
+def capture_logging(log: Logger, monotonic: Callable[[], float]) -> Iterator[None]:
     """Meanwhile all that this process logs goes to `log`: what Loggos says from INFO on, what others say from WARNING on."""
     handler, root, ours = EventHandler(log, monotonic), logging.getLogger(), logging.getLogger("loggos")
     level = ours.level

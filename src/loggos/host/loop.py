@@ -1,8 +1,8 @@
 """The event loop of a real node, and the settings of interpreter and processor that keep its turns short (rules 20 and 21).
 
 `run` uses uvloop where it is installed and asyncio's own loop elsewhere. A full collection costs about 124 ms per 500,000
-znodes, and while many are made it would come again and again. So a node calls `collect_seldom` before it has a state: from then
-on none happens by itself. `settle_garbage` takes what has been restored out of the collector's sight.
+znodes, and while many are made it would come again and again. So a node calls `disable_full_gc` before it has a state: from then
+on none happens by itself. `freeze_gc` takes what has been restored out of the collector's sight.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
-from loggos.host.slices import ask_for_short_slices
+from loggos.host.slices import request_short_time_slices
 
 try:
     import uvloop
@@ -38,25 +38,25 @@ def new_loop(prefer_uvloop: bool = True) -> asyncio.AbstractEventLoop:
 def run(main: Callable[[], Coroutine[Any, Any, Result]], prefer_uvloop: bool = True) -> Result:
     """Run `main()` to its end on a fresh loop."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    ask_for_short_slices()
+    request_short_time_slices()
     with asyncio.Runner(loop_factory=lambda: new_loop(prefer_uvloop)) as runner:
         return runner.run(main())
 
 
-def collect_seldom() -> None:
+def disable_full_gc() -> None:
     """Call before the state is restored: no full collections by themselves, and few others."""
     gc.collect()
     gc.set_threshold(_YOUNG_THRESHOLD, _MIDDLE_THRESHOLD, _FULL_THRESHOLD)
 
 
-def collect_briefly() -> None:
+def shorten_gc_pauses() -> None:
     """For a process whose state comes and goes, in cycles too, so that it cannot do without full collections: they are rare, and
     do not look at what is imported by now. Else each stops a broker for 30 to 130 ms, every few seconds under load."""
     gc.freeze()
     gc.set_threshold(*_BRIEF_THRESHOLDS)
 
 
-def keep_buffers() -> None:
+def tune_malloc() -> None:
     """For a process that moves bulk data. glibc gives a freed megabyte back to the system at once, which has to find and clear
     its pages again for the next packet: a fifth of what a replica costs. Source: mallopt(3)."""
     import ctypes
@@ -67,6 +67,6 @@ def keep_buffers() -> None:
         mallopt(mmap_threshold, 8 << 20)
 
 
-def settle_garbage() -> None:
+def freeze_gc() -> None:
     """Call after restore: no collection looks at what is there now."""
     gc.freeze()

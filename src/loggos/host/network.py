@@ -19,7 +19,7 @@ from loggos.base.limits import PEER_USER_TIMEOUT_MS
 from loggos.base.ports import ProtocolFactory
 
 _BACKLOG: Final = 1_024  # connections that the system accepts while the loop is busy
-_ACCEPTED_A_TURN: Final = 16  # connections that asyncio's own loop takes at once; uvloop takes one
+_ACCEPTS_PER_TURN: Final = 16  # connections that asyncio's own loop takes at once; uvloop takes one
 _LOCAL_BACKLOG: Final = 64  # as _BACKLOG, of local sockets
 _SOCKET_PATH_BYTES_MAX: Final = 100  # of a local socket, on every system
 _DESCRIPTORS: Final = "/proc/self/fd"  # Linux: a directory that is open has a short name there
@@ -46,7 +46,7 @@ class HostNetwork:
         def accepted() -> asyncio.BaseProtocol:
             return factory()
 
-        server = await self._loop.create_server(accepted, host, port, backlog=_ACCEPTED_A_TURN, reuse_address=True)
+        server = await self._loop.create_server(accepted, host, port, backlog=_ACCEPTS_PER_TURN, reuse_address=True)
         for listening in server.sockets:
             _lengthen_backlog(listening.fileno())
         return HostServer(server, server.sockets[0].getsockname()[1])
@@ -61,8 +61,8 @@ class HostNetwork:
 
     async def connect(self, host: str, port: int, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         transport, protocol = await self._loop.create_connection(factory, host, port)
-        without_delay(transport)
-        without_long_silence(transport)
+        set_no_delay(transport)
+        set_user_timeout(transport)
         return transport, protocol
 
     async def listen_local(self, path: str, factory: ProtocolFactory) -> HostServer:
@@ -70,7 +70,7 @@ class HostNetwork:
             return factory()
 
         os.makedirs(os.path.dirname(path) or ".", mode=0o700, exist_ok=True)
-        await self._refuse_served(path)
+        await self._check_not_in_use(path)
         listening = _bind_private(path)
         try:
             server = await self._loop.create_unix_server(accepted, sock=listening, backlog=_LOCAL_BACKLOG)
@@ -80,10 +80,10 @@ class HostNetwork:
         return HostServer(server, 0)
 
     async def connect_local(self, path: str, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        with _in_reach(path) as near:
-            return await self._loop.create_unix_connection(factory, near)
+        with _short_socket_path(path) as short_path:
+            return await self._loop.create_unix_connection(factory, short_path)
 
-    async def _refuse_served(self, path: str) -> None:
+    async def _check_not_in_use(self, path: str) -> None:
         """OSError if a process answers at `path`; else what is left there of a dead one is removed."""
         try:
             transport, _ = await self.connect_local(path, asyncio.Protocol)
@@ -98,8 +98,8 @@ class HostNetwork:
 
 def _lengthen_backlog(descriptor: int) -> None:
     """The loops' own `backlog` is at once how many connections wait and how many asyncio takes in a turn."""
-    with socket.socket(fileno=os.dup(descriptor)) as twin:
-        twin.listen(_BACKLOG)
+    with socket.socket(fileno=os.dup(descriptor)) as duplicate:
+        duplicate.listen(_BACKLOG)
 
 
 def _numeric(address: Sequence[Any]) -> str:
@@ -109,7 +109,7 @@ def _numeric(address: Sequence[Any]) -> str:
 
 
 @contextmanager
-def _in_reach(path: str) -> Iterator[str]:
+def _short_socket_path(path: str) -> Iterator[str]:
     """Another name of `path` for this while, where it is too long for a socket and Linux offers a shorter one."""
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= _SOCKET_PATH_BYTES_MAX or not os.path.isdir(_DESCRIPTORS):
@@ -127,8 +127,8 @@ def _bind_private(path: str) -> socket.socket:
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         listening.setblocking(False)
-        with _in_reach(path) as near:
-            listening.bind(near)
+        with _short_socket_path(path) as short_path:
+            listening.bind(short_path)
         os.chmod(path, 0o600)
     except OSError:
         listening.close()
@@ -136,14 +136,14 @@ def _bind_private(path: str) -> socket.socket:
     return listening
 
 
-def without_delay(transport: asyncio.BaseTransport) -> None:
+def set_no_delay(transport: asyncio.BaseTransport) -> None:
     """TCP_NODELAY; both loops set it by themselves on Linux, so this is for the others."""
     connection = transport.get_extra_info("socket")
     if connection is not None and connection.family in (socket.AF_INET, socket.AF_INET6):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
-def without_long_silence(transport: asyncio.BaseTransport) -> None:
+def set_user_timeout(transport: asyncio.BaseTransport) -> None:
     """TCP_USER_TIMEOUT, where the platform has it: a machine that confirms nothing is given up in seconds, not in minutes."""
     connection = transport.get_extra_info("socket")
     option = getattr(socket, "TCP_USER_TIMEOUT", None)

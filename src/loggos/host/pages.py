@@ -19,7 +19,7 @@ _UNIT_BYTES: Final = 64 << 10  # whole pages on every system
 _FREE, _TAKEN = b"\0", b"\1"
 
 
-class Pages:
+class BufferPool:
     """Places are taken in one thread, and may be let go of in any."""
 
     def __init__(self, size_bytes: int) -> None:
@@ -28,7 +28,7 @@ class Pages:
         with suppress(AttributeError, OSError):  # it is advice, and Linux's
             self._memory.madvise(mmap.MADV_HUGEPAGE)
 
-    def place(self, size_bytes: int) -> memoryview:
+    def allocate(self, size_bytes: int) -> memoryview:
         """It ends where a page does, so whole pages behind a head begin on one. From the allocator, if it is small or all are
         taken."""
         count = -(-size_bytes // _UNIT_BYTES)
@@ -43,7 +43,7 @@ class Pages:
         self._units[first : first + count] = mark * count
 
 
-def begins_on_page(chunk: Buffer) -> bool:
+def is_page_aligned(chunk: Buffer) -> bool:
     if not isinstance(chunk, memoryview) or chunk.readonly or not chunk:
         return False
     return not ctypes.addressof(ctypes.c_char.from_buffer(chunk)) % mmap.PAGESIZE

@@ -6,7 +6,7 @@ import os
 import signal
 from types import FrameType
 
-FIRST_PROCESS = 1  # of a container
+INIT_PID = 1  # of a container
 
 
 def stop_signals() -> list[signal.Signals]:
@@ -15,18 +15,18 @@ def stop_signals() -> list[signal.Signals]:
     return [signal.SIGTERM, signal.SIGINT, *hang_up]
 
 
-def end_when_told(*, in_order: bool) -> None:
+def exit_on_stop_signals(*, is_graceful: bool) -> None:
     """Until a command has handlers of its own, these signals end it at once: it has begun nothing yet.
 
     `in_order`: that is how it is meant to end, so its exit code is 0. The system gives a container's first process none of the
     usual handlers: a SIGTERM that it has not asked for is dropped.
     """
-    if in_order:
+    if is_graceful:
         for number in stop_signals():
             signal.signal(number, lambda *_: os._exit(0))
-    elif os.getpid() == FIRST_PROCESS:
-        signal.signal(signal.SIGTERM, _end_as_killed)
+    elif os.getpid() == INIT_PID:
+        signal.signal(signal.SIGTERM, _exit_as_killed)
 
 
-def _end_as_killed(number: int, _: FrameType | None) -> None:
+def _exit_as_killed(number: int, _: FrameType | None) -> None:
     os._exit(128 + number)

@@ -20,7 +20,7 @@ _SET: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}  # sched_setattr: 
 _ATTRIBUTES: Final = struct.Struct("=IIQiIQQQII")  # size, policy, flags, nice, priority, slice; the rest is for other policies
 
 
-def ask_for_short_slices() -> None:
+def request_short_time_slices() -> None:
     """Linux 6.12 and newer do it; older ones take the call and change nothing, and elsewhere there is none."""
     call = _SET.get(platform.machine())
     if sys.platform.startswith("linux") and call is not None and os.sched_getscheduler(0) == os.SCHED_OTHER:

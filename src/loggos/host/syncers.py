@@ -14,7 +14,7 @@ File = TypeVar("File")
 Outcome = TypeVar("Outcome")
 
 
-class Syncers(Generic[File, Outcome]):
+class SyncPool(Generic[File, Outcome]):
     """`sync` is called for each file, in some thread. One caller at a time."""
 
     def __init__(self, sync: Callable[[File], Outcome], threads: int) -> None:
@@ -34,7 +34,7 @@ class Syncers(Generic[File, Outcome]):
         for numbered in enumerate(files):
             self._files.put(numbered)
         done = dict([self._done.get() for _ in files])
-        return [done[place] for place in range(len(files))]
+        return [done[position] for position in range(len(files))]
 
     def stop(self) -> None:
         for _ in range(self._threads):

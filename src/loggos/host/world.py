@@ -17,8 +17,8 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
-from loggos.base.ports import Children, Clock, Disk, Entropy, Network, Spawner
-from loggos.host.children import HostChildren
+from loggos.base.ports import ProcessLauncher, Clock, Disk, Entropy, Network, Spawner
+from loggos.host.children import HostProcessLauncher
 from loggos.host.disk import HostDisk, SystemCalls
 from loggos.host.network import HostNetwork
 
@@ -84,7 +84,7 @@ class HostSpawner:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class HostWorld:
+class HostEnvironment:
     """ports.World of one node. Make it inside a running loop. `on_failure(task name, error)` must stop the node; without one the
     loop itself is stopped. `calls`: see HostDisk."""
 
@@ -99,8 +99,8 @@ class HostWorld:
         self.disk: Disk = self._disk
         self.network: Network = HostNetwork(self._loop)
         self.spawner: Spawner = self._spawner
-        self.host_children = HostChildren(Path(data_directory), self._spawner)
-        self.children: Children = self.host_children
+        self.host_children = HostProcessLauncher(Path(data_directory), self._spawner)
+        self.children: ProcessLauncher = self.host_children
         if self._loop.get_exception_handler() is None:
             self._loop.set_exception_handler(self._spawner.loop_error)
 
@@ -120,6 +120,6 @@ class HostWorld:
 
     async def close(self) -> None:
         """End the children, then the tasks, then the disk; all that was handed to it is finished, unless it hangs."""
-        await self.host_children.end()
+        await self.host_children.kill_all()
         await self._spawner.stop()
         await self._disk.finish()

@@ -15,18 +15,18 @@ from typing import Any, Final
 from crc32c import crc32c
 
 from loggos.jobs.records import JobError
-from loggos.jobs.shipping import by_value
+from loggos.jobs.shipping import pickle_by_value
 
 SIGNATURE_BYTES: Final = 32
 _HEAD: Final = struct.Struct(">II")
 Run = Iterator[bytes]  # payloads
 
 
-def head(payload: bytes) -> bytes:
+def header(payload: bytes) -> bytes:
     return _HEAD.pack(len(payload), crc32c(payload))
 
 
-def payloads(read: Callable[[int, int], bytes], start: int, end: int, what: str) -> Run:
+def read_payloads(read: Callable[[int, int], bytes], start: int, end: int, what: str) -> Run:
     """One read for each, and no file kept open: a reducer has thousands of runs."""
     ahead = read(start, start + _HEAD.size) if start < end else b""
     while start < end:
@@ -39,11 +39,11 @@ def payloads(read: Callable[[int, int], bytes], start: int, end: int, what: str)
         yield payload
 
 
-def signed(secret: bytes, data: bytes) -> bytes:
+def sign(secret: bytes, data: bytes) -> bytes:
     return hmac.digest(secret, data, "sha256") + data
 
 
-def checked(secret: bytes, data: bytes) -> memoryview:
+def verify(secret: bytes, data: bytes) -> memoryview:
     body = memoryview(data)[SIGNATURE_BYTES:]
     if not hmac.compare_digest(data[:SIGNATURE_BYTES], hmac.digest(secret, body, "sha256")):
         advice = "only who started it can go on with it; on another machine, copy job.key from $LOGGOS_JOBS there"
@@ -51,17 +51,17 @@ def checked(secret: bytes, data: bytes) -> memoryview:
     return body
 
 
-def pickled(secret: bytes, value: object) -> bytes:
+def dumps(secret: bytes, value: object) -> bytes:
     pickler = pickle.Pickler(out := io.BytesIO(), 5)
     pickler.fast = True  # without its memo it is several times as fast
     try:
         pickler.dump(value)
     except (pickle.PicklingError, AttributeError, ValueError):  # of a class that the job's own file defines, or with cycles
-        return signed(secret, by_value(value))
+        return sign(secret, pickle_by_value(value))
     data = out.getvalue()
     # The inline engine can name a class of the main program, but a worker that resumes the job could not import it.
-    return signed(secret, by_value(value) if b"__main__" in data else data)
+    return sign(secret, pickle_by_value(value) if b"__main__" in data else data)
 
 
-def unpickled(secret: bytes, payload: bytes) -> Any:
-    return pickle.loads(checked(secret, payload))
+def loads(secret: bytes, payload: bytes) -> Any:
+    return pickle.loads(verify(secret, payload))

@@ -13,27 +13,27 @@ from loggos.jobs.records import JobError
 from loggos.jobs.shipping import add_import_paths
 
 
-def loaded(code: Sequence[str]) -> Job:
+def load_job(code: Sequence[str]) -> Job:
     """What a file defines is sent to workers whole, for they cannot import it; they import what it imports."""
     if not code:
         raise JobError("this job has no name at the top of a file: let its program call run(…, id=…) again")
     if len(code) > 1:
-        from loggos.jobs.streaming import parsed
+        from loggos.jobs.streaming import parse_streaming_args
 
-        return parsed(code).job
+        return parse_streaming_args(code).job
     if code[0] == "sort":
         return model.sort
     file, _, name = code[0].rpartition(":") if not os.path.isfile(code[0]) else (code[0], "", "")
     if not os.path.isfile(file):
         raise JobError(f"there is no file {file or code[0]}: name a job as FILE.py:NAME")
     file = os.path.abspath(file)
-    jobs = {each: value for each, value in _names(file).items() if isinstance(value, Job)}
+    jobs = {each: value for each, value in _run_file(file).items() if isinstance(value, Job)}
     if (name := name or ("".join(jobs) if len(jobs) == 1 else "")) not in jobs:
         raise JobError(f"{file} has the jobs {', '.join(jobs) or '(none)'}: name one of @loggos.job as FILE.py:NAME")
     return jobs[name].named(f"{file}:{name}")
 
 
-def _names(file: str) -> dict[str, object]:
+def _run_file(file: str) -> dict[str, object]:
     root = os.path.dirname(file)
     name = "__job__"
     while os.path.isfile(os.path.join(root, "__init__.py")) and root != os.path.dirname(root):

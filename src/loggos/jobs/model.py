@@ -23,8 +23,8 @@ from loggos.jobs import running
 from loggos.jobs.attempt import Step
 from loggos.jobs.coordinator import Stage
 from loggos.jobs.records import Counters, JobError
-from loggos.jobs.steps.functions import Functions
-from loggos.jobs.steps.sorting import Sorting
+from loggos.jobs.steps.functions import FunctionStep
+from loggos.jobs.steps.sorting import SortStep
 
 Url = str | os.PathLike[str]
 LOADING: Final[list[str]] = []  # the file that is being read for its jobs, which must not run one meanwhile
@@ -41,9 +41,9 @@ class Job:
     def of(cls, step: Step, code: tuple[str, ...] = ()) -> Job:
         return cls((Stage((step,)),), code)
 
-    def _functions(self) -> tuple[Functions, ...]:
+    def _functions(self) -> tuple[FunctionStep, ...]:
         steps = [step for stage in self.stages for step in stage.steps]
-        if len(found := tuple([step for step in steps if isinstance(step, Functions)])) < len(steps):
+        if len(found := tuple([step for step in steps if isinstance(step, FunctionStep)])) < len(steps):
             raise JobError("only jobs of @loggos.job can be chained: run a sort or a command on the output of the other")
         return found
 
@@ -65,9 +65,9 @@ class Job:
         if self.stages[-1].until is None:
             return self.stages
         last = type("output", (), {"map": lambda self, record: [record], "output": self._functions()[-1].output})
-        return (*self.stages, Stage((Functions(last),)))
+        return (*self.stages, Stage((FunctionStep(last),)))
 
-    def run(self, input: Url | Sequence[Url], output: Url, **options: Any) -> running.Result:
+    def run(self, input: Url | Sequence[Url], output: Url, **options: Any) -> running.JobResult:
         """To its end, or JobError. `options`: `id`, `cluster`, `engine`, `workers`, `told`, and the settings of docs/JOBS.md.
         With the `id` of a job that was stopped, that one goes on."""
         if LOADING:
@@ -91,7 +91,7 @@ def job(kind: type) -> Job:
     """Makes a job of a class with `map`, and perhaps `combine`, `partition`, `sort` and `reduce` (docs/JOBS.md)."""
     if not isinstance(kind, type):
         raise JobError("@loggos.job stands before a class with `def map(self, record)`")
-    return Job.of(Functions(kind))
+    return Job.of(FunctionStep(kind))
 
 
-sort: Final = Job.of(Sorting(), ("sort",))
+sort: Final = Job.of(SortStep(), ("sort",))

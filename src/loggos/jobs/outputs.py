@@ -15,7 +15,7 @@ from typing import IO, Any, Final
 import msgspec
 from crc32c import crc32c
 
-from loggos.jobs.records import JobError, Made
+from loggos.jobs.records import JobError, OutputFile
 
 Encoder = Callable[[list[Any]], bytes]
 Warn = Callable[[str], None]
@@ -226,7 +226,7 @@ ENCODERS: Final[dict[str, Callable[[Warn], Encoder]]] = {  # each makes the enco
 }
 
 
-class Sink:
+class OutputWriter:
     """One file that a task writes."""
 
     def __init__(self, file: IO[bytes], stored_as: str, name: str) -> None:
@@ -238,5 +238,5 @@ class Sink:
         self.size, self._crc = self.size + len(data), crc32c(data, self._crc)
 
     @property
-    def made(self) -> Made:
-        return Made(self._stored_as, self.name, self.size, self._crc)
+    def made(self) -> OutputFile:
+        return OutputFile(self._stored_as, self.name, self.size, self._crc)

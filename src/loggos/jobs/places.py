@@ -17,14 +17,14 @@ from loggos.jobs.limits import BLOCK_BYTES
 from loggos.jobs.records import JobError
 
 
-def absolute(url: str | os.PathLike[str]) -> str:
+def absolute_url(url: str | os.PathLike[str]) -> str:
     """The same from any working directory."""
     text = os.fspath(url).removeprefix("file://")
     return text if "://" in text else os.path.abspath(os.path.expanduser(text))
 
 
 @lru_cache(256)
-def resolved(url: str) -> tuple[Any, str]:
+def resolve_url(url: str) -> tuple[Any, str]:
     """Its file system, and its path there."""
     try:
         fs, path = fsspec.core.url_to_fs(url) if "://" in url else (fsspec.filesystem("file"), url)
@@ -34,7 +34,7 @@ def resolved(url: str) -> tuple[Any, str]:
     return fs, path
 
 
-def speaks(fs: Any, protocol: str) -> bool:
+def has_protocol(fs: Any, protocol: str) -> bool:
     return protocol in ((fs.protocol,) if isinstance(fs.protocol, str) else fs.protocol)
 
 
@@ -46,56 +46,56 @@ def _sync(path: str) -> None:
         os.close(descriptor)
 
 
-class Folder:
+class FsDirectory:
     """`renames_atomically`: a folder, in one step, and never onto another."""
 
     def __init__(self, url: str) -> None:
-        self.url, (self.fs, self.path) = url, resolved(url)
-        self._is_local, self._is_loggos = speaks(self.fs, "file"), speaks(self.fs, "loggos")
+        self.url, (self.fs, self.path) = url, resolve_url(url)
+        self._is_local, self._is_loggos = has_protocol(self.fs, "file"), has_protocol(self.fs, "loggos")
         self.renames_atomically = self._is_local or self._is_loggos
 
-    def at(self, name: str) -> str:
+    def path_of(self, name: str) -> str:
         return posixpath.join(self.path, name) if name else self.path
 
-    def has(self, name: str = "") -> bool:
+    def exists(self, name: str = "") -> bool:
         try:
-            self.fs.info(self.at(name))  # `exists` says no when it cannot ask
+            self.fs.info(self.path_of(name))  # `exists` says no when it cannot ask
         except FileNotFoundError:
             return False
         return True
 
     def make(self, name: str = "") -> None:
-        self.fs.makedirs(self.at(name), exist_ok=True)
+        self.fs.makedirs(self.path_of(name), exist_ok=True)
         if self._is_local:
-            _sync(posixpath.dirname(self.at(name)))
+            _sync(posixpath.dirname(self.path_of(name)))
 
     @contextmanager
-    def writing(self, name: str, *, is_passing: bool = False) -> Iterator[IO[bytes]]:
+    def open_for_write(self, name: str, *, is_intermediate: bool = False) -> Iterator[IO[bytes]]:
         """Durable at its end. Where the file system can say so, its folder is not made: a killed job's stays gone."""
-        options = {"create_parent": False, "replication": 2 if is_passing else None} if self._is_loggos else {}
-        with self.fs.open(self.at(name), "wb", **options) as file:
+        options = {"create_parent": False, "replication": 2 if is_intermediate else None} if self._is_loggos else {}
+        with self.fs.open(self.path_of(name), "wb", **options) as file:
             yield file
         if self._is_local:
-            _sync(self.at(name))
-            _sync(posixpath.dirname(self.at(name)))
+            _sync(self.path_of(name))
+            _sync(posixpath.dirname(self.path_of(name)))
 
     def copy_in(self, name: str, fs: Any, path: str) -> None:
-        with fs.open(path, "rb") as source, self.writing(name) as file:
+        with fs.open(path, "rb") as source, self.open_for_write(name) as file:
             shutil.copyfileobj(source, file, BLOCK_BYTES)
 
     def read(self, name: str, start: int | None = None, end: int | None = None) -> bytes:
-        return bytes(self.fs.cat_file(self.at(name), start=start, end=end))
+        return bytes(self.fs.cat_file(self.path_of(name), start=start, end=end))
 
     def checksum(self, name: str) -> tuple[int, int]:
         """Size and CRC-32C."""
         size = crc = 0
-        with self.fs.open(self.at(name), "rb") as file:
+        with self.fs.open(self.path_of(name), "rb") as file:
             while block := file.read(BLOCK_BYTES):
                 size, crc = size + len(block), crc32c(block, crc)
         return size, crc
 
-    def move(self, name: str, to: Folder, other: str) -> None:
-        old, new = self.at(name), to.at(other)
+    def move(self, name: str, to: FsDirectory, other: str) -> None:
+        old, new = self.path_of(name), to.path_of(other)
         if type(to.fs) is not type(self.fs):
             to.copy_in(other, self.fs, old)
         elif self._is_local:
@@ -110,9 +110,9 @@ class Folder:
         """An attempt that is being stopped may still be writing in there."""
         with suppress(FileNotFoundError):
             if not self._is_local:
-                self.fs.rm(self.at(name), recursive=True)
+                self.fs.rm(self.path_of(name), recursive=True)
             elif name:
-                os.remove(self.at(name))
+                os.remove(self.path_of(name))
             else:
                 with suppress(FileNotFoundError):
                     os.rename(self.path, f"{self.path}.gone")

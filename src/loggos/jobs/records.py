@@ -16,7 +16,7 @@ class JobError(LoggosError):
     """A job cannot be run as it is, or has not come to its end; the message says why, and how to go on."""
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class JobSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """docs/JOBS.md says what each means."""
 
     format: str = ""
@@ -47,7 +47,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 CHANGEABLE = ("attempts", "skip", "speculate", "timeout_s", "memory_bytes", "encoding")  # when a job goes on
 
 
-class Spec(msgspec.Struct, frozen=True):
+class JobSpec(msgspec.Struct, frozen=True):
     """`code`: how its steps are had again: FILE:NAME, or the words of a streaming command; none if only its program can.
     `work`: the URL of its own folder. `directory`, `import_paths`: where its program ran, and found its own modules."""
 
@@ -57,7 +57,7 @@ class Spec(msgspec.Struct, frozen=True):
     inputs: tuple[str, ...]
     output: str
     work: str
-    settings: Settings
+    settings: JobSettings
     directory: str = ""
     import_paths: tuple[str, ...] = ()
 
@@ -70,7 +70,7 @@ class PartitionColumn(msgspec.Struct, frozen=True, array_like=True):
     is_integer: bool
 
 
-class Range(msgspec.Struct, frozen=True, array_like=True):
+class InputRange(msgspec.Struct, frozen=True, array_like=True):
     """The records that begin in these bytes of a file, or these offsets of a partition. `url`: names the file system."""
 
     url: str
@@ -83,10 +83,10 @@ class Range(msgspec.Struct, frozen=True, array_like=True):
     partition: tuple[PartitionColumn, ...] = ()
 
 
-Split = tuple[Range, ...]
+Split = tuple[InputRange, ...]
 
 
-class Plan(msgspec.Struct, frozen=True):
+class StepPlan(msgspec.Struct, frozen=True):
     """Of one step. `bounds`: where each reducer's keys begin, if they are ranges."""
 
     splits: tuple[Split, ...]
@@ -94,7 +94,7 @@ class Plan(msgspec.Struct, frozen=True):
     bounds: tuple[bytes, ...] = ()
 
 
-class Made(msgspec.Struct, frozen=True, array_like=True):
+class OutputFile(msgspec.Struct, frozen=True, array_like=True):
     """A file in the job's folder. `name`: in the output; "" for what the next step reads."""
 
     file: str
@@ -103,7 +103,7 @@ class Made(msgspec.Struct, frozen=True, array_like=True):
     crc: int
 
 
-class Failure(msgspec.Struct, frozen=True):
+class AttemptFailure(msgspec.Struct, frozen=True):
     """`number`: of the record in its task, from 1; 0 if none is to blame, or none is known. `is_death`: of the worker."""
 
     why: str
@@ -118,23 +118,23 @@ class Failure(msgspec.Struct, frozen=True):
     hot_key: str = ""  # describes the largest key that the reducer held
 
 
-class Done(msgspec.Struct, frozen=True):
+class AttemptResult(msgspec.Struct, frozen=True):
     """What an attempt made. `runs`: in `shuffle`, one after another: partition and size."""
 
     counters: Counters = {}
-    made: tuple[Made, ...] = ()
+    made: tuple[OutputFile, ...] = ()
     shuffle: str = ""
     runs: tuple[tuple[int, int], ...] = ()
-    skipped: tuple[Failure, ...] = ()
+    skipped: tuple[AttemptFailure, ...] = ()
     carried: tuple[tuple[int, list[bytes]], ...] = ()  # instead, for an engine's own shuffle: partition and payloads
     logs: tuple[tuple[str, str], ...] = ()  # task name, and its warnings and its commands' stderr
 
 
-class Task(msgspec.Struct, frozen=True):
+class TaskAttempt(msgspec.Struct, frozen=True):
     """One attempt. `code`: its step, pickled. `plan`: with only its own split. `runs`: file, start, end. `is_careful`: it says
     before each record which that is. `deadly`: records that it leaves out."""
 
-    spec: Spec
+    spec: JobSpec
     secret: bytes
     code: bytes
     step: int
@@ -142,11 +142,11 @@ class Task(msgspec.Struct, frozen=True):
     is_last: bool
     kind: str
     number: int
-    plan: Plan
+    plan: StepPlan
     runs: tuple[tuple[str, int, int], ...] = ()
     attempt: int = 0
     is_careful: bool = False
-    deadly: tuple[Failure, ...] = ()
+    deadly: tuple[AttemptFailure, ...] = ()
     carried: tuple[list[bytes], ...] | None = None  # where the engine shuffles: a reducer's runs, and none for a mapper
     run_id: str = ""  # differs between two runs of one job, whose modules may have been edited in between
 
@@ -164,7 +164,7 @@ def task_name(step: int, kind: str, number: int) -> str:
     return f"{step + 1}-{kind}-{number:05}"
 
 
-def summed(all: list[Counters]) -> Counters:
+def sum_counters(all: list[Counters]) -> Counters:
     total: Counters = {}
     for counters in all:
         for name, count in counters.items():

@@ -5,28 +5,28 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from loggos.jobs.attempt import Attempt
-from loggos.jobs.coordinator import turns
-from loggos.jobs.ledger.entries import Status
+from loggos.jobs.coordinator import step_instances
+from loggos.jobs.ledger.entries import JobStatus
 from loggos.jobs.ledger.ledger import Ledger
-from loggos.jobs.loading import loaded
-from loggos.jobs.planning import Planner
-from loggos.jobs.records import MAP, REDUCE, Failure, JobError
+from loggos.jobs.loading import load_job
+from loggos.jobs.planning import TaskPlanner
+from loggos.jobs.records import MAP, REDUCE, AttemptFailure, JobError
 
 
-def replayed(ledger: Ledger, name: str, debugs: bool = False) -> Failure | None:
+def replay_task(ledger: Ledger, name: str, debugs: bool = False) -> AttemptFailure | None:
     state = ledger.state
-    if state.status in (Status.SUCCEEDED, Status.KILLED) or not state.plans:
+    if state.status in (JobStatus.SUCCEEDED, JobStatus.KILLED) or not state.plans:
         raise JobError(f"the job {ledger.job} has no folder with its tasks: only one that has failed or runs is replayed")
-    planner = Planner(ledger, replace(state.spec, settings=replace(state.spec.settings, skip=0)))
-    turn = next((each for each in turns(loaded(state.spec.code).whole, ledger) if each.number == max(state.plans)), None)
-    tasks = {task.name: task for kind in (MAP, REDUCE) for task in planner.tasks(turn, kind)} if turn else {}
-    if turn is None or name not in tasks:
+    planner = TaskPlanner(ledger, replace(state.spec, settings=replace(state.spec.settings, skip=0)))
+    instance = next((each for each in step_instances(load_job(state.spec.code).whole, ledger) if each.number == max(state.plans)), None)
+    tasks = {task.name: task for kind in (MAP, REDUCE) for task in planner.tasks(instance, kind)} if instance else {}
+    if instance is None or name not in tasks:
         raise JobError(f"the job's present step has no task {name}: `loggos job show {ledger.job}` names those that failed")
-    if tasks[name].kind == REDUCE and len(state.of(turn.number, MAP)) < state.plans[turn.number].maps:
+    if tasks[name].kind == REDUCE and len(state.commits_of(instance.number, MAP)) < state.plans[instance.number].maps:
         raise JobError(f"what task {name} reads is not stored, as with Dask's own shuffle: `loggos job retry {ledger.job}` first")
     attempt = Attempt(replace(tasks[name], is_careful=True))
     try:
-        attempt.work(turn.step)
+        attempt.work(instance.step)
     except (Exception, SystemExit) as error:
         if debugs:
             import pdb

@@ -12,42 +12,42 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
-from loggos.jobs.limits import RETRY_S, STRAGGLER_S, STRAGGLER_TIMES
-from loggos.jobs.records import MAP, Failure, Settings, Task
+from loggos.jobs.limits import RETRY_S, STRAGGLER_S, STRAGGLER_FACTOR
+from loggos.jobs.records import MAP, AttemptFailure, JobSettings, TaskAttempt
 
-Key = tuple[str, int]  # of an attempt: its task's name, and its number
-Free = tuple[str, Collection[str]]  # room for an attempt: a worker, and the names of its machine
+AttemptKey = tuple[str, int]  # of an attempt: its task's name, and its number
+FreeSlot = tuple[str, Collection[str]]  # room for an attempt: a worker, and the names of its machine
 
 
-def key_of(task: Task) -> Key:
+def key_of(task: TaskAttempt) -> AttemptKey:
     return task.name, task.attempt
 
 
-class Scheduler:
+class TaskScheduler:
     """`left`: the tasks that are not committed. `before`: attempts of earlier phases, of which a late one must not be taken for
     one of these."""
 
-    def __init__(self, tasks: Iterable[Task], settings: Settings, before: int = 0) -> None:
+    def __init__(self, tasks: Iterable[TaskAttempt], settings: JobSettings, before: int = 0) -> None:
         self.left, self._settings = {task.name: task for task in tasks}, settings
         self._before = before
         self._waiting = dict.fromkeys(self.left, 0.0)  # not before
         self._hosts = {name: task.hosts for name, task in self.left.items()}
-        self._running: dict[Key, float] = {}  # since
+        self._running: dict[AttemptKey, float] = {}  # since
         self._tries, self._failures = Counter[str](), Counter[str]()
         self._deaths = Counter[tuple[str, int]]()  # by task and record
-        self._took_s: list[float] = []
+        self._durations_s: list[float] = []
 
-    def deal(self, free: Sequence[Free], now_s: float) -> Iterator[tuple[Task, str]]:
+    def assign(self, free: Sequence[FreeSlot], now_s: float) -> Iterator[tuple[TaskAttempt, str]]:
         """Attempts and their workers. One with nothing on its host does not take what lies on another's that is free."""
         left = list(free)
         while left:
             wanted = {host for name in self._waiting for host in self._hosts[name]}
-            left.remove(taker := next((each for each in left if not wanted.isdisjoint(each[1])), left[0]))
-            if (task := self.next(taker[1], now_s)) is None:
+            left.remove(slot := next((each for each in left if not wanted.isdisjoint(each[1])), left[0]))
+            if (task := self.next(slot[1], now_s)) is None:
                 return
-            yield task, taker[0]
+            yield task, slot[0]
 
-    def next(self, hosts: Collection[str], now_s: float) -> Task | None:
+    def next(self, hosts: Collection[str], now_s: float) -> TaskAttempt | None:
         """`hosts`: the names of the worker's machine."""
         ready = [name for name, at_s in self._waiting.items() if at_s <= now_s]
         near = (name for name in ready if any(host in hosts for host in self._hosts[name]))
@@ -60,28 +60,28 @@ class Scheduler:
         return task
 
     def _straggler(self, now_s: float) -> str | None:
-        if not self._settings.speculate or not self._took_s:
+        if not self._settings.speculate or not self._durations_s:
             return None
-        long_s = max(STRAGGLER_TIMES * self._took_s[len(self._took_s) // 2], STRAGGLER_S)
+        long_s = max(STRAGGLER_FACTOR * self._durations_s[len(self._durations_s) // 2], STRAGGLER_S)
         return next((name for (name, _), at_s in self._running.items() if now_s - at_s > long_s and self._tries[name] == 1), None)
 
-    def running(self) -> list[Key]:
+    def running(self) -> list[AttemptKey]:
         return list(self._running)
 
-    def counts(self, key: Key) -> bool:
+    def is_running(self, key: AttemptKey) -> bool:
         """Does anybody wait for this attempt?"""
         return key in self._running
 
-    def done(self, key: Key, now_s: float) -> list[Key]:
+    def done(self, key: AttemptKey, now_s: float) -> list[AttemptKey]:
         """Gives its rivals, which are to be stopped."""
-        insort(self._took_s, now_s - self._running.pop(key))
+        insort(self._durations_s, now_s - self._running.pop(key))
         del self.left[key[0]]
-        rivals = [other for other in self._running if other[0] == key[0]]
-        for other in rivals:
+        duplicates = [other for other in self._running if other[0] == key[0]]
+        for other in duplicates:
             del self._running[other]
-        return rivals
+        return duplicates
 
-    def failed(self, key: Key, failure: Failure, now_s: float) -> bool:
+    def failed(self, key: AttemptKey, failure: AttemptFailure, now_s: float) -> bool:
         """Gives whether there is hope for its task."""
         del self._running[key]
         name, task = key[0], self.left[key[0]]

@@ -52,14 +52,14 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return super().reducer_override(thing)
 
 
-def by_value(thing: object) -> bytes:
+def pickle_by_value(thing: object) -> bytes:
     """Pickle it together with the functions and classes that a worker cannot import."""
     out = io.BytesIO()
     _Pickler(out).dump(thing)
     return out.getvalue()
 
 
-def _is_package_folder(path: str) -> bool:
+def _is_site_packages(path: str) -> bool:
     return os.path.basename(path) in ("site-packages", "dist-packages")
 
 
@@ -67,16 +67,16 @@ def import_paths() -> tuple[str, ...]:
     """Return the folders and archives on sys.path that are not part of the Python installation."""
     paths = dict.fromkeys(map(os.path.abspath, sys.path))
     library = sysconfig.get_path("stdlib")
-    return tuple(path for path in paths if os.path.exists(path) and not path.startswith(library) and not _is_package_folder(path))
+    return tuple(path for path in paths if os.path.exists(path) and not path.startswith(library) and not _is_site_packages(path))
 
 
 def add_import_paths(paths: Iterable[str]) -> None:
     """Put them after the standard library, which a file such as select.py must not hide, and before installed packages."""
-    at = next((place for place, path in enumerate(sys.path) if _is_package_folder(path)), len(sys.path))
+    at = next((place for place, path in enumerate(sys.path) if _is_site_packages(path)), len(sys.path))
     sys.path[at:at] = [path for path in dict.fromkeys(paths) if path not in sys.path]
 
 
-def enter(directory: str, paths: Iterable[str]) -> None:
+def enter_job_environment(directory: str, paths: Iterable[str]) -> None:
     """Give this process the working directory and the import paths of the program that started a job, where they exist."""
     if os.path.isdir(directory) and os.access(directory, os.X_OK):
         os.chdir(directory)

@@ -8,17 +8,17 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from loggos.base.users import files_user
+from loggos.base.users import hadoop_user
 from loggos.jobs.model import Job
 from loggos.jobs.records import JobError
-from loggos.jobs.steps.keys import by_fields
-from loggos.jobs.steps.pipes import COMPRESS, Commands
+from loggos.jobs.steps.keys import field_key_function
+from loggos.jobs.steps.pipes import COMPRESS, CommandStep
 
 USAGE: Final = (
     "-input PATH -output FOLDER -mapper COMMAND [-combiner COMMAND] [-reducer COMMAND] [-numReduceTasks N] "
     "[-files A,B#NAME] [-archives A#NAME] [-cmdenv NAME=VALUE] [-D NAME=VALUE] [-partitioner CLASS]"
 )
-_SAME: Final = {"file": "files", "cacheFile": "files", "cacheArchive": "archives", "jobconf": "D"}
+_ALIASES: Final = {"file": "files", "cacheFile": "files", "cacheArchive": "archives", "jobconf": "D"}
 _OPTIONS: Final = ("input", "output", "mapper", "combiner", "reducer", "numReduceTasks", "files", "archives", "cmdenv", "D")
 _COMPARATOR: Final = "mapreduce.job.output.key.comparator.class"
 _LINES_PER_MAP: Final = "mapreduce.input.lineinputformat.linespermap"
@@ -38,19 +38,19 @@ _RENAMED: Final = {
 _ONLY_TABS: Final = ("textoutputformat.separator", "input.field.separator")
 
 
-class Streaming(NamedTuple):
+class StreamingJob(NamedTuple):
     job: Job
     inputs: list[str]
     output: str
     settings: dict[str, Any]
 
 
-def in_cluster(path: str) -> str:
+def to_cluster_url(path: str) -> str:
     """As Hadoop means it: without a scheme, or with hdfs:// and no host, it is the cluster's; relative, in the user's home."""
     if path.startswith("file:"):
         return "/" + path.removeprefix("file:").lstrip("/")
     path = path.removeprefix("hdfs://") if path.startswith("hdfs:///") else path
-    home = f"/user/{files_user()}"
+    home = f"/user/{hadoop_user()}"
     return path if "://" in path else f"loggos://{posixpath.normpath(posixpath.join(home, path))}"
 
 
@@ -60,7 +60,7 @@ def _options(words: Sequence[str]) -> dict[str, list[str]]:
         if word.startswith("-D") and len(word) > 2:
             given["D"].append(word[2:])
         elif word.startswith("-"):
-            name = _SAME.get(word.lstrip("-"), word.lstrip("-"))
+            name = _ALIASES.get(word.lstrip("-"), word.lstrip("-"))
             if name not in (*_OPTIONS, *_CLASSES, "verbose"):
                 raise JobError(f"{word} is not supported; streaming takes {USAGE}")
         elif not name or (given[name] and name in ("output", "mapper", "combiner", "reducer")):
@@ -107,18 +107,18 @@ def _conf(given: dict[str, list[str]]) -> dict[str, str]:
     return conf
 
 
-def _shipped(lists: list[str]) -> dict[str, str]:
+def _side_files(lists: list[str]) -> dict[str, str]:
     """These are local unless they say otherwise."""
     named = [each.partition("#") for text in lists for each in text.split(",")]
-    return {name or posixpath.basename(url): in_cluster(url) if ":" in url else url for url, _, name in named}
+    return {name or posixpath.basename(url): to_cluster_url(url) if ":" in url else url for url, _, name in named}
 
 
-def parsed(words: Sequence[str]) -> Streaming:
+def parse_streaming_args(words: Sequence[str]) -> StreamingJob:
     given = _options(words)
-    conf, archives = _conf(given), _shipped(given["archives"])
+    conf, archives = _conf(given), _side_files(given["archives"])
     fields = conf.get("num.key.fields.for.partition")
     partitioning = conf.get("mapreduce.partition.keypartitioner.options", f"-k1,{fields}" if fields else "")
-    step = Commands(
+    step = CommandStep(
         conf.get("mapreduce.job.name", "streaming"),
         _command(given["mapper"]),
         _command(given["combiner"]),
@@ -131,14 +131,14 @@ def parsed(words: Sequence[str]) -> Streaming:
         conf.get("mapreduce.partition.keycomparator.options", "") if _COMPARATOR in conf else "",
         max(_number(conf, _LINES_PER_MAP, 1), 1) if conf.get("inputformat", "").endswith("NLineInputFormat") else 0,
     )
-    by_fields(f"{step.partitioning} {step.comparing}", b"\t")
+    field_key_function(f"{step.partitioning} {step.comparing}", b"\t")
     settings = {
         "reducers": step.reducers,
-        "side_files": _shipped(given["files"]) | archives,
+        "side_files": _side_files(given["files"]) | archives,
         "attempts": _number(conf, "mapreduce.map.maxattempts", 4),
         "timeout_s": _number(conf, "mapreduce.task.timeout", 600_000) / 1000,
         "split_bytes": _number(conf, "mapreduce.input.fileinputformat.split.maxsize", 64 << 20),
         "speculate": all(conf.get(f"mapreduce.{side}.speculative", "").lower() != "false" for side in ("map", "reduce")),
     }
     inputs = [path for text in given["input"] for path in ([text] if text.count("://") == 1 else text.split(","))]
-    return Streaming(Job.of(step, tuple(words)), inputs, given["output"][0], settings)
+    return StreamingJob(Job.of(step, tuple(words)), inputs, given["output"][0], settings)

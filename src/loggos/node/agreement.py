@@ -1,6 +1,6 @@
 """Agreement: this node tells the others what it holds, and judges what they say (rule 18).
 
-Two digests are compared, each by a `Digests` of its own (digests.py):
+Two digests are compared, each by a `DigestVotes` of its own (digests.py):
 
     rolling   over every entry and what it left, at every DIGEST_EVERY slots; shows that nodes went different ways
     full      over the whole state, by a walk beside the log (a scrub); shows also what was stored wrong and never read again
@@ -22,15 +22,15 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import InternalError
 from loggos.base.ids import Incarnation, NodeId, Slot
-from loggos.base.limits import DIGEST_AGAIN_MS, SCRUB_EVERY_MS, SCRUB_IDLE_MS, SCRUB_ITEM_MS, SCRUB_PAUSE_MS
-from loggos.base.steps import Digesting
-from loggos.node.digests import DIGEST_EVERY, Digests, Verdict
-from loggos.node.wire import DIGEST, FULL_DIGEST, Type, frame
+from loggos.base.limits import DIGEST_RESEND_MS, SCRUB_EVERY_MS, SCRUB_IDLE_MS, SCRUB_ITEM_MS, SCRUB_PAUSE_MS
+from loggos.base.steps import DigestSteps
+from loggos.node.digests import DIGEST_EVERY, DigestVotes, Verdict
+from loggos.node.wire import DIGEST, FULL_DIGEST, FrameType, frame
 
 if TYPE_CHECKING:
     from loggos.node.replica import Replica
 
-GAVE_WAY: Final = object()
+PREEMPTED: Final = object()
 
 
 def is_due(before_ms: int, now_ms: int, items: int, least_ms: int = SCRUB_EVERY_MS) -> bool:
@@ -40,10 +40,10 @@ def is_due(before_ms: int, now_ms: int, items: int, least_ms: int = SCRUB_EVERY_
     return before_ms // every_ms != now_ms // every_ms
 
 
-class Compared:
+class DigestStream:
     """One kind of digest: how it travels, what was said of it, and the newest of this node."""
 
-    def __init__(self, name: str, kind: Type, body: struct.Struct, digests: Digests) -> None:
+    def __init__(self, name: str, kind: FrameType, body: struct.Struct, digests: DigestVotes) -> None:
         self.name, self.kind, self.body, self.digests = name, kind, body, digests
         self.newest: tuple[Slot, int] | None = None
 
@@ -52,7 +52,7 @@ class Compared:
         return self.digests.agreed_slot
 
 
-class Agreement:
+class ConsistencyChecker:
     """One per replica, which hands over what it applied, ticks, and peers' frames."""
 
     every_ms: int = SCRUB_EVERY_MS  # a power of two; the simulation's is shorter
@@ -60,32 +60,32 @@ class Agreement:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         node, voters = replica.node, list(replica.engine.membership.voters)
-        self.rolling = Compared("rolling", Type.DIGEST, DIGEST, Digests(node, voters))
-        self.full = Compared("full", Type.FULL_DIGEST, FULL_DIGEST, Digests(node, voters))
-        self._walk: Digesting | None = None  # of the scrub that is under way
-        self._look_s = 0.0  # when to tell again, and to see whether the log stands still
-        self._still: tuple[Slot, float] = (Slot(-1), 0.0)  # where it stood, and since when
+        self.rolling = DigestStream("rolling", FrameType.DIGEST, DIGEST, DigestVotes(node, voters))
+        self.full = DigestStream("full", FrameType.FULL_DIGEST, FULL_DIGEST, DigestVotes(node, voters))
+        self._walk: DigestSteps | None = None  # of the scrub that is under way
+        self._next_check_s = 0.0  # when to tell again, and to see whether the log stands still
+        self._idle_since: tuple[Slot, float] = (Slot(-1), 0.0)  # where it stood, and since when
 
     def applied(self, slot: Slot, before_ms: int) -> None:
         """The slot was just applied; the cell's clock stood at `before_ms` before."""
         registry = self._replica.registry
         if slot % DIGEST_EVERY == 0:
-            self._tell_own(self.rolling, slot, registry.rolling_digest)
-        now_ms, every_ms = registry.stamps.cell_ms, self.every_ms
+            self._publish(self.rolling, slot, registry.rolling_digest)
+        now_ms, every_ms = registry.stamps.cluster_ms, self.every_ms
         if before_ms // every_ms != now_ms // every_ms and is_due(before_ms, now_ms, registry.item_count(), every_ms):
             self._end_walk()  # that of somebody who asked at another slot: this one is compared
             self.scrub()
 
     def tick(self, now_s: float) -> None:
-        if now_s < self._look_s:
+        if now_s < self._next_check_s:
             return
-        self._look_s = now_s + DIGEST_AGAIN_MS / 1000
-        for compared in (self.rolling, self.full):
-            if compared.newest is not None:
-                self._tell(compared, *compared.newest)
-        slot, since_s = self._still
+        self._next_check_s = now_s + DIGEST_RESEND_MS / 1000
+        for stream in (self.rolling, self.full):
+            if stream.newest is not None:
+                self._broadcast(stream, *stream.newest)
+        slot, since_s = self._idle_since
         if slot != self._replica.registry.slot:
-            self._still = (self._replica.registry.slot, now_s)
+            self._idle_since = (self._replica.registry.slot, now_s)
         elif now_s - since_s >= SCRUB_IDLE_MS / 1000:
             self.scrub()
 
@@ -96,21 +96,21 @@ class Agreement:
         registry, newest = self._replica.registry, self.full.newest
         if self._walk is not None or (newest is not None and newest[0] == registry.slot):
             return
-        walk = registry.digesting()
-        if next(walk, GAVE_WAY) is GAVE_WAY:
-            self.gave_way()
+        walk = registry.digest_steps()
+        if next(walk, PREEMPTED) is PREEMPTED:
+            self.record_preempted()
             return
         self._walk = walk
-        self._replica.world.spawner.spawn(self._scrub(registry.slot, walk), "scrub")
+        self._replica.env.spawner.spawn(self._scrub(registry.slot, walk), "scrub")
 
     def _end_walk(self) -> None:
         if self._walk is not None:
             self._walk.close()
             self._walk = None
 
-    async def _scrub(self, slot: Slot, walk: Digesting) -> None:
+    async def _scrub(self, slot: Slot, walk: DigestSteps) -> None:
         try:
-            digest = await self._walked(walk)
+            digest = await self._run_walk(walk)
         finally:
             walk.close()
             if self._walk is walk:
@@ -118,17 +118,17 @@ class Agreement:
         if self._replica.stopped:
             return
         if digest is None:
-            self.gave_way()
+            self.record_preempted()
             return
         self._replica.metrics.count("scrubs")
-        self._tell_own(self.full, slot, digest)
+        self._publish(self.full, slot, digest)
         self._replica.mesh.flush()
 
-    def gave_way(self) -> None:
+    def record_preempted(self) -> None:
         """Nothing is lost: the others compare without this node, and it with them at the next slot that is due."""
         self._replica.metrics.count("scrubs_given_up")
 
-    async def _walked(self, walk: Digesting) -> int | None:
+    async def _run_walk(self, walk: DigestSteps) -> int | None:
         """None: it gave way, or the state that it walked over was replaced."""
         registry = self._replica.registry
         restores = registry.restores
@@ -144,32 +144,32 @@ class Agreement:
 
     # --- telling and judging -------------------------------------------------------------------------------------------------
 
-    def _tell_own(self, compared: Compared, slot: Slot, digest: int) -> None:
-        compared.newest = (slot, digest)
-        self._tell(compared, slot, digest)
-        self.judge(compared, slot, self._replica.node, digest)
+    def _publish(self, stream: DigestStream, slot: Slot, digest: int) -> None:
+        stream.newest = (slot, digest)
+        self._broadcast(stream, slot, digest)
+        self.compare(stream, slot, self._replica.node, digest)
 
-    def _tell(self, compared: Compared, slot: Slot, digest: int) -> None:
+    def _broadcast(self, stream: DigestStream, slot: Slot, digest: int) -> None:
         mesh = self._replica.mesh
         for node in mesh.links:
-            mesh.post(node, frame(compared.kind, compared.body.pack(slot, digest)))
+            mesh.post(node, frame(stream.kind, stream.body.pack(slot, digest)))
 
     def on_rolling(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        self._heard(self.rolling, node, body)
+        self._on_digest(self.rolling, node, body)
 
     def on_full(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        self._heard(self.full, node, body)
+        self._on_digest(self.full, node, body)
 
-    def _heard(self, compared: Compared, node: NodeId, body: bytes) -> None:
-        slot, digest = compared.body.unpack(body)
-        self.judge(compared, Slot(slot), node, digest)
+    def _on_digest(self, stream: DigestStream, node: NodeId, body: bytes) -> None:
+        slot, digest = stream.body.unpack(body)
+        self.compare(stream, Slot(slot), node, digest)
 
-    def judge(self, compared: Compared, slot: Slot, node: NodeId, digest: int) -> Verdict:
+    def compare(self, stream: DigestStream, slot: Slot, node: NodeId, digest: int) -> Verdict:
         """Take in what a node says, and act on what follows from it."""
-        verdict = compared.digests.hear(slot, node, digest)
+        verdict = stream.digests.record(slot, node, digest)
         if verdict is Verdict.WE_DIFFER:
-            why = f"this node's state at slot {slot} differs from the majority's by its {compared.name} digest"
-            self._replica.fatal(InternalError(f"{why}: set its data aside and restart it"))
+            reason = f"this node's state at slot {slot} differs from the majority's by its {stream.name} digest"
+            self._replica.fatal(InternalError(f"{reason}: set its data aside and restart it"))
         elif verdict is Verdict.SPLIT:
-            self._replica.stop_writes(f"no two nodes agree on the state at slot {slot} by its {compared.name} digest")
+            self._replica.stop_writes(f"no two nodes agree on the state at slot {slot} by its {stream.name} digest")
         return verdict

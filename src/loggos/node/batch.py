@@ -24,9 +24,9 @@ from loggos.base.ports import Buffer
 HEADER: Final = struct.Struct(">Bqq")
 RUN_HEADER: Final = struct.Struct(">BBHI")
 EPOCHS: Final = 1 << 16
-LAPSING: Final = 0  # in the place of the machine
-LAPSING_LEVEL: Final = 4
-LAPSING_HEADER: Final = struct.Struct(">Bq")  # machine, cell_ms
+EXPIRING: Final = 0  # in the place of the machine
+EXPIRING_LEVEL: Final = 4
+EXPIRING_HEADER: Final = struct.Struct(">Bq")  # machine, cell_ms
 
 
 # machine, origin, epoch, begin and end of the command in the batch: a plain tuple, for it is made for every run of every batch
@@ -37,30 +37,30 @@ def encode_run(machine: int, origin: NodeId, epoch: int, command: bytes) -> byte
     return RUN_HEADER.pack(machine, origin, epoch, len(command)) + command
 
 
-def encode_lapsing(machine: int, until_ms: int, command: bytes) -> bytes:
+def encode_expiring(machine: int, until_ms: int, command: bytes) -> bytes:
     """What stands for the command in a run of LAPSING."""
-    return LAPSING_HEADER.pack(machine, until_ms) + command
+    return EXPIRING_HEADER.pack(machine, until_ms) + command
 
 
-def decode_lapsing(data: bytes) -> tuple[int, int, bytes]:
+def decode_expiring(data: bytes) -> tuple[int, int, bytes]:
     """Machine, end, command. InternalError: it is cut short (a leader has checked that)."""
-    if len(data) < LAPSING_HEADER.size:
+    if len(data) < EXPIRING_HEADER.size:
         raise InternalError(f"a command with an end, of {len(data)} bytes, is cut short")
-    machine, until_ms = LAPSING_HEADER.unpack_from(data)
-    return machine, until_ms, data[LAPSING_HEADER.size :]
+    machine, until_ms = EXPIRING_HEADER.unpack_from(data)
+    return machine, until_ms, data[EXPIRING_HEADER.size :]
 
 
 def encode_batch(stamps: Stamps, runs: Iterable[Buffer]) -> bytes:
     """`runs`: encoded runs, or several joined."""
-    return b"".join([HEADER.pack(stamps.level, stamps.wall_ms, stamps.cell_ms), *runs])
+    return b"".join([HEADER.pack(stamps.level, stamps.wall_ms, stamps.cluster_ms), *runs])
 
 
 def decode_stamps(payload: bytes) -> Stamps:
-    level, wall_ms, cell_ms = HEADER.unpack_from(payload)
-    return Stamps(wall_ms, cell_ms, level)
+    level, wall_ms, cluster_ms = HEADER.unpack_from(payload)
+    return Stamps(wall_ms, cluster_ms, level)
 
 
-def runs_of(data: bytes, offset: int = 0) -> list[Run]:
+def parse_runs(data: bytes, offset: int = 0) -> list[Run]:
     """The runs of `data` from `offset`. InternalError if they do not end where the data ends (a leader has checked that)."""
     end = len(data)
     unpack, header_size = RUN_HEADER.unpack_from, RUN_HEADER.size
@@ -77,13 +77,13 @@ def runs_of(data: bytes, offset: int = 0) -> list[Run]:
     return runs
 
 
-def whole_runs(data: Buffer, known_machines: Iterable[int]) -> int:
+def count_valid_runs(data: Buffer, known_machines: Iterable[int]) -> int:
     """How many runs forwarded bytes hold; -1 if not all are whole and of known machines, which a leader checks before it
     proposes them (rule 15)."""
     known, offset, end, count = set(known_machines), 0, len(data), 0
     while end - offset >= RUN_HEADER.size:
         machine, _, _, length = RUN_HEADER.unpack_from(data, offset)
-        if machine == LAPSING and length >= LAPSING_HEADER.size and offset + RUN_HEADER.size < end:
+        if machine == EXPIRING and length >= EXPIRING_HEADER.size and offset + RUN_HEADER.size < end:
             machine = data[offset + RUN_HEADER.size]
         offset += RUN_HEADER.size + length
         if machine not in known:

@@ -40,8 +40,8 @@ import msgspec
 from loggos.base.errors import ConfigError, InputError
 from loggos.base.ids import NODE_ID_MAX, NodeId
 from loggos.base.limits import CONTAINER_CHECK_MS, HEARTBEAT_MS, SESSION_TICK_MS_MAX, SESSION_TICK_MS_MIN
-from loggos.node.members.machine import Place
-from loggos.tables.text import text_of
+from loggos.node.members.machine import Location
+from loggos.tables.text import decode_text
 
 _NAME: Final = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")  # of a machine
 _DIGEST: Final = re.compile(r"super:[A-Za-z0-9+/]{27}=")
@@ -56,7 +56,7 @@ class Ports(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     peer: int = 2185
 
 
-class Coordination(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class CoordinationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """ZooKeeper's knobs."""
 
     tick_ms: int = 2_000
@@ -74,10 +74,10 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cell: str = "loggos"
     host: str = "127.0.0.1"
     ports: Ports = Ports()
-    coordination: Coordination = Coordination()
+    coordination: CoordinationConfig = CoordinationConfig()
     learners: dict[str, str] = {}
     insecure: bool = False
-    place: Place = Place()
+    place: Location = Location()
     services: dict[str, dict[str, Any]] = {}  # [NAME] of each data service that this node serves
     http_names: tuple[str, ...] = ()  # further names under which its HTTP ports are reached (origins.py)
 
@@ -121,10 +121,10 @@ def parse_address(text: str) -> tuple[str, int]:
 
 def is_host(text: str) -> bool:
     """An IP address, or a name that may be looked up."""
-    return ip_of(text) is not None or _NAME.fullmatch(text) is not None
+    return parse_ip(text) is not None or _NAME.fullmatch(text) is not None
 
 
-def ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         return ipaddress.ip_address(host)
     except ValueError:
@@ -162,7 +162,7 @@ def load(
 def read(path: str | Path) -> dict[str, Any]:
     """What the file says, unchecked. ConfigError: it cannot be read, or is not TOML."""
     try:
-        return tomllib.loads(text_of(Path(path).read_bytes(), str(path)))
+        return tomllib.loads(decode_text(Path(path).read_bytes(), str(path)))
     except OSError as error:
         raise ConfigError(f"cannot read the configuration {path}: {error.strerror}: check the path and its permissions") from None
     except (InputError, ValueError, RecursionError) as error:  # not text, not TOML, endless numbers, endless nesting
@@ -171,11 +171,11 @@ def read(path: str | Path) -> dict[str, Any]:
 
 def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sections = NO_SECTIONS) -> NodeConfig:
     known = [name for name in NodeConfig.__struct_fields__ if name != "services" and (sections or name != "place")]
-    _refuse_unknown(data, [*known, *sections], where, "")
-    tables: Sections = {"ports": Ports, "coordination": Coordination, "place": Place, **sections}
+    _check_known_keys(data, [*known, *sections], where, "")
+    tables: Sections = {"ports": Ports, "coordination": CoordinationConfig, "place": Location, **sections}
     for name, kind in tables.items():
         if isinstance(data.get(name), dict):
-            _refuse_unknown(data[name], kind.__struct_fields__, where, name + ".")
+            _check_known_keys(data[name], kind.__struct_fields__, where, name + ".")
     try:
         for name, kind in sections.items():
             if name in data:
@@ -188,11 +188,11 @@ def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sect
     if "host" not in data:
         config = msgspec.structs.replace(config, host=config.own_address[0])
     check(config, where)
-    _refuse_other_peer_port(data, config, where)
+    _check_peer_port(data, config, where)
     return config
 
 
-def _refuse_other_peer_port(data: dict[str, Any], config: NodeConfig, where: str) -> None:
+def _check_peer_port(data: dict[str, Any], config: NodeConfig, where: str) -> None:
     """Written twice, it must be the same."""
     port = config.own_address[1]
     if "peer" in data.get("ports", {}) and config.ports.peer != port:
@@ -210,7 +210,7 @@ def check(config: NodeConfig, where: str = "configuration") -> None:
     _check_numbers(config, where)
     if config.coordination.superuser_digest and not _DIGEST.fullmatch(config.coordination.superuser_digest):
         raise ConfigError(f'{where}: coordination.superuser_digest is not "super:" and the base64 of SHA-1("super:PASSWORD")')
-    refuse_public(config, where)
+    check_not_public(config, where)
     _check_host(config, where)
 
 
@@ -235,7 +235,7 @@ def is_node_id(name: str) -> bool:
 def _check_addresses(config: NodeConfig, where: str) -> None:
     taken: dict[tuple[str, int], NodeId] = {}
     for node, address in config.peer_addresses().items():
-        if (ip := ip_of(address[0])) is not None and ip.is_unspecified:
+        if (ip := parse_ip(address[0])) is not None and ip.is_unspecified:
             raise ConfigError(f"{where}: node {node} is said to be at {address[0]}: write where the others reach it")
         other = taken.setdefault(address, node)
         if other != node:
@@ -247,8 +247,8 @@ def _check_numbers(config: NodeConfig, where: str) -> None:
         if not 0 <= port < 65536:
             raise ConfigError(f"{where}: ports.{name} is {port}: ports are 0 to 65535, 0 for any free one")
     if not SESSION_TICK_MS_MIN <= config.coordination.tick_ms <= SESSION_TICK_MS_MAX:
-        said = f"{where}: coordination.tick_ms is {config.coordination.tick_ms}"
-        raise ConfigError(f"{said}: write {SESSION_TICK_MS_MIN} to {SESSION_TICK_MS_MAX}")
+        message = f"{where}: coordination.tick_ms is {config.coordination.tick_ms}"
+        raise ConfigError(f"{message}: write {SESSION_TICK_MS_MIN} to {SESSION_TICK_MS_MAX}")
     if config.coordination.container_check_ms < HEARTBEAT_MS:
         check_ms = config.coordination.container_check_ms
         raise ConfigError(f"{where}: coordination.container_check_ms is {check_ms}: write {HEARTBEAT_MS} or more")
@@ -256,7 +256,7 @@ def _check_numbers(config: NodeConfig, where: str) -> None:
         raise ConfigError(f"{where}: coordination.connections_per_address_max is below 0: write 0 for no limit of its own")
 
 
-def refuse_public(config: NodeConfig, where: str) -> None:
+def check_not_public(config: NodeConfig, where: str) -> None:
     """Safe by default: there is no TLS yet, so only loopback, unless told otherwise."""
     hosts = [config.host, *(address[0] for address in config.peer_addresses().values())]
     for host in hosts:
@@ -278,7 +278,7 @@ def _check_host(config: NodeConfig, where: str) -> None:
 def may_be_reached(host: str, at: str) -> bool:
     """Is a node that listens on `host` to be reached at `at`? Only what is sure counts against it: what a name stands for, and
     which addresses are translated on the way, is not known here."""
-    listens, reached = ip_of(host), ip_of(at)
+    listens, reached = parse_ip(host), parse_ip(at)
     if listens is not None and listens.is_unspecified:
         return reached is None or reached.version == listens.version
     if listens is not None and reached is not None:
@@ -288,11 +288,11 @@ def may_be_reached(host: str, at: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    address = ip_of(host)
+    address = parse_ip(host)
     return host == "localhost" if address is None else address.is_loopback
 
 
-def _refuse_unknown(data: dict[str, Any], known: Sequence[str], where: str, prefix: str) -> None:
+def _check_known_keys(data: dict[str, Any], known: Sequence[str], where: str, prefix: str) -> None:
     for key in data:
         if key not in known:
             near = difflib.get_close_matches(key, known, 1)

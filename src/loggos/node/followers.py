@@ -10,22 +10,22 @@ from typing import Any
 
 from loggos.base.errors import InternalError
 from loggos.base.ids import Index, NodeId
-from loggos.base.ports import Follower
+from loggos.base.ports import LogListener
 
 
-class Listening:
+class BaseLogListener:
     """A follower that waits for no replies, and is told of every command. Override what it is to hear."""
 
-    def wants(self, command: bytes) -> bool:
+    def wants_reply(self, command: bytes) -> bool:
         return False
 
-    def is_attended(self) -> bool:
+    def has_waiters(self) -> bool:
         return False
 
-    def needs_all(self) -> bool:
+    def needs_every_command(self) -> bool:
         return True
 
-    def applied_plainly(self, index: Index, plain: Any) -> None:
+    def applied_fast(self, index: Index, result: Any) -> None:
         raise InternalError("a follower that needs to be told all was not")
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None: ...
@@ -38,65 +38,65 @@ class Listening:
 
     def restored(self) -> None: ...
 
-    def peer_note(self, sender: NodeId, note: bytes) -> None: ...
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None: ...
 
 
-class Several:
+class CompositeListener:
     """Implements Follower."""
 
-    def __init__(self, followers: tuple[Follower, ...]) -> None:
-        self.followers = followers
+    def __init__(self, listeners: tuple[LogListener, ...]) -> None:
+        self.listeners = listeners
 
-    def wants(self, command: bytes) -> bool:
-        return True in [follower.wants(command) for follower in self.followers]  # each is asked
+    def wants_reply(self, command: bytes) -> bool:
+        return True in [listener.wants_reply(command) for listener in self.listeners]  # each is asked
 
-    def is_attended(self) -> bool:
-        return any(follower.is_attended() for follower in self.followers)
+    def has_waiters(self) -> bool:
+        return any(listener.has_waiters() for listener in self.listeners)
 
-    def needs_all(self) -> bool:
-        for follower in self.followers:  # noqa: SIM110 (asked for every write, so it spares a generator)
-            if follower.needs_all():
+    def needs_every_command(self) -> bool:
+        for listener in self.listeners:  # noqa: SIM110 (asked for every write, so it spares a generator)
+            if listener.needs_every_command():
                 return True
         return False
 
-    def applied_plainly(self, index: Index, plain: Any) -> None:
-        for follower in self.followers:
-            follower.applied_plainly(index, plain)
+    def applied_fast(self, index: Index, result: Any) -> None:
+        for listener in self.listeners:
+            listener.applied_fast(index, result)
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
-        for follower in self.followers:
-            follower.applied(index, command, outcome)
+        for listener in self.listeners:
+            listener.applied(index, command, outcome)
 
     def batch_done(self, index: Index) -> None:
-        for follower in self.followers:
-            follower.batch_done(index)
+        for listener in self.listeners:
+            listener.batch_done(index)
 
     def interrupted(self) -> None:
-        for follower in self.followers:
-            follower.interrupted()
+        for listener in self.listeners:
+            listener.interrupted()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        for follower in self.followers:
-            follower.leader_changed(leader, is_self)
+        for listener in self.listeners:
+            listener.leader_changed(leader, is_self)
 
     def restored(self) -> None:
-        for follower in self.followers:
-            follower.restored()
+        for listener in self.listeners:
+            listener.restored()
 
-    def peer_note(self, sender: NodeId, note: bytes) -> None:
-        for follower in self.followers:
-            follower.peer_note(sender, note)
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        for listener in self.listeners:
+            listener.on_peer_message(sender, message)
 
 
-def joined(present: Follower | None, follower: Follower) -> Follower:
+def combine_listeners(present: LogListener | None, listener: LogListener) -> LogListener:
     """Both, in this order."""
     if present is None:
-        return follower
-    return Several((*each_of(present), follower))
+        return listener
+    return CompositeListener((*flatten_listeners(present), listener))
 
 
-def each_of(follower: Follower | None) -> tuple[Follower, ...]:
+def flatten_listeners(listener: LogListener | None) -> tuple[LogListener, ...]:
     """Those that are told as this one."""
-    if isinstance(follower, Several):
-        return follower.followers
-    return () if follower is None else (follower,)
+    if isinstance(listener, CompositeListener):
+        return listener.listeners
+    return () if listener is None else (listener,)

@@ -11,14 +11,14 @@ from typing import Any
 from crc32c import crc32c
 
 from loggos.base.errors import PeerError
-from loggos.base.limits import PEER_FRAME_BYTES_MAX, REPLICA_LANDING_BYTES
+from loggos.base.limits import PEER_FRAME_BYTES_MAX, REPLICA_READ_BUFFER_BYTES
 from loggos.node.wire import HEAD
 
 _LENGTH_BYTES = 4
 _CHECKED_AT = 8
 
 
-class Frames:
+class BulkFrameReader:
     """Fill `place()`, then tell `filled`: whole frames go to `sink(kind, body)`. PeerError: these are none."""
 
     def __init__(
@@ -29,40 +29,40 @@ class Frames:
     ) -> None:
         self._sink, self._types, self._allocate = sink, types, allocate
         self.size_max = PEER_FRAME_BYTES_MAX  # checked before a frame's memory is allocated
-        self._landing = memoryview(bytearray(REPLICA_LANDING_BYTES))
-        self._begun: memoryview | None = None  # a frame that has not come whole, or the head of one
+        self._read_buffer = memoryview(bytearray(REPLICA_READ_BUFFER_BYTES))
+        self._partial: memoryview | None = None  # a frame that has not come whole, or the head of one
         self._end = 0  # of what came of it
 
-    def place(self) -> memoryview:
-        return self._landing if self._begun is None else self._begun[self._end :]
+    def get_buffer(self) -> memoryview:
+        return self._read_buffer if self._partial is None else self._partial[self._end :]
 
-    def filled(self, size: int) -> None:
-        if self._begun is None:
-            self._take(self._landing[:size])
+    def buffer_updated(self, size: int) -> None:
+        if self._partial is None:
+            self._split_frames(self._read_buffer[:size])
             return
         self._end += size
-        if self._end < len(self._begun):
+        if self._end < len(self._partial):
             return
-        begun, self._begun = self._begun, None
-        if self._size_of(begun) > len(begun):
-            self._begin(begun)
+        partial, self._partial = self._partial, None
+        if self._size_of(partial) > len(partial):
+            self._keep_partial(partial)
         else:
-            self._whole(begun)
+            self._deliver(partial)
 
-    def _take(self, data: memoryview) -> None:
+    def _split_frames(self, data: memoryview) -> None:
         while len(data) >= HEAD.size and (size := self._size_of(data)) <= len(data):
-            self._whole(memoryview(bytes(data[:size])))
+            self._deliver(memoryview(bytes(data[:size])))
             data = data[size:]
         if data:
-            self._begin(data)
+            self._keep_partial(data)
 
-    def _begin(self, data: memoryview) -> None:
+    def _keep_partial(self, data: memoryview) -> None:
         """Keep it, with place for the rest of its frame, or of the frame's head."""
-        begun = self._allocate(self._size_of(data) if len(data) >= HEAD.size else HEAD.size)
-        begun[: len(data)] = data
-        self._begun, self._end = memoryview(begun), len(data)
+        partial = self._allocate(self._size_of(data) if len(data) >= HEAD.size else HEAD.size)
+        partial[: len(data)] = data
+        self._partial, self._end = memoryview(partial), len(data)
 
-    def _whole(self, data: memoryview) -> None:
+    def _deliver(self, data: memoryview) -> None:
         _, crc, kind = HEAD.unpack_from(data)
         if crc32c(data[_CHECKED_AT:]) != crc:
             raise PeerError(f"a data process's frame of {len(data)} bytes fails its checksum")

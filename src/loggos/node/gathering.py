@@ -13,15 +13,15 @@ from typing import Protocol
 from loggos.base.limits import (
     EARLY_SLOT_BYTES,
     EARLY_SLOT_MS,
-    GATHER_MS,
-    GATHER_SHARE,
-    GATHERS_LEFT_OUT_MAX,
+    GROUP_COMMIT_WAIT_MS,
+    GROUP_COMMIT_WAIT_SHARE,
+    GROUP_COMMIT_SKIPS_MAX,
 )
 from loggos.base.ports import Clock
 from loggos.node.outbox import Outbox
 
 
-class Slots(Protocol):
+class Proposer(Protocol):
     """What is asked of the engine."""
 
     def can_propose(self) -> bool: ...
@@ -29,72 +29,72 @@ class Slots(Protocol):
     def in_flight(self) -> int: ...
 
 
-class Gathering:
+class GroupCommit:
     """One per replica. `wake`: called when it may be time, though nothing else has happened."""
 
     def __init__(
-        self, slots: Slots, outbox: Outbox, clock: Clock, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]
+        self, engine: Proposer, outbox: Outbox, clock: Clock, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]
     ) -> None:
-        self._slots, self._outbox, self._clock, self._loop, self._wake = slots, outbox, clock, loop, wake
+        self._engine, self._outbox, self._clock, self._loop, self._wake = engine, outbox, clock, loop, wake
         self._proposed_s = 0.0  # when the last slot was proposed
         self._proposed_runs = 0  # how many runs it took; 0 once it is chosen
         self._awaited_runs = 0  # how many the next one waits for
         self._awaited_until_s = 0.0
         self._has_waited = False  # for writers of the last slot
-        self._left_out = 0  # so many slots wait for nobody
-        self._in_vain = 0  # how many were left out after the last wait, which was in vain
-        self._wakes = False
+        self._skips_left = 0  # so many slots wait for nobody
+        self._skip_backoff = 0  # how many were left out after the last wait, which was in vain
+        self._is_timer_set = False
 
-    def proposes(self) -> None:
+    def record_proposal(self) -> None:
         """All that waits, or as much as a slot takes, is about to be proposed."""
         self._proposed_s, self._proposed_runs = self._clock.monotonic(), self._outbox.queue_runs
 
-    def look(self) -> None:
+    def check_chosen(self) -> None:
         """Was the last slot chosen since? Whoever wrote in it, or waits behind it, is awaited from now on."""
-        if not self._proposed_runs or self._slots.in_flight():
+        if not self._proposed_runs or self._engine.in_flight():
             return
-        if self._left_out:
-            self._left_out -= 1
+        if self._skips_left:
+            self._skips_left -= 1
             self._awaited_runs = 0
         else:
-            self._awaited_runs = int(GATHER_SHARE * (self._proposed_runs + self._outbox.queue_runs))
-        self._awaited_until_s = self._clock.monotonic() + GATHER_MS / 1000
+            self._awaited_runs = int(GROUP_COMMIT_WAIT_SHARE * (self._proposed_runs + self._outbox.queue_runs))
+        self._awaited_until_s = self._clock.monotonic() + GROUP_COMMIT_WAIT_MS / 1000
         self._proposed_runs = 0
         self._has_waited = False
 
-    def is_time(self) -> bool:
+    def should_propose(self) -> bool:
         """Shall what waits be proposed now?"""
-        if not self._slots.can_propose():
+        if not self._engine.can_propose():
             return False
         if self._outbox.queue_bytes >= EARLY_SLOT_BYTES:
             return True
         now = self._clock.monotonic()
-        if self._slots.in_flight():
+        if self._engine.in_flight():
             is_late = (now - self._proposed_s) * 1000 >= EARLY_SLOT_MS
             if not is_late:
-                self._wake_in_time(EARLY_SLOT_MS)
+                self._set_timer(EARLY_SLOT_MS)
             return is_late
         if self._outbox.queue_runs < self._awaited_runs and now < self._awaited_until_s:
             self._has_waited = True
-            self._wake_in_time(GATHER_MS)
+            self._set_timer(GROUP_COMMIT_WAIT_MS)
             return False
         if self._has_waited:
-            self._learn_from_wait()
+            self._adjust_backoff()
         return True
 
-    def _learn_from_wait(self) -> None:
+    def _adjust_backoff(self) -> None:
         """If not half of the awaited came, they are further away than GATHER_MS, or have gone: they are awaited less often."""
         self._has_waited = False
         if 2 * self._outbox.queue_runs >= self._awaited_runs:
-            self._in_vain = 0
+            self._skip_backoff = 0
         else:
-            self._left_out = self._in_vain = min(2 * self._in_vain + 1, GATHERS_LEFT_OUT_MAX)
+            self._skips_left = self._skip_backoff = min(2 * self._skip_backoff + 1, GROUP_COMMIT_SKIPS_MAX)
 
-    def _wake_in_time(self, ms: int) -> None:
-        if not self._wakes:
-            self._wakes = True
-            self._loop.call_later(ms / 1000, self._woken)
+    def _set_timer(self, ms: int) -> None:
+        if not self._is_timer_set:
+            self._is_timer_set = True
+            self._loop.call_later(ms / 1000, self._on_timer)
 
-    def _woken(self) -> None:
-        self._wakes = False
+    def _on_timer(self) -> None:
+        self._is_timer_set = False
         self._wake()

@@ -24,52 +24,52 @@ KNOWN_LEVELS: Final = range(OLDEST_LEVEL, NEWEST_LEVEL + 1)
 NO_LEVELS: Final = range(0)
 
 
-def shown(levels: range) -> str:
+def format_levels(levels: range) -> str:
     return f"{levels[0]} to {levels[-1]}" if len(levels) > 1 else f"{levels[0]}"
 
 
-def refuse_unknown_level(level: int, known: range, what: str) -> None:
+def check_level_known(level: int, known: range, what: str) -> None:
     """ConfigError if this release does not know the rules that `what` was made under."""
     if level in known:
         return
     if level > known[-1]:
-        mend = "run the newer release that made it"
+        hint = "run the newer release that made it"
     else:
-        mend = "run the release that made it, and come to this one by those in between"
-    raise ConfigError(f"{what} is of feature level {level}, this release knows {shown(known)}: {mend}")
+        hint = "run the release that made it, and come to this one by those in between"
+    raise ConfigError(f"{what} is of feature level {level}, this release knows {format_levels(known)}: {hint}")
 
 
-def not_open(what: str, needed: int, in_force: int) -> NotReadyError:
+def level_not_active_error(what: str, needed: int, in_force: int) -> NotReadyError:
     """Why something may not be proposed yet."""
-    why = f"feature level {needed}, and level {in_force} is in force"
-    return NotReadyError(f"{what} came with {why}: it can be used once all nodes run this release")
+    reason = f"feature level {needed}, and level {in_force} is in force"
+    return NotReadyError(f"{what} came with {reason}: it can be used once all nodes run this release")
 
 
-class CellLevels:
+class ClusterLevels:
     """What the nodes of a cell know, by the word of those that run now."""
 
     def __init__(self, known: range, others: Iterable[NodeId]) -> None:
         self._known = known
         self._others = dict.fromkeys(others, NO_LEVELS)  # who is not there knows none
-        self._find(NO_LEVEL)
+        self._recompute(NO_LEVEL)
 
-    def heard(self, node: NodeId, known: range) -> None:
+    def update(self, node: NodeId, known: range) -> None:
         self._others[node] = known
-        self._find(self._asked)
+        self._recompute(self._cached_for)
 
     def lost(self, node: NodeId) -> None:
         """It may come back as another release."""
-        self.heard(node, NO_LEVELS)
+        self.update(node, NO_LEVELS)
 
     def next(self, in_force: int) -> int:
         """The level to stamp next: the newest that all know; the one in force while any node is away, or does not know that one
         and so may have to go back to the release that does."""
-        if in_force != self._asked:
-            self._find(in_force)
-        return self._answer
+        if in_force != self._cached_for:
+            self._recompute(in_force)
+        return self._cached_level
 
-    def _find(self, in_force: int) -> None:
+    def _recompute(self, in_force: int) -> None:
         oldest = in_force or self._known[0]
-        everybody = (self._known, *self._others.values())
-        self._asked = in_force
-        self._answer = min(known[-1] for known in everybody) if all(oldest in known for known in everybody) else oldest
+        all_ranges = (self._known, *self._others.values())
+        self._cached_for = in_force
+        self._cached_level = min(known[-1] for known in all_ranges) if all(oldest in known for known in all_ranges) else oldest

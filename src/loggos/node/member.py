@@ -31,30 +31,30 @@ import msgspec
 
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import NO_NODE, Ballot, Incarnation, NodeId, Slot
-from loggos.base.limits import FIRST_START_LOG_MS, NO_LEADER_LOG_MS, PEER_NEWCOMERS_MAX
-from loggos.base.ports import Disk, World
+from loggos.base.limits import FIRST_START_LOG_MS, NO_LEADER_LOG_MS, PEER_HANDSHAKES_MAX
+from loggos.base.ports import Disk, Environment
 from loggos.consensus.engine import Paxos
-from loggos.consensus.types import HardState, Membership, Restored, Voter
+from loggos.consensus.types import HardState, Membership, RestoredState, Voter
 from loggos.node import restart
 from loggos.node.config import NodeConfig
 from loggos.node.metrics import Metrics
-from loggos.node.peers import Mesh
-from loggos.node.refounding import REFOUNDED
-from loggos.node.registry import Machine, Registry
+from loggos.node.peers import PeerMesh
+from loggos.node.refounding import RECOVERED_INCARNATION
+from loggos.node.registry import StateMachine, StateMachineRegistry
 from loggos.node.replica import Engine, Logger, Replica
-from loggos.node.sizes import Sizes, fitting, refuse_full
+from loggos.node.sizes import StorageSizes, fit_to_volume, check_free_space
 from loggos.node.snapshots.meta import decode_meta
-from loggos.node.wire import HAVE_IDENTITIES, PROTOCOL, Hello, Standing, Type
+from loggos.node.wire import HAVE_IDENTITIES, PROTOCOL, Hello, BootstrapState, FrameType
 from loggos.storage import identity as identities
-from loggos.storage.identity import FIRST_FOUNDING, FOUNDING_BITS, NO_FOUNDING, Identity
-from loggos.storage.journal import Journal, Recovered, open_journal
+from loggos.storage.identity import FIRST_CLUSTER_ID, CLUSTER_ID_BITS, NO_CLUSTER_ID, Identity
+from loggos.storage.journal import Journal, RecoveredJournal, open_journal
 from loggos.storage.records import entries_bytes
-from loggos.storage.recovery import Recovery
+from loggos.storage.recovery import JournalRecovery
 from loggos.storage.snapshots import SnapshotReader, SnapshotStore
 
-FOUNDING = Incarnation(1)
+INITIAL_INCARNATION = Incarnation(1)
 INCARNATION_BITS = 48
-LOST_MEND = "if a majority has lost its data for good: loggos recover, on a node that still has some"
+DATA_LOSS_HINT = "if a majority has lost its data for good: loggos recover, on a node that still has some"
 NOTHING_TO_REJOIN = (
     "this node was prepared with `loggos recover --rejoin`, but no voter has a recovered state, and an empty cluster would "
     "destroy its blocks and partitions. Stop all nodes. On the node with the latest data, move journal/, snapshots/ and "
@@ -63,172 +63,172 @@ NOTHING_TO_REJOIN = (
 
 
 @dataclass(frozen=True, slots=True)
-class MemberParts:
+class MemberComponents:
     """What a member is made of. Tests hand over subclasses that break one rule each. `replaying`: an engine that at a start only
     delivers what lies in the journal."""
 
     engine: Callable[..., Engine] = Paxos
     replaying: Callable[..., Engine] = Paxos
     journal: type[Journal] = Journal
-    recovery: type[Recovery] = Recovery
+    recovery: type[JournalRecovery] = JournalRecovery
     snapshots: type[SnapshotStore] = SnapshotStore
-    registry: type[Registry] = Registry
+    registry: type[StateMachineRegistry] = StateMachineRegistry
     replica: type[Replica] = Replica
-    sizes: Sizes = field(default_factory=Sizes)
+    sizes: StorageSizes = field(default_factory=StorageSizes)
 
 
 @dataclass(slots=True)
-class _Found:
+class _DataDirectory:
     """What the data directory holds."""
 
     identity: Identity
-    recovered: Recovered
+    recovered: RecoveredJournal
     snapshots: SnapshotStore
     reader: SnapshotReader | None
 
 
 async def _load_identity(config: NodeConfig, disk: Disk) -> Identity | None:
     voters = [int(node) for node in config.voter_ids]
-    return await identities.load(disk, cell=config.cell, node=config.node, voters=voters)
+    return await identities.load(disk, cluster=config.cell, node=config.node, voters=voters)
 
 
-async def refuse_strange(config: NodeConfig, disk: Disk) -> None:
+async def check_data_directory(config: NodeConfig, disk: Disk) -> None:
     """ConfigError if the data directory is another's by its identity, or that is of a newer format. Nothing is written. A damaged
     one passes: what to do about it is the member's to know."""
     with suppress(DamageError):
         await _load_identity(config, disk)
 
 
-class CellMember:
+class ClusterMember:
     """`start` returns when the replica runs; it may still wait for its peers. `attach(replica)` gives services their place before
     anything is applied."""
 
     def __init__(
         self,
         config: NodeConfig,
-        world: World,
-        make_machines: Callable[[], Iterable[Machine]],
+        env: Environment,
+        make_machines: Callable[[], Iterable[StateMachine]],
         log: Logger,
         fatal: Callable[[BaseException], None],
-        parts: MemberParts | None = None,
-        newcomers_max: int = PEER_NEWCOMERS_MAX,
+        components: MemberComponents | None = None,
+        handshakes_max: int = PEER_HANDSHAKES_MAX,
     ) -> None:
-        self.config, self.world, self.log = config, world, log
+        self.config, self.env, self.log = config, env, log
         self.metrics = Metrics()
         self.replica: Replica | None = None
         self.may_start_empty = True  # False: the directory holds replicas that only a recovered state accounts for
-        self._parts = parts or MemberParts()
-        self._sizes = self._parts.sizes
+        self._components = components or MemberComponents()
+        self._sizes = self._components.sizes
         self._make_machines = make_machines
         self._fatal = fatal
         self._voters = config.voter_ids
         self._hellos: dict[NodeId, Hello] = {}
         self._foreign: set[NodeId] = set()  # peers' places taken by nodes of another cell
-        self._heard = asyncio.Event()
+        self._hello_received = asyncio.Event()
         self._answering: dict[NodeId, None] | None = None  # peers heard since nobody leads; None: somebody does
-        hello, addresses = self._hello(Standing.EMPTY, 0, NO_FOUNDING), config.peer_addresses()
-        self.mesh = Mesh(world, self, hello, addresses, log, self.metrics.count, newcomers_max)
+        hello, addresses = self._hello(BootstrapState.EMPTY, 0, NO_CLUSTER_ID), config.peer_addresses()
+        self.mesh = PeerMesh(env, self, hello, addresses, log, self.metrics.count, handshakes_max)
 
     # --- start ---------------------------------------------------------------------------------------------------------------
 
     async def start(self, attach: Callable[[Replica], None]) -> None:
         """ConfigError: the directory or the addresses cannot be used. DamageError: the only voter of its cell is damaged."""
-        self._sizes = fitting(self._sizes, await self.world.disk.volume_bytes(), self.config.data)
+        self._sizes = fit_to_volume(self._sizes, await self.env.disk.volume_bytes(), self.config.data)
         identity = await self._load()
         if identity is None:
-            refuse_full(await self.world.disk.free_bytes(), self.config.data)
-        found = None if identity is None else await self._open_or_set_aside(identity)
+            check_free_space(await self.env.disk.free_bytes(), self.config.data)
+        found = None if identity is None else await self._open_or_quarantine(identity)
         if found is not None:
             self.mesh.hello = self._hello_of(found)
         await self.mesh.start(self.config.host, self._peer_port())
         if found is None:
             found = await self._open_new(await self._first_identity())
-            self.mesh.become(self._hello_of(found))
+            self.mesh.update_hello(self._hello_of(found))
             self._hellos = {node: hello for node, hello in self._hellos.items() if not self.mesh.is_foreign(hello)}
         await self._run(found, attach)
 
     async def _load(self) -> Identity | None:
         """The identity; None: there is none, or it is lost, and the other voters must say which cell this is."""
         try:
-            identity = await _load_identity(self.config, self.world.disk)
+            identity = await _load_identity(self.config, self.env.disk)
         except DamageError as damage:
             if len(self._voters) == 1:
                 raise
-            await self._set_aside(self._identity(self._fresh_incarnation(), NO_FOUNDING), damage)
-            self._lose()
+            await self._quarantine(self._identity(self._fresh_incarnation(), NO_CLUSTER_ID), damage)
+            self._mark_lost()
             return None
-        if identity is not None and identity.founding == NO_FOUNDING:
-            if await identities.has_data(self.world.disk):
-                await self._set_aside(identity, DamageError(identities.PATH, 0, "to set its data aside was not finished"))
-            self._lose()
+        if identity is not None and identity.founding == NO_CLUSTER_ID:
+            if await identities.has_data(self.env.disk):
+                await self._quarantine(identity, DamageError(identities.PATH, 0, "to set its data aside was not finished"))
+            self._mark_lost()
             return None
-        if identity is not None and await identities.mend(self.world.disk, identity):
+        if identity is not None and await identities.repair(self.env.disk, identity):
             self.metrics.count("identities_mended")
             self.log("identity mended", why=f"{identities.PATH} was missing or damaged: the journal has a copy")
         return identity
 
-    def _lose(self) -> None:
+    def _mark_lost(self) -> None:
         """Whatever this directory's earlier lives promised, nobody knows any more."""
-        self.mesh.hello = msgspec.structs.replace(self.mesh.hello, standing=Standing.LOST)
+        self.mesh.hello = msgspec.structs.replace(self.mesh.hello, standing=BootstrapState.LOST)
 
     def _peer_port(self) -> int:
         return self.config.peer_addresses()[self.config.node][1]
 
-    def _hello(self, standing: Standing, incarnation: int, founding: int) -> Hello:
-        cell, voters = self.config.cell, [int(n) for n in self._voters]
-        return Hello(PROTOCOL, cell, self.config.id, incarnation, standing, voters, founding, self.config.client_address)
+    def _hello(self, standing: BootstrapState, incarnation: int, cluster_id: int) -> Hello:
+        cluster, voters = self.config.cell, [int(n) for n in self._voters]
+        return Hello(PROTOCOL, cluster, self.config.id, incarnation, standing, voters, cluster_id, self.config.client_address)
 
-    def _hello_of(self, found: _Found) -> Hello:
-        standing = Standing.ESTABLISHED
-        if self._is_virgin(found):
-            standing = Standing.VIRGIN if found.reader is None else Standing.RECOVERED
+    def _hello_of(self, found: _DataDirectory) -> Hello:
+        standing = BootstrapState.ESTABLISHED
+        if self._is_fresh(found):
+            standing = BootstrapState.FRESH if found.reader is None else BootstrapState.RECOVERED
         return self._hello(standing, found.identity.incarnation, found.identity.founding)
 
-    def _is_virgin(self, found: _Found) -> bool:
+    def _is_fresh(self, found: _DataDirectory) -> bool:
         """A founding voter that has promised and accepted nothing."""
         recovered, incarnation = found.recovered, found.identity.incarnation
         is_empty = not recovered.hard_state.promised and not recovered.entries
-        return is_empty and (incarnation == REFOUNDED or (incarnation == FOUNDING and found.reader is None))
+        return is_empty and (incarnation == RECOVERED_INCARNATION or (incarnation == INITIAL_INCARNATION and found.reader is None))
 
-    async def _open(self, identity: Identity) -> _Found:
-        snapshots = await self._parts.snapshots.open(self.world.disk)
+    async def _open(self, identity: Identity) -> _DataDirectory:
+        snapshots = await self._components.snapshots.open(self.env.disk)
         reader = await snapshots.latest()
         recovered = await open_journal(
-            self.world.disk,
-            clock=self.world.clock.monotonic,
+            self.env.disk,
+            clock=self.env.clock.monotonic,
             observe_sync=self.metrics.fdatasync.observe,
-            journal_type=self._parts.journal,
-            recovery_type=self._parts.recovery,
+            journal_type=self._components.journal,
+            recovery_type=self._components.recovery,
             segment_bytes=self._sizes.segment_bytes,
-            owner=identities.owner_of(identity),
+            owner=identities.encode_owner(identity),
             covered=reader.slot if reader is not None else Slot(0),
-            kept_bytes_max=self._parts.sizes.log_tail_bytes,
+            kept_bytes_max=self._components.sizes.log_tail_bytes,
         )
         if recovered.cut_bytes:
             self.metrics.count("torn_tails_cut")
             self.log("torn tail cut", bytes=recovered.cut_bytes)
-        found = _Found(identity, recovered, snapshots, reader)
-        self._refuse_gap(found)
+        found = _DataDirectory(identity, recovered, snapshots, reader)
+        self._check_no_gap(found)
         return found
 
-    def _refuse_gap(self, found: _Found) -> None:
+    def _check_no_gap(self, found: _DataDirectory) -> None:
         """What was chosen here must be whole from the snapshot on, or this directory has lost something."""
         held = found.recovered.entries
-        for slot in range(found.recovered.shelved + 1, found.recovered.hard_state.chosen + 1):
+        for slot in range(found.recovered.deferred_upto + 1, found.recovered.hard_state.chosen + 1):
             if Slot(slot) not in held:
                 raise DamageError("journal", 0, f"slot {slot} was chosen here and is neither in the journal nor in a snapshot")
 
-    async def _open_new(self, identity: Identity) -> _Found:
+    async def _open_new(self, identity: Identity) -> _DataDirectory:
         """Make an empty journal, and only then say that this identity has begun: a begun identity without a journal
         has lost it."""
-        await identities.write(self.world.disk, identity)
+        await identities.write(self.env.disk, identity)
         found = await self._open(identity)
         found.identity = msgspec.structs.replace(identity, has_journal=True)
-        await identities.write(self.world.disk, found.identity)
+        await identities.write(self.env.disk, found.identity)
         self.log("identity taken", incarnation=identity.incarnation)
         return found
 
-    async def _open_or_set_aside(self, identity: Identity) -> _Found:
+    async def _open_or_quarantine(self, identity: Identity) -> _DataDirectory:
         if not identity.has_journal and not identity.is_lost:
             return await self._open_new(identity)
         try:
@@ -240,66 +240,66 @@ class CellMember:
             error = damage
         if len(self._voters) == 1:
             raise error
-        await self._set_aside(identity, error)
+        await self._quarantine(identity, error)
         return await self._open_new(self._identity(self._fresh_incarnation(), identity.founding))
 
-    def _has_lost_journal(self, found: _Found) -> bool:
+    def _has_lost_journal(self, found: _DataDirectory) -> bool:
         return found.recovered.is_fresh or found.identity.is_lost
 
-    async def _set_aside(self, identity: Identity, error: DamageError) -> None:
-        """`set_aside_damaged` marks the identity as lost first, so no crash in between can pass for a sound voter."""
+    async def _quarantine(self, identity: Identity, error: DamageError) -> None:
+        """`quarantine_damaged` marks the identity as lost first, so no crash in between can pass for a sound voter."""
         self.metrics.count("directories_set_aside")
-        place = await identities.set_aside_damaged(self.world.disk, identity)
-        self.log("damaged data set aside", why=str(error), to=place)
+        directory = await identities.quarantine_damaged(self.env.disk, identity)
+        self.log("damaged data set aside", why=str(error), to=directory)
 
     def _fresh_incarnation(self) -> Incarnation:
-        return Incarnation(REFOUNDED + 1 + self.world.entropy.below(1 << INCARNATION_BITS))
+        return Incarnation(RECOVERED_INCARNATION + 1 + self.env.entropy.below(1 << INCARNATION_BITS))
 
-    def _identity(self, incarnation: Incarnation, founding: int) -> Identity:
+    def _identity(self, incarnation: Incarnation, cluster_id: int) -> Identity:
         voters = [int(node) for node in self._voters]
-        return Identity(cell=self.config.cell, node=self.config.node, incarnation=incarnation, voters=voters, founding=founding)
+        return Identity(cell=self.config.cell, node=self.config.node, incarnation=incarnation, voters=voters, founding=cluster_id)
 
     # --- first start ---------------------------------------------------------------------------------------------------------
 
     async def _first_identity(self) -> Identity:
         """An empty directory: wait until the other voters say what this node is to be."""
-        while (identity := self._identity_among_others()) is None:
-            self._heard.clear()
+        while (identity := self._identity_from_peers()) is None:
+            self._hello_received.clear()
             try:
-                await asyncio.wait_for(self._heard.wait(), FIRST_START_LOG_MS / 1000)
+                await asyncio.wait_for(self._hello_received.wait(), FIRST_START_LOG_MS / 1000)
             except TimeoutError:
-                self.log("first start waits for voters", **self._what_is_awaited())
+                self.log("first start waits for voters", **self._bootstrap_status())
         return identity
 
-    def _what_is_awaited(self) -> dict[str, Any]:
+    def _bootstrap_status(self) -> dict[str, Any]:
         """For people: whom this node waits for, and if all are here, what they do not agree on."""
         missing = [int(n) for n in self._voters if n != self.config.node and n not in self._hellos]
-        lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.standing == Standing.LOST]
+        lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.standing == BootstrapState.LOST]
         awaited: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
         if not missing and not lost:
             named = ", ".join(f"{n} names {hello.founding:x}" for n, hello in sorted(self._hellos.items()) if hello.founding)
             awaited["why"] = f"no majority of the {len(self._voters)} voters names one cell: {named or 'none does'}"
         if not missing:
-            awaited["mend"] = LOST_MEND
+            awaited["mend"] = DATA_LOSS_HINT
         return awaited
 
-    def _identity_among_others(self) -> Identity | None:
+    def _identity_from_peers(self) -> Identity | None:
         """Rule 6: a founding voter only if all initial voters are here and none has begun; None: not known yet."""
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
-        met = [hello for hello in others if hello is not None]
-        named = Counter([hello.founding for hello in met if hello.founding])
-        is_lost = self.mesh.hello.standing == Standing.LOST
-        if is_lost or self.config.node not in self._voters or any(hello.standing == Standing.ESTABLISHED for hello in met):
-            majority = [founding for founding, voters in named.items() if 2 * voters > len(self._voters)]
+        connected = [hello for hello in others if hello is not None]
+        named = Counter([hello.founding for hello in connected if hello.founding])
+        is_lost = self.mesh.hello.standing == BootstrapState.LOST
+        if is_lost or self.config.node not in self._voters or any(hello.standing == BootstrapState.ESTABLISHED for hello in connected):
+            majority = [cluster_id for cluster_id, voters in named.items() if 2 * voters > len(self._voters)]
             return self._identity(self._fresh_incarnation(), majority[0]) if majority else None
-        if len(met) < len(others) or len(named) > 1 or any(hello.standing == Standing.LOST for hello in met):
+        if len(connected) < len(others) or len(named) > 1 or any(hello.standing == BootstrapState.LOST for hello in connected):
             return None
-        begins_with_state = any(hello.standing == Standing.RECOVERED for hello in met)
+        begins_with_state = any(hello.standing == BootstrapState.RECOVERED for hello in connected)
         if not begins_with_state and not self.may_start_empty:
             raise ConfigError(NOTHING_TO_REJOIN)
         if not named and self.config.node == self._voters[0]:
-            named[FIRST_FOUNDING + self.world.entropy.below(1 << FOUNDING_BITS)] = 1
-        return self._identity(REFOUNDED if begins_with_state else FOUNDING, next(iter(named))) if named else None
+            named[FIRST_CLUSTER_ID + self.env.entropy.below(1 << CLUSTER_ID_BITS)] = 1
+        return self._identity(RECOVERED_INCARNATION if begins_with_state else INITIAL_INCARNATION, next(iter(named))) if named else None
 
     def _all_have_identities(self) -> bool:
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
@@ -307,21 +307,21 @@ class CellMember:
 
     # --- running -------------------------------------------------------------------------------------------------------------
 
-    async def _run(self, found: _Found, attach: Callable[[Replica], None]) -> None:
-        registry = self._parts.registry(list(self._make_machines()), lambda origin, epoch: False)
+    async def _run(self, found: _DataDirectory, attach: Callable[[Replica], None]) -> None:
+        registry = self._components.registry(list(self._make_machines()), lambda origin, epoch: False)
         if found.reader is not None:
             await restart.restore(registry, found.reader)
-        replaying = partial(self._engine, self._parts.replaying)
+        replaying = partial(self._engine, self._components.replaying)
         restored = await restart.replay(registry, self._restored(found), found.recovered, replaying)
 
-        def with_outbox(is_mine: Callable[[NodeId, int], bool]) -> Registry:
+        def with_outbox(is_mine: Callable[[NodeId, int], bool]) -> StateMachineRegistry:
             registry.is_mine = is_mine
             return registry
 
-        replica = self._parts.replica(
-            self.world,
+        replica = self._components.replica(
+            self.env,
             self.config.node,
-            self._engine(self._parts.engine, restored),
+            self._engine(self._components.engine, restored),
             found.recovered.journal,
             found.snapshots,
             self.mesh,
@@ -329,64 +329,64 @@ class CellMember:
             self.metrics,
             self.log,
             self._fatal,
-            self._begun,
-            self._recovered,
+            self._on_established,
+            self._on_recovered,
             self._sizes,
         )
         snapshot_bytes = found.reader.size_bytes if found.reader is not None else 0
-        replica.keeper.maker.go_on(found.recovered.shelved_bytes + entries_bytes(restored.entries), snapshot_bytes)
+        replica.snapshots.creator.resume(found.recovered.deferred_bytes + entries_bytes(restored.entries), snapshot_bytes)
         attach(replica)
         self.replica = replica
-        self.world.spawner.spawn(found.recovered.journal.keep_prepared(), "prepare-segments")
-        self.world.spawner.spawn(self._say_why_nobody_leads(replica), "no-leader")
-        replica.start(campaign=not self._is_virgin(found) or self._all_have_identities())
+        self.env.spawner.spawn(found.recovered.journal.keep_prepared(), "prepare-segments")
+        self.env.spawner.spawn(self._log_missing_leader(replica), "no-leader")
+        replica.start(campaign=not self._is_fresh(found) or self._all_have_identities())
         for node in sorted(self._hellos):
             replica.peer_hello(node, self._hellos[node])
 
-    async def _say_why_nobody_leads(self, replica: Replica) -> None:
+    async def _log_missing_leader(self, replica: Replica) -> None:
         """For people: once it lasts, and again when the reason is another."""
-        told: dict[str, Any] | None = None
+        logged: dict[str, Any] | None = None
         while True:
             await asyncio.sleep(NO_LEADER_LOG_MS / 1000)
             answering, self._answering = self._answering, {} if replica.status.leader == NO_NODE else None
             if self._answering is None:
-                told = None
-            elif answering is not None and (why := self._why_nobody_leads(replica, answering)) != told:
-                told = why
-                self.log("no leader", **why)
+                logged = None
+            elif answering is not None and (reason := self._no_leader_fields(replica, answering)) != logged:
+                logged = reason
+                self.log("no leader", **reason)
 
-    def _why_nobody_leads(self, replica: Replica, answering: dict[NodeId, None]) -> dict[str, Any]:
+    def _no_leader_fields(self, replica: Replica, answering: dict[NodeId, None]) -> dict[str, Any]:
         """Which voters are missing, which are connected and say nothing, and which have lost their data and wait to be taken
         back. One that has lost its own knows nobody else's life, and is told nothing."""
         voters, mine = replica.engine.membership.voters, self.config.node
-        lives = {node: hello.incarnation for node, hello in self._hellos.items() if self.mesh.is_up(node)}
-        missing = [int(node) for node in voters if node != mine and node not in lives]
+        incarnations = {node: hello.incarnation for node, hello in self._hellos.items() if self.mesh.is_up(node)}
+        missing = [int(node) for node in voters if node != mine and node not in incarnations]
         if mine in voters and self.mesh.hello.incarnation != voters[mine].incarnation:
-            return {"missing": missing, "lost": [int(mine)], "mend": LOST_MEND}
-        hanging = [int(node) for node in voters if node in lives and node not in answering]
-        lost = [int(node) for node, voter in voters.items() if lives.get(node, voter.incarnation) != voter.incarnation]
+            return {"missing": missing, "lost": [int(mine)], "mend": DATA_LOSS_HINT}
+        hanging = [int(node) for node in voters if node in incarnations and node not in answering]
+        lost = [int(node) for node, voter in voters.items() if incarnations.get(node, voter.incarnation) != voter.incarnation]
         found: dict[str, Any] = {"missing": missing, **({"hanging": hanging} if hanging else {})}
         if lost:
-            return {**found, "lost": lost, "mend": LOST_MEND}
+            return {**found, "lost": lost, "mend": DATA_LOSS_HINT}
         return found if missing or hanging else {"why": "all voters are here, and have not agreed yet: are their disks slow?"}
 
-    def _begun(self) -> None:
+    def _on_established(self) -> None:
         """Time passes for the engine: from now on this node may promise, so an empty peer must not take it for a virgin."""
-        self.mesh.become(msgspec.structs.replace(self.mesh.hello, standing=Standing.ESTABLISHED))
+        self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, standing=BootstrapState.ESTABLISHED))
 
-    def _recovered(self) -> None:
+    def _on_recovered(self) -> None:
         """All that was chosen here before is applied: from now on the others may count on what this release knows (rule 15)."""
-        levels = self._parts.registry.levels
-        self.mesh.become(msgspec.structs.replace(self.mesh.hello, levels=(levels[0], levels[-1])))
+        levels = self._components.registry.levels
+        self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, levels=(levels[0], levels[-1])))
 
-    def _engine(self, kind: Callable[..., Engine], restored: Restored) -> Engine:
-        now_ms = int(self.world.clock.monotonic() * 1000)
-        return kind(self.config.node, restored, now_ms=now_ms, random=self.world.entropy.below)
+    def _engine(self, kind: Callable[..., Engine], restored: RestoredState) -> Engine:
+        now_ms = int(self.env.clock.monotonic() * 1000)
+        return kind(self.config.node, restored, now_ms=now_ms, random=self.env.entropy.below)
 
-    def _restored(self, found: _Found) -> Restored:
+    def _restored(self, found: _DataDirectory) -> RestoredState:
         """What the engine begins with, once the snapshot is there."""
         membership = Membership(
-            voters={node: Voter(FOUNDING, Slot(1)) for node in self._voters},
+            voters={node: Voter(INITIAL_INCARNATION, Slot(1)) for node in self._voters},
             learners={NodeId(int(name)): Incarnation(0) for name in sorted(self.config.learners, key=int)},
         )
         slot, origin = Slot(0), Ballot(0)
@@ -398,7 +398,7 @@ class CellMember:
         entries = tuple(entry for _, entry in sorted(found.recovered.entries.items()))
         promised, chosen = max(hard_state.promised, accepted), Slot(max(hard_state.chosen, slot))
         incarnation = Incarnation(found.identity.incarnation)
-        return Restored(HardState(promised, chosen), slot, membership, entries, incarnation, origin)
+        return RestoredState(HardState(promised, chosen), slot, membership, entries, incarnation, origin)
 
     def stop(self) -> None:
         if self.replica is not None:
@@ -411,7 +411,7 @@ class CellMember:
         heard[self.config.node] = self.config.client_address
         return {node: heard.get(node, "") for node in self.config.peer_addresses()}
 
-    def away(self) -> list[int]:
+    def disconnected_peers(self) -> list[int]:
         """The nodes that this one has no connection with."""
         return [int(node) for node in self.config.peer_addresses() if node != self.config.node and not self.mesh.is_up(node)]
 
@@ -420,7 +420,7 @@ class CellMember:
     def peer_hello(self, node: NodeId, hello: Hello) -> None:
         self._hellos[node] = hello
         self._foreign.discard(node)
-        self._heard.set()
+        self._hello_received.set()
         if self.replica is not None:
             if self._all_have_identities():
                 self.replica.allow_campaign()
@@ -437,7 +437,7 @@ class CellMember:
                 )
             )
 
-    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: Type, body: bytes) -> None:
+    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
         if self._answering is not None:
             self._answering[node] = None
         if self.replica is not None:

@@ -47,7 +47,7 @@ class Histogram:
         return 0.0
 
 
-class Figure(msgspec.Struct, frozen=True, array_like=True):
+class Metric(msgspec.Struct, frozen=True, array_like=True):
     """One figure as it was read. `values`: by the label's value, if it has a label. `counts`: of a histogram, by bucket."""
 
     kind: str  # counter, gauge or histogram
@@ -58,7 +58,7 @@ class Figure(msgspec.Struct, frozen=True, array_like=True):
     counts: tuple[int, ...] = ()
 
 
-class Figures:
+class MetricSet:
     """Figures of one service, to be read when somebody asks. Their names begin with `loggos_` and `prefix`."""
 
     def __init__(self, prefix: str = "") -> None:
@@ -87,25 +87,25 @@ class Figures:
         """It has its whole name."""
         self._histograms.append(read)
 
-    def read(self) -> Iterator[Figure]:
+    def read(self) -> Iterator[Metric]:
         """All of them, now."""
         prefix = self._prefix
         for histogram in [read() for read in self._histograms]:
-            yield Figure("histogram", histogram.name, histogram.help, {"": histogram.total}, counts=tuple(histogram.counts))
+            yield Metric("histogram", histogram.name, histogram.help, {"": histogram.total}, counts=tuple(histogram.counts))
         for name in sorted(self.counters):
-            yield Figure("counter", prefix + name, name.replace("_", " "), {"": self.counters[name]})
+            yield Metric("counter", prefix + name, name.replace("_", " "), {"": self.counters[name]})
         for name in sorted(self._counters):
             help_text, read = self._counters[name]
-            yield Figure("counter", prefix + name, help_text, {"": read()})
+            yield Metric("counter", prefix + name, help_text, {"": read()})
         for name in sorted(self._counters_by):
             label, help_text, read_all = self._counters_by[name]
-            yield Figure("counter", prefix + name, help_text, dict(read_all()), label)
+            yield Metric("counter", prefix + name, help_text, dict(read_all()), label)
         for name in sorted(self._gauges):
             help_text, read = self._gauges[name]
-            yield Figure("gauge", prefix + name, help_text, {"": read()})
+            yield Metric("gauge", prefix + name, help_text, {"": read()})
 
 
-class Metrics(Figures):
+class Metrics(MetricSet):
     """All figures of one node. `further`: what its other processes have said."""
 
     def __init__(self) -> None:
@@ -114,12 +114,12 @@ class Metrics(Figures):
         self.fdatasync = Histogram("loggos_fdatasync_seconds", "One journal batch: write and fdatasync")
         self.histogram(lambda: self.loop_turn)
         self.histogram(lambda: self.fdatasync)
-        self.further: Callable[[], Iterable[Figure]] = tuple
+        self.child_metrics: Callable[[], Iterable[Metric]] = tuple
 
     def collect(self) -> Iterator[Any]:
         """Metric families, as prometheus_client's registries want them of a collector."""
         yield from map(_family, self.read())
-        yield from map(_family, self.further())
+        yield from map(_family, self.child_metrics())
 
     def render(self, *others: Any, as_text: bool = False) -> bytes:
         """The OpenMetrics text exposition, or Prometheus' older one, with what other collectors have to say."""
@@ -133,18 +133,18 @@ class Metrics(Figures):
         return text
 
 
-def _family(figure: Figure) -> Any:
+def _family(metric: Metric) -> Any:
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 
-    if figure.kind == "histogram":
+    if metric.kind == "histogram":
         seen, buckets = 0, []
-        for bucket, count in enumerate(figure.counts):
+        for bucket, count in enumerate(metric.counts):
             seen += count
             bound = "+Inf" if bucket == BUCKETS - 1 else repr((1 << bucket) / 1e6)
             buckets.append((bound, float(seen)))
-        return HistogramMetricFamily(figure.name, figure.help, buckets=buckets, sum_value=figure.values[""])
-    kind = GaugeMetricFamily if figure.kind == "gauge" else CounterMetricFamily
-    family = kind(figure.name, figure.help, labels=[figure.label] if figure.label else [])
-    for value, read in figure.values.items():
-        family.add_metric([value] if figure.label else [], read)
+        return HistogramMetricFamily(metric.name, metric.help, buckets=buckets, sum_value=metric.values[""])
+    kind = GaugeMetricFamily if metric.kind == "gauge" else CounterMetricFamily
+    family = kind(metric.name, metric.help, labels=[metric.label] if metric.label else [])
+    for value, read in metric.values.items():
+        family.add_metric([value] if metric.label else [], read)
     return family

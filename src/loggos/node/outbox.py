@@ -15,11 +15,11 @@ from collections.abc import Callable
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NodeId
 from loggos.base.limits import PROPOSALS_BYTES_MAX
-from loggos.base.ports import Urgency
-from loggos.node.batch import EPOCHS, LAPSING, RUN_HEADER, encode_lapsing, encode_run
+from loggos.base.ports import Priority
+from loggos.node.batch import EPOCHS, EXPIRING, RUN_HEADER, encode_expiring, encode_run
 
-Own = tuple[int, object]  # size, proposer
-_MEMBERS, _OFFSETS = Urgency.MEMBERS, Urgency.OFFSETS  # compared for every write, and an enum's members are slow to look up
+OwnRun = tuple[int, object]  # size, proposer
+_MEMBERS, _OFFSETS = Priority.MEMBERS, Priority.OFFSETS  # compared for every write, and an enum's members are slow to look up
 
 
 class Outbox:
@@ -31,11 +31,11 @@ class Outbox:
         self.queue: list[bytes] = []  # encoded runs, the most urgent first; on a leader, forwarded blobs of runs too
         self.queue_bytes = 0
         self.queue_runs = 0
-        self._owners: list[Own | None] = []  # of what is in the queue; None: others' runs
-        self._urgent = self._patient = 0  # so many at the front and at the end of the queue are of MEMBERS and OFFSETS
-        self._sent_own: deque[Own] = deque()  # own runs that are out
+        self._owners: list[OwnRun | None] = []  # of what is in the queue; None: others' runs
+        self._high_priority = self._low_priority = 0  # so many at the front and at the end of the queue are of MEMBERS and OFFSETS
+        self._sent_own: deque[OwnRun] = deque()  # own runs that are out
         self._own_bytes = 0
-        self._wait_for_room: list[tuple[int, Callable[[], None]]] = []  # below how many own bytes, and whom to tell
+        self._writable_waiters: list[tuple[int, Callable[[], None]]] = []  # below how many own bytes, and whom to tell
         self.proposer: object = None  # of the run that `is_mine` last found; None: who proposed it did not say
         self.limit(bytes_max)
 
@@ -49,16 +49,16 @@ class Outbox:
         machine: int,
         command: bytes,
         proposer: object = None,
-        urgency: Urgency = Urgency.METADATA,
+        priority: Priority = Priority.METADATA,
         until_ms: int = 0,
     ) -> None:
         """Queue an own command. OverloadedError: nothing was taken."""
         if until_ms:
-            machine, command = LAPSING, encode_lapsing(machine, until_ms, command)
+            machine, command = EXPIRING, encode_expiring(machine, until_ms, command)
         size = len(command) + RUN_HEADER.size
-        if self._own_bytes + size > self._bounds[urgency] and self._own_bytes:
+        if self._own_bytes + size > self._bounds[priority] and self._own_bytes:
             raise OverloadedError(f"{self._own_bytes} bytes of node {self._node} wait for the log: wait for outcomes first")
-        self._insert(encode_run(machine, self._node, self.epoch, command), (size, proposer), urgency)
+        self._insert(encode_run(machine, self._node, self.epoch, command), (size, proposer), priority)
         self.queue_runs += 1
         self._own_bytes += size
 
@@ -66,48 +66,48 @@ class Outbox:
         """Queue `count` runs of another node (leader only). False: the queue is full, nothing was taken."""
         if self.queue_bytes + len(runs) > 4 * self._bytes_max:
             return False
-        self._insert(runs, None, Urgency.METADATA)
+        self._insert(runs, None, Priority.METADATA)
         self.queue_runs += count
         return True
 
-    def _insert(self, runs: bytes, owner: Own | None, urgency: Urgency) -> None:
+    def _insert(self, runs: bytes, owner: OwnRun | None, priority: Priority) -> None:
         at = len(self.queue)
-        if urgency is _MEMBERS:
-            at = self._urgent
-            self._urgent += 1
-        elif urgency is _OFFSETS:
-            self._patient += 1
+        if priority is _MEMBERS:
+            at = self._high_priority
+            self._high_priority += 1
+        elif priority is _OFFSETS:
+            self._low_priority += 1
         else:
-            at -= self._patient
+            at -= self._low_priority
         self.queue.insert(at, runs)
         self._owners.insert(at, owner)
         self.queue_bytes += len(runs)
 
-    def when_room(self, then: Callable[[], None], urgency: Urgency = Urgency.METADATA) -> None:
+    def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
         """Half of what it takes must be free again: who waits shall not be refused after the first command."""
-        self._wait_for_room.append((self._bounds[urgency] // 2, then))
+        self._writable_waiters.append((self._bounds[priority] // 2, callback))
 
     @property
     def has_waiters(self) -> bool:
-        """Whether any caller of `when_room` is still waiting."""
-        return bool(self._wait_for_room)
+        """Whether any caller of `when_writable` is still waiting."""
+        return bool(self._writable_waiters)
 
-    def tell_room(self) -> None:
+    def notify_writable(self) -> None:
         """Call those that waited and may go on. To be called now and then, outside of `apply`."""
-        if self._wait_for_room:
-            waiting, self._wait_for_room = self._wait_for_room, []
-            for bound, then in waiting:
+        if self._writable_waiters:
+            waiting, self._writable_waiters = self._writable_waiters, []
+            for bound, callback in waiting:
                 if self._own_bytes <= bound:
-                    then()
+                    callback()
                 else:
-                    self._wait_for_room.append((bound, then))
+                    self._writable_waiters.append((bound, callback))
 
     def take(self, bytes_max: int) -> list[bytes]:
         """Runs from the front of the queue, at least one, up to `bytes_max` bytes; what is taken counts as sent."""
         if self.queue_bytes <= bytes_max:
             taken, owners = self.queue, self._owners
             self.queue, self._owners, self.queue_bytes, self.queue_runs = [], [], 0, 0
-            self._urgent = self._patient = 0
+            self._high_priority = self._low_priority = 0
         else:
             size, count = len(self.queue[0]), 1
             while count < len(self.queue) and size + len(self.queue[count]) <= bytes_max:
@@ -117,7 +117,7 @@ class Outbox:
             owners, self._owners = self._owners[:count], self._owners[count:]
             self.queue_bytes -= size
             self.queue_runs = len(self.queue)  # at the least
-            self._urgent, self._patient = max(0, self._urgent - count), min(self._patient, len(self.queue))
+            self._high_priority, self._low_priority = max(0, self._high_priority - count), min(self._low_priority, len(self.queue))
         self._sent_own.extend([owner for owner in owners if owner is not None])
         return taken
 
@@ -145,7 +145,7 @@ class Outbox:
             return False
         self.epoch = (self.epoch + 1) % EPOCHS
         self.queue, self._owners, self.queue_bytes, self.queue_runs = [], [], 0, 0
-        self._urgent = self._patient = self._own_bytes = 0
+        self._high_priority = self._low_priority = self._own_bytes = 0
         self._sent_own.clear()
         return True
 

@@ -22,11 +22,11 @@ import msgspec
 from loggos.base.errors import PeerError
 from loggos.base.ids import NO_NODE, Incarnation, NodeId
 from loggos.base.limits import (
-    PEER_ASK_MS,
+    PEER_HELLO_RETRY_MS,
     PEER_DIAL_MS,
     PEER_HELLO_BYTES_MAX,
     PEER_HELLO_DEADLINE_MS,
-    PEER_NEWCOMERS_MAX,
+    PEER_HANDSHAKES_MAX,
     PEER_QUEUE_BYTES_MAX,
     PEER_RECONNECT_MS,
     PEER_REFUSAL_LOG_MS,
@@ -34,9 +34,9 @@ from loggos.base.limits import (
     PEER_SUSPECT_MS,
     SNAPSHOT_TRANSFER_STALL_MS,
 )
-from loggos.base.ports import Buffer, Server, World
-from loggos.node.levels import shown
-from loggos.node.wire import PROTOCOL, FrameReader, Hello, Standing, Type, decode_hello, encode_hello, frame
+from loggos.base.ports import Buffer, Server, Environment
+from loggos.node.levels import format_levels
+from loggos.node.wire import PROTOCOL, FrameReader, Hello, BootstrapState, FrameType, decode_hello, encode_hello, frame
 
 
 class MeshOwner(Protocol):
@@ -44,7 +44,7 @@ class MeshOwner(Protocol):
 
     def peer_hello(self, node: NodeId, hello: Hello) -> None: ...
 
-    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: Type, body: bytes) -> None: ...
+    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None: ...
 
     def peer_lost(self, node: NodeId) -> None: ...
 
@@ -56,13 +56,13 @@ class MeshOwner(Protocol):
 class _Outbound(asyncio.Protocol):
     """Our dialled connection to one peer: we write; the peer writes nothing."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: PeerLink) -> None:
         self._link = link
         self._reader = FrameReader(self._unexpected)
         self.writable = asyncio.Event()
         self.writable.set()
 
-    def _unexpected(self, kind: Type, body: bytes) -> None:
+    def _unexpected(self, kind: FrameType, body: bytes) -> None:
         raise PeerError(f"peer {self._link.node} answered on a one-way connection")
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -79,10 +79,10 @@ class _Outbound(asyncio.Protocol):
         self.writable.set()
 
 
-class Link:
+class PeerLink:
     """The way to one peer."""
 
-    def __init__(self, mesh: Mesh, node: NodeId, address: tuple[str, int]) -> None:
+    def __init__(self, mesh: PeerMesh, node: NodeId, address: tuple[str, int]) -> None:
         self._mesh = mesh
         self.node = node
         self.address = address
@@ -92,17 +92,17 @@ class Link:
         self._opened_s = 0.0
         self._attempt: asyncio.Timeout | None = None  # to connect, under way
         self._attempted_s = 0.0  # when it began
-        self._is_heard = False  # the peer reached us meanwhile
+        self._peer_dialled_in = False  # the peer reached us meanwhile
         self.knows_peer = False  # its hello has come since it last counted as lost
         self.is_refused = False  # at the last attempt its machine answered, and nobody listened there
         self.dropped = 0
         self.closed_event = asyncio.Event()
 
-    def takes(self) -> bool:
+    def is_writable(self) -> bool:
         return self.transport is not None and self.transport.get_write_buffer_size() <= PEER_QUEUE_BYTES_MAX
 
     def post(self, buffers: list[Buffer]) -> None:
-        if self.takes():
+        if self.is_writable():
             self._outgoing.extend(buffers)
         else:
             self.dropped += 1
@@ -129,29 +129,29 @@ class Link:
         self.transport, self._protocol = transport, protocol
         self._outgoing = []
         self.is_refused = False
-        self._opened_s = self._mesh.world.clock.monotonic()
-        self.say_hello()
+        self._opened_s = self._mesh.env.clock.monotonic()
+        self.send_hello()
 
-    def say_hello(self) -> None:
+    def send_hello(self) -> None:
         """And ask for the peer's, if that is not known."""
         if self.transport is not None:
             hello = self._mesh.hello if self.knows_peer else msgspec.structs.replace(self._mesh.hello, asks=True)
-            self.post(frame(Type.HELLO, encode_hello(hello)))
+            self.post(frame(FrameType.HELLO, encode_hello(hello)))
             self.flush()
 
     def redial(self) -> bool:
         """Give up the connection and dial anew, unless it is young; the peer counts as lost at once. True: it was done."""
         transport, protocol = self.transport, self._protocol
-        if transport is None or protocol is None or self._mesh.closing or not self.is_suspect():
+        if transport is None or protocol is None or self._mesh.closing or not self.may_be_stale():
             return False
         self.closed(protocol)
         protocol.writable.set()
         transport.abort()
         return True
 
-    def is_suspect(self) -> bool:
+    def may_be_stale(self) -> bool:
         """Not a young connection: two ends that dial anew because of each other come to rest."""
-        return (self._mesh.world.clock.monotonic() - self._opened_s) * 1000 >= PEER_SUSPECT_MS
+        return (self._mesh.env.clock.monotonic() - self._opened_s) * 1000 >= PEER_SUSPECT_MS
 
     def closed(self, protocol: _Outbound) -> None:
         if self._protocol is protocol:
@@ -163,30 +163,30 @@ class Link:
     async def keep_dialling(self) -> None:
         while not self._mesh.closing:
             self.closed_event.clear()
-            self._is_heard = False
+            self._peer_dialled_in = False
             if await self._dial():
-                self._is_heard = False
+                self._peer_dialled_in = False
                 await self._until_closed()
-            if not self._is_heard:
+            if not self._peer_dialled_in:
                 await asyncio.sleep(PEER_RECONNECT_MS / 1000)
 
     async def _until_closed(self) -> None:
         """While the connection stands, and ask for the peer's hello for as long as it is not known."""
         while not self.closed_event.is_set():
             try:
-                await asyncio.wait_for(self.closed_event.wait(), PEER_ASK_MS / 1000)
+                await asyncio.wait_for(self.closed_event.wait(), PEER_HELLO_RETRY_MS / 1000)
             except TimeoutError:
                 if not self.knows_peer:
-                    self.say_hello()
+                    self.send_hello()
 
     async def _dial(self) -> bool:
         """True: the connection stands, and `closed_event` will say when it does no more."""
-        network, (host, port) = self._mesh.world.network, self.address
+        network, (host, port) = self._mesh.env.network, self.address
         try:
             for address in await network.resolve(host):
                 if await self._attempt_at(address, port):
                     return True
-                if self._is_heard:
+                if self._peer_dialled_in:
                     break
         except OSError:  # nobody knows the name now
             pass
@@ -194,10 +194,10 @@ class Link:
 
     async def _attempt_at(self, address: str, port: int) -> bool:
         protocol = _Outbound(self)
-        self._attempted_s = self._mesh.world.loop.time()
+        self._attempted_s = self._mesh.env.loop.time()
         try:
             async with asyncio.timeout(PEER_DIAL_MS / 1000) as self._attempt:
-                await self._mesh.world.network.connect(address, port, lambda: protocol)
+                await self._mesh.env.network.connect(address, port, lambda: protocol)
         except OSError as error:  # TimeoutError is one
             self.is_refused = isinstance(error, ConnectionRefusedError)
             self.closed(protocol)  # given up just when it was made: not every loop says then that it is lost
@@ -206,19 +206,19 @@ class Link:
             self._attempt = None
         return True
 
-    def heard(self) -> None:
+    def retry_dial_now(self) -> None:
         """The peer has reached us, so it can be reached: an attempt begun before gives way to a new one, unless it has hardly
         had the time to succeed."""
         attempt = self._attempt
         if self.transport is None and attempt is not None and not attempt.expired():
-            self._is_heard = True
-            attempt.reschedule(max(self._mesh.world.loop.time(), self._attempted_s + PEER_RECONNECT_MS / 1000))
+            self._peer_dialled_in = True
+            attempt.reschedule(max(self._mesh.env.loop.time(), self._attempted_s + PEER_RECONNECT_MS / 1000))
 
 
 class _Inbound(asyncio.Protocol):
     """A connection that a peer dialled: it writes, we read."""
 
-    def __init__(self, mesh: Mesh) -> None:
+    def __init__(self, mesh: PeerMesh) -> None:
         self._mesh = mesh
         self._reader = FrameReader(self._frame)
         self.hello: Hello | None = None
@@ -228,8 +228,8 @@ class _Inbound(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._deadline = self._mesh.world.loop.call_later(PEER_HELLO_DEADLINE_MS / 1000, self._mesh.give_up, self)
-        self._mesh.came(self)
+        self._deadline = self._mesh.env.loop.call_later(PEER_HELLO_DEADLINE_MS / 1000, self._mesh.abort_handshake, self)
+        self._mesh.add_inbound(self)
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -239,38 +239,38 @@ class _Inbound(asyncio.Protocol):
                 if self._early_bytes > PEER_HELLO_BYTES_MAX:
                     raise PeerError(f"no hello in the first {self._early_bytes} bytes")
         except PeerError as error:
-            self._mesh.note_bad_peer(self.hello, error)
+            self._mesh.log_rejected_peer(self.hello, error)
             self.abort()
 
-    def _frame(self, kind: Type, body: bytes) -> None:
-        if kind is Type.HELLO:
-            self._greet(decode_hello(body))
+    def _frame(self, kind: FrameType, body: bytes) -> None:
+        if kind is FrameType.HELLO:
+            self._on_hello(decode_hello(body))
         elif self.hello is None:
             raise PeerError("a connection that does not begin with a hello")
         elif self._transport is not None and not self._transport.is_closing():
             self._mesh.owner.peer_frame(NodeId(self.hello.node), Incarnation(self.hello.incarnation), kind, body)
 
-    def _greet(self, hello: Hello) -> None:
+    def _on_hello(self, hello: Hello) -> None:
         self._mesh.check_hello(hello)
         node = NodeId(hello.node)
         older = self._mesh.receiving.get(node)
         self.hello = hello
-        self._is_known()
+        self._end_handshake()
         self._mesh.receiving[node] = self
         link = self._mesh.links[node]
         link.knows_peer = True
         if older is not None and older is not self:
             older.abort()
             if not link.redial():
-                link.say_hello()  # young, and perhaps dead all the same: where nobody knows it any more, a reset comes back
+                link.send_hello()  # young, and perhaps dead all the same: where nobody knows it any more, a reset comes back
         elif hello.asks:
-            link.say_hello()
-        link.heard()
+            link.send_hello()
+        link.retry_dial_now()
         self._mesh.owner.peer_hello(node, hello)
 
-    def _is_known(self) -> None:
+    def _end_handshake(self) -> None:
         """No newcomer any more: it has said who it is, or it is gone."""
-        self._mesh.newcomers.pop(self, None)
+        self._mesh.handshakes.pop(self, None)
         if self._deadline is not None:
             self._deadline.cancel()
 
@@ -280,7 +280,7 @@ class _Inbound(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._mesh.inbound.pop(self, None)
-        self._is_known()
+        self._end_handshake()
         self._transport = None
         node = NodeId(self.hello.node) if self.hello is not None else NO_NODE
         if self._mesh.receiving.get(node) is self:
@@ -288,52 +288,52 @@ class _Inbound(asyncio.Protocol):
             link = self._mesh.links[node]
             if not link.redial():
                 self._mesh.lost(node)
-                link.say_hello()  # it may not have noticed
+                link.send_hello()  # it may not have noticed
 
 
-class Mesh:
+class PeerMesh:
     """All connections of one node to its peers. `count(name)`: of the metrics."""
 
     def __init__(
         self,
-        world: World,
+        env: Environment,
         owner: MeshOwner,
         hello: Hello,
         addresses: dict[NodeId, tuple[str, int]],
         log: Callable[..., Any],
         count: Callable[[str], None],
-        newcomers_max: int = PEER_NEWCOMERS_MAX,
+        handshakes_max: int = PEER_HANDSHAKES_MAX,
     ) -> None:
-        self.world, self.owner, self.hello, self._log, self._count = world, owner, hello, log, count
+        self.env, self.owner, self.hello, self._log, self._count = env, owner, hello, log, count
         self.closing = False
         self.inbound: dict[_Inbound, None] = {}
-        self.newcomers: dict[_Inbound, None] = {}  # those of them that have said no hello, the oldest first
-        self._newcomers_max = newcomers_max
+        self.handshakes: dict[_Inbound, None] = {}  # those of them that have said no hello, the oldest first
+        self._handshakes_max = handshakes_max
         self.receiving: dict[NodeId, _Inbound] = {}
-        self.links = {node: Link(self, node, address) for node, address in addresses.items() if node != hello.node}
+        self.links = {node: PeerLink(self, node, address) for node, address in addresses.items() if node != hello.node}
         self._server: Server | None = None
         self._posted: dict[NodeId, None] = {}
         self._quiet_until_s: dict[str, float] = {}  # by what was said of a peer that was refused
 
     async def start(self, host: str, port: int) -> None:
         """Listen and begin to dial. OSError: the port is taken."""
-        self._server = await self.world.network.listen(host, port, lambda: _Inbound(self))
+        self._server = await self.env.network.listen(host, port, lambda: _Inbound(self))
         for link in self.links.values():
-            self.world.spawner.spawn(link.keep_dialling(), f"dial-{link.node}")
+            self.env.spawner.spawn(link.keep_dialling(), f"dial-{link.node}")
 
-    def came(self, inbound: _Inbound) -> None:
+    def add_inbound(self, inbound: _Inbound) -> None:
         """Somebody has connected."""
-        self.inbound[inbound] = self.newcomers[inbound] = None
-        if len(self.newcomers) > self._newcomers_max:
-            self.give_up(next(iter(self.newcomers)))
+        self.inbound[inbound] = self.handshakes[inbound] = None
+        if len(self.handshakes) > self._handshakes_max:
+            self.abort_handshake(next(iter(self.handshakes)))
 
-    def give_up(self, inbound: _Inbound) -> None:
+    def abort_handshake(self, inbound: _Inbound) -> None:
         """A connection that has said no hello, in time or before others needed its place."""
-        self.newcomers.pop(inbound, None)
+        self.handshakes.pop(inbound, None)
         self._count("peer_connections_refused")
         inbound.abort()
 
-    def become(self, hello: Hello) -> None:
+    def update_hello(self, hello: Hello) -> None:
         """This node's identity has changed: tell everyone. Who was let in before this one knew its cell may be a stranger."""
         self.hello = hello
         for inbound in list(self.inbound):
@@ -341,7 +341,7 @@ class Mesh:
                 self.owner.peer_foreign(NodeId(inbound.hello.node))
                 inbound.abort()
         for link in self.links.values():
-            link.say_hello()
+            link.send_hello()
 
     def post(self, node: NodeId, buffers: list[Buffer]) -> None:
         link = self.links.get(node)
@@ -354,16 +354,16 @@ class Mesh:
             self.links[node].flush()
         self._posted.clear()
 
-    def takes(self, node: NodeId) -> bool:
+    def is_writable(self, node: NodeId) -> bool:
         """Would bytes posted to this peer now be sent rather than dropped?"""
         link = self.links.get(node)
-        return link is not None and link.takes()
+        return link is not None and link.is_writable()
 
     def is_up(self, node: NodeId) -> bool:
         """Both directions stand."""
         return node in self.receiving and self.links[node].transport is not None
 
-    def has_ended(self, node: NodeId) -> bool:
+    def is_process_down(self, node: NodeId) -> bool:
         """Is its machine there, and its process not?"""
         return node in self.links and self.links[node].is_refused
 
@@ -388,18 +388,18 @@ class Mesh:
             raise PeerError(f"node {hello.node} has voters {hello.voters}, this node {mine.voters}: configure all nodes alike")
         theirs, ours = hello.known_levels, mine.known_levels
         if theirs and ours and not range(max(theirs[0], ours[0]), min(theirs[-1], ours[-1]) + 1):
-            levels = f"the feature levels {shown(theirs)}, this node {shown(ours)}"
+            levels = f"the feature levels {format_levels(theirs)}, this node {format_levels(ours)}"
             raise PeerError(f"node {hello.node} knows {levels}: run releases that share one")
-        if hello.standing not in tuple(Standing):
+        if hello.standing not in tuple(BootstrapState):
             raise PeerError(f"node {hello.node} has unknown standing {hello.standing}")
 
-    def note_bad_peer(self, hello: Hello | None, error: PeerError) -> None:
+    def log_rejected_peer(self, hello: Hello | None, error: PeerError) -> None:
         """Said once in a while: whoever is refused dials again and again."""
-        why, now_s = str(error), self.world.clock.monotonic()
-        self._quiet_until_s = {said: until_s for said, until_s in self._quiet_until_s.items() if now_s < until_s}
-        if why not in self._quiet_until_s and len(self._quiet_until_s) < PEER_REFUSALS_KNOWN_MAX:
-            self._quiet_until_s[why] = now_s + PEER_REFUSAL_LOG_MS / 1000
-            self._log("peer refused", peer=hello.node if hello else 0, why=why)
+        reason, now_s = str(error), self.env.clock.monotonic()
+        self._quiet_until_s = {message: until_s for message, until_s in self._quiet_until_s.items() if now_s < until_s}
+        if reason not in self._quiet_until_s and len(self._quiet_until_s) < PEER_REFUSALS_KNOWN_MAX:
+            self._quiet_until_s[reason] = now_s + PEER_REFUSAL_LOG_MS / 1000
+            self._log("peer refused", peer=hello.node if hello else 0, why=reason)
 
     def lost(self, node: NodeId) -> None:
         self.links[node].knows_peer = False

@@ -24,7 +24,7 @@ from loggos.storage.journal import Journal
 ENTRY_OVERHEAD_BYTES = 200  # an entry's Python objects
 
 
-class Waiting(NamedTuple):
+class PendingReady(NamedTuple):
     """A Ready, as far as its durability is concerned."""
 
     number: int
@@ -42,13 +42,13 @@ class Waiting(NamedTuple):
 class PersisterOwner(Protocol):
     """Whom the persister tells."""
 
-    def ready_durable(self, ready: Waiting) -> None: ...
+    def ready_durable(self, ready: PendingReady) -> None: ...
 
     def durable_done(self) -> None: ...
 
     def disk_full(self, error: OutOfSpaceError) -> None: ...
 
-    def disk_pressed(self, on: bool) -> None: ...
+    def on_backpressure(self, on: bool) -> None: ...
 
     def fatal(self, error: BaseException) -> None: ...
 
@@ -67,38 +67,38 @@ class Persister:
     ) -> None:
         self._journal, self._owner, self._clock = journal, owner, clock
         self._batch_bytes_max, self._pending_bytes_max = batch_bytes_max, pending_bytes_max
-        self._pending: list[Waiting] = []
-        self._in_flight: list[Waiting] = []
+        self._pending: list[PendingReady] = []
+        self._in_flight: list[PendingReady] = []
         self.pending_bytes = 0  # in flight too
-        self.is_pressed = False
+        self.has_backpressure = False
         self._write: Awaitable[None] | None = None
         self._started = asyncio.Event()
         self._since = 0.0
         self.batches = 0
-        self._finds_no_room = False  # for the next segment of the journal
+        self._is_disk_full = False  # for the next segment of the journal
 
     def add(self, ready: Ready) -> None:
         entries = ready.entries
         size_bytes = sum([len(entry.payload) for entry in entries]) + ENTRY_OVERHEAD_BYTES * len(entries) if entries else 0
-        waiting = Waiting(ready.number, ready.hard_state, entries, ready.must_sync, ready.messages_after, size_bytes)
+        waiting = PendingReady(ready.number, ready.hard_state, entries, ready.must_sync, ready.messages_after, size_bytes)
         pending = self._pending
         if self._in_flight and pending and not waiting.writes and not pending[-1].writes and self._is_stuck():
             pending[-1] = waiting
             return
         pending.append(waiting)
         self.pending_bytes += size_bytes
-        if self.pending_bytes > self._pending_bytes_max and not self.is_pressed:
-            self.is_pressed = True
-            self._owner.disk_pressed(True)
+        if self.pending_bytes > self._pending_bytes_max and not self.has_backpressure:
+            self.has_backpressure = True
+            self._owner.on_backpressure(True)
 
     def _is_stuck(self) -> bool:
         """Is the batch in flight late? What waits behind it would be late news."""
-        return self.is_pressed or self.waits_for_space or self.busy_seconds() * 1000 > DISK_FULL_RETRY_MS
+        return self.has_backpressure or self.waits_for_space or self.busy_seconds() * 1000 > DISK_FULL_RETRY_MS
 
     @property
     def waits_for_space(self) -> bool:
         """Is the disk full, as far as the batch in flight knows?"""
-        return self._finds_no_room or self._journal.waits_for_room
+        return self._is_disk_full or self._journal.waits_for_space
 
     def busy_seconds(self) -> float:
         """How long the batch in flight has been with the disk; 0 if there is none."""
@@ -108,7 +108,7 @@ class Persister:
     def idle(self) -> bool:
         return not self._in_flight and not self._pending
 
-    def pump(self) -> bool:
+    def start_next_batch(self) -> bool:
         """Start the next batch at once, unless one is in flight. True: something had nothing to write, and is released; the owner
         is not told `durable_done` of it. StorageError: the journal has failed."""
         has_released = False
@@ -125,7 +125,7 @@ class Persister:
             self._started.set()
         return has_released
 
-    def _take(self) -> list[Waiting]:
+    def _take(self) -> list[PendingReady]:
         """From the front of what waits: a batch of bounded size, at least one Ready."""
         taken = self._pending
         size_bytes = 0
@@ -150,7 +150,7 @@ class Persister:
             readys, self._in_flight = self._in_flight, []
             self._release(readys)
             self._owner.durable_done()
-            if self.pump():
+            if self.start_next_batch():
                 self._owner.durable_done()
 
     async def _durable(self) -> None:
@@ -158,25 +158,25 @@ class Persister:
             assert self._write is not None
             try:
                 await self._write
-                self._finds_no_room = False
+                self._is_disk_full = False
                 return
             except OutOfSpaceError as error:
-                self._finds_no_room = True
+                self._is_disk_full = True
                 self._owner.disk_full(error)
                 await asyncio.sleep(DISK_FULL_RETRY_MS / 1000)
                 hard_state, entries, sync = merge(self._in_flight)
                 self._write = self._journal.persist(hard_state, entries, sync=sync)
 
-    def _release(self, readys: list[Waiting]) -> None:
+    def _release(self, readys: list[PendingReady]) -> None:
         for ready in readys:
             self.pending_bytes -= ready.size_bytes
             self._owner.ready_durable(ready)
-        if self.is_pressed and self.pending_bytes <= self._pending_bytes_max // 2:
-            self.is_pressed = False
-            self._owner.disk_pressed(False)
+        if self.has_backpressure and self.pending_bytes <= self._pending_bytes_max // 2:
+            self.has_backpressure = False
+            self._owner.on_backpressure(False)
 
 
-def merge(readys: list[Waiting]) -> tuple[HardState | None, list[Entry], bool]:
+def merge(readys: list[PendingReady]) -> tuple[HardState | None, list[Entry], bool]:
     """Several Readys as one journal batch: the newest hard state, all entries in order, synced if any needs it."""
     hard_state: HardState | None = None
     entries: list[Entry] = []

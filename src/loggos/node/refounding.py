@@ -20,20 +20,20 @@ from loggos.base.ids import NO_BALLOT, Ballot, Incarnation, Index, NodeId, Slot
 from loggos.base.limits import SEGMENT_BYTES
 from loggos.base.ports import Disk, Entropy
 from loggos.base.recovery_floor import RecoveryFloor
-from loggos.consensus.types import Entry, Kind, Membership, Voter
-from loggos.node.registry import Registry
+from loggos.consensus.types import Entry, EntryKind, Membership, Voter
+from loggos.node.registry import StateMachineRegistry
 from loggos.node.snapshots.meta import decode_meta, make_meta
 from loggos.storage import identity as identities
 from loggos.storage import journal, snapshots
-from loggos.storage.identity import FIRST_FOUNDING, FOUNDING_BITS, Identity
-from loggos.storage.recovery import Recovery
+from loggos.storage.identity import FIRST_CLUSTER_ID, CLUSTER_ID_BITS, Identity
+from loggos.storage.recovery import JournalRecovery
 from loggos.storage.snapshots import SnapshotStore
 
-REFOUNDED = Incarnation(2)  # of all its voters
+RECOVERED_INCARNATION = Incarnation(2)  # of all its voters
 BEFORE_RECOVERY = "before-recovery"  # the directories before-recovery-N hold the logs that were set aside
 
 
-async def read_state(disk: Disk, registry: Registry) -> list[DamageError]:
+async def read_state(disk: Disk, registry: StateMachineRegistry) -> list[DamageError]:
     """Bring an empty registry as far as the directory goes, and say what of it cannot be read. Changes nothing there."""
     damages: list[DamageError] = []
     origin = NO_BALLOT
@@ -46,38 +46,38 @@ async def read_state(disk: Disk, registry: Registry) -> list[DamageError]:
         damages += reader.skipped
         registry.restore([chunk async for chunk in reader.chunks()])
         origin = Ballot(decode_meta(reader.meta).origin_applied)
-    recovery = Recovery(disk, journal.DIRECTORY, SEGMENT_BYTES)
+    recovery = JournalRecovery(disk, journal.DIRECTORY, SEGMENT_BYTES)
     try:
         await recovery.scan()
     except DamageError as damage:
         damages.append(damage)  # what comes before it has been found
-    for payload in delivered(recovery.found.entries, registry.slot, origin):
+    for payload in accepted_payloads(recovery.found.entries, registry.slot, origin):
         registry.apply(Slot(registry.slot + 1), payload)
     return damages
 
 
-def delivered(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot) -> Iterator[bytes]:
+def accepted_payloads(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot) -> Iterator[bytes]:
     """What this node accepted after a slot, up to the first gap: each batch as the state machine is given it, a no-op as b"". Any
     of it may have been acknowledged. A batch counts only within an unbroken run of its leader's, as ever (rule 1)."""
     while (entry := entries.get(after := Slot(after + 1))) is not None:
-        if entry.kind is Kind.NOOP:
+        if entry.kind is EntryKind.NOOP:
             origin = entry.origin
         elif entry.origin != origin:
             origin = NO_BALLOT
-        yield entry.payload if entry.kind is Kind.DATA and entry.origin == origin else b""
+        yield entry.payload if entry.kind is EntryKind.DATA and entry.origin == origin else b""
 
 
 def new_identity(old: Identity, entropy: Entropy) -> Identity:
     """Of the same node, in the new cell."""
-    founding = FIRST_FOUNDING + entropy.below(1 << FOUNDING_BITS)
-    return msgspec.structs.replace(old, incarnation=REFOUNDED, founding=founding, has_journal=False, is_lost=False)
+    cluster_id = FIRST_CLUSTER_ID + entropy.below(1 << CLUSTER_ID_BITS)
+    return msgspec.structs.replace(old, incarnation=RECOVERED_INCARNATION, founding=cluster_id, has_journal=False, is_lost=False)
 
 
-async def found_anew(disk: Disk, registry: Registry, identity: Identity, floor: RecoveryFloor) -> None:
+async def write_recovered_state(disk: Disk, registry: StateMachineRegistry, identity: Identity, floor: RecoveryFloor) -> None:
     """Make an empty directory that of the node which brings this state into the new cell. Its identity is written last."""
     registry.index = Index(floor.next_id(registry.index))
     vouches_from = Slot(registry.slot + 1)
-    membership = Membership({NodeId(voter): Voter(REFOUNDED, vouches_from) for voter in identity.voters}, {})
+    membership = Membership({NodeId(voter): Voter(RECOVERED_INCARNATION, vouches_from) for voter in identity.voters}, {})
     writer = await (await SnapshotStore.open(disk)).begin(registry.slot)
     for chunk in registry.snapshot():
         await writer.add(chunk)
@@ -88,7 +88,7 @@ async def found_anew(disk: Disk, registry: Registry, identity: Identity, floor: 
 async def retire_log(disk: Disk) -> str:
     """Move the log and the identity to a new directory, and return its name. The node then joins like an empty one, but with its
     blocks and partitions. After a crash, run it again: the identity moves last."""
-    aside = await identities.free_name(disk, BEFORE_RECOVERY)
+    aside = await identities.unused_name(disk, BEFORE_RECOVERY)
     await disk.make_directory(aside)
     await disk.sync_dir("")
     for name in (journal.DIRECTORY, snapshots.DIRECTORY, identities.PATH):
@@ -104,10 +104,10 @@ async def has_retired_log(disk: Disk) -> bool:
     return any(name.startswith(f"{BEFORE_RECOVERY}-") for name in await disk.list(""))
 
 
-async def take_its_place(disk: Disk) -> str:
+async def install_recovered_state(disk: Disk) -> str:
     """What was made in `recovered/` becomes the data of this directory; what was here is kept, in the directory whose name this
     gives. After a crash in the middle do it again: until the identity moves, the last of all, no node starts here."""
-    aside = await identities.free_name(disk, BEFORE_RECOVERY)
+    aside = await identities.unused_name(disk, BEFORE_RECOVERY)
     await disk.make_directory(aside)
     await disk.sync_dir("")
     new = await disk.list(identities.RECOVERED)

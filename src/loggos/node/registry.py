@@ -22,17 +22,17 @@ from typing import Any, Final, Protocol, cast, runtime_checkable
 from crc32c import crc32c
 
 from loggos.base.errors import DamageError, InternalError
-from loggos.base.events import Event, Kind
+from loggos.base.events import Event, EventType
 from loggos.base.ids import Index, NodeId, Slot, Stamps
-from loggos.base.ports import Follower, HearsEvents, HearsLapses
-from loggos.base.steps import Digesting, Steps, all_steps
-from loggos.node.batch import HEADER, LAPSING, LAPSING_LEVEL, decode_lapsing, decode_stamps, runs_of
-from loggos.node.followers import each_of, joined
-from loggos.node.levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, not_open, refuse_unknown_level
+from loggos.base.ports import LogListener, EventListener, ExpiryListener
+from loggos.base.steps import DigestSteps, Steps, run_steps
+from loggos.node.batch import HEADER, EXPIRING, EXPIRING_LEVEL, decode_expiring, decode_stamps, parse_runs
+from loggos.node.followers import flatten_listeners, combine_listeners
+from loggos.node.levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, level_not_active_error, check_level_known
 
 SNAPSHOT_HEAD: Final = struct.Struct(">BqqqqI")  # level, slot, index, wall_ms, cell_ms, digest
 CHUNK_HEAD: Final = struct.Struct(">B")  # machine
-PLACE: Final = struct.Struct(">qqqqB")  # slot, index, wall_ms, cell_ms, level
+POSITION: Final = struct.Struct(">qqqqB")  # slot, index, wall_ms, cell_ms, level
 MACHINE_DIGEST: Final = struct.Struct(">BQ")  # machine
 NO_MACHINE: Final = -1
 
@@ -42,7 +42,7 @@ class AnyOutcome(Protocol):
     marks: list[int]  # what nodes compare of it: a number per operation, made of what it left
 
 
-class Machine(Protocol):
+class StateMachine(Protocol):
     """Deterministic state. No clock, no randomness, no I/O; bounded work per command. `LEVEL`, if it has one: the feature level
     that it came with."""
 
@@ -53,7 +53,7 @@ class Machine(Protocol):
 
     def snapshot(self) -> Iterator[bytes]: ...
 
-    def restoring(self, chunks: Iterable[bytes]) -> Steps:
+    def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
         """Make a snapshot's state beside the present one, step by step; what it gives at last puts it in its place. The chunks
         come as they are read: take one, and pause before the next. None at all: it held nothing."""
         ...
@@ -62,7 +62,7 @@ class Machine(Protocol):
         """64 bits over the whole state, now."""
         ...
 
-    def digesting(self) -> Digesting:
+    def digest_steps(self) -> DigestSteps:
         """The same of the state as it is at the first step, which does nothing else, in bounded steps between which batches may
         be applied. None instead of it: a snapshot is under way, or was begun meanwhile; that one is not disturbed."""
         ...
@@ -73,111 +73,111 @@ class Machine(Protocol):
 
 
 @runtime_checkable
-class Forgets(Protocol):
+class Discardable(Protocol):
     """A machine whose state is too large to be there twice."""
 
-    def forgetting(self) -> Iterator[None]:
+    def discard_steps(self) -> Iterator[None]:
         """Give the state up, and its memory, in bounded steps. What is left is as good as new."""
         ...
 
 
 @runtime_checkable
-class DoesWithout(Protocol):
+class DiscardListener(Protocol):
     """A follower that can do without its machine's state for a while."""
 
-    def forgotten(self) -> None:
+    def on_discarded(self) -> None:
         """From now on it is given up; `restored` is called when there is one again. Until then nothing is applied."""
         ...
 
 
 @runtime_checkable
-class AppliesPlainly(Protocol):
+class HasFastPath(Protocol):
     """A machine that knows a plainest kind of command, and a short way for it."""
 
-    def apply_plain(self, batch: bytes, at: int, end: int, index: Index, stamps: Any) -> tuple[Any, ...] | None:
+    def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Any) -> tuple[Any, ...] | None:
         """Apply the command batch[at:end] if it is one operation of the plainest kind that succeeds: it takes `index` and code 0,
         as `apply` would say, and makes no events for other machines. Gives first its mark, then what its follower is told with
         it; None, and has done nothing, where it is anything else."""
         ...
 
 
-PlainWay = Callable[[bytes, int, int, Index, Stamps], tuple[Any, ...] | None]
+FastPath = Callable[[bytes, int, int, Index, Stamps], tuple[Any, ...] | None]
 
 
-class Telling(Protocol):
+class EventSource(Protocol):
     """A machine of which others may hear."""
 
     @property
-    def MAKES(self) -> Collection[Kind]: ...
+    def MAKES(self) -> Collection[EventType]: ...
 
-    def events(self, outcome: Any, kinds: Collection[Kind]) -> Iterable[Event]:
+    def events(self, outcome: Any, kinds: Collection[EventType]) -> Iterable[Event]:
         """What a command that had this outcome makes of these kinds, in order. Asked only where somebody hears one of them."""
         ...
 
 
-class Hearing(Protocol):
+class EventConsumer(Protocol):
     """A machine that reacts to what happens in others, at the same index."""
 
     @property
-    def HEARS(self) -> Collection[Kind]: ...
+    def HEARS(self) -> Collection[EventType]: ...
 
-    def hear(self, index: Index, stamps: Any, event: Event) -> bool:
+    def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
         """Did it change anything? An event cannot be refused."""
         ...
 
 
-class Registry:
+class StateMachineRegistry:
     """Applies batches. `mine(origin, epoch)` says whether this node waits for a run's outcome. `levels`: those it knows."""
 
     levels = KNOWN_LEVELS
 
-    def __init__(self, machines: Iterable[Machine], mine: Callable[[NodeId, int], bool]) -> None:
-        self.machines: dict[int, Machine] = {machine.ID: machine for machine in sorted(machines, key=lambda machine: machine.ID)}
-        self.followers: dict[int, Follower] = {}
-        self._told_of_events: dict[int, list[HearsEvents]] = {}  # those of its followers that want to hear what a machine heard
-        self._plain_ways = {m.ID: m.apply_plain for m in self.machines.values() if isinstance(m, AppliesPlainly)}
+    def __init__(self, machines: Iterable[StateMachine], mine: Callable[[NodeId, int], bool]) -> None:
+        self.machines: dict[int, StateMachine] = {machine.ID: machine for machine in sorted(machines, key=lambda machine: machine.ID)}
+        self.listeners: dict[int, LogListener] = {}
+        self._event_listeners: dict[int, list[EventListener]] = {}  # those of its followers that want to hear what a machine heard
+        self._fast_paths = {m.ID: m.apply_fast for m in self.machines.values() if isinstance(m, HasFastPath)}
         self.is_mine = mine
         self.slot = Slot(0)
         self.index = Index(0)
         self.stamps = Stamps(0, 0, NO_LEVEL)
-        self.has_risen = False  # has a batch of an older level than the one in force been applied here, after the last restore?
+        self.level_has_risen = False  # has a batch of an older level than the one in force been applied here, after the last restore?
         self.rolling_digest = 0
-        self.is_whole = True  # False: a state was given up, and the next one is not there yet
+        self.has_state = True  # False: a state was given up, and the next one is not there yet
         self.restores = 0
         self.walks = dict.fromkeys(self.machines, 0)  # snapshots begun of each: beginning one ends the one before
-        self.open: frozenset[int] = frozenset()  # machines that may be proposed for
-        self.shut: dict[int, int] = {}  # the others, each with the feature level that it waits for
-        self._hearers: dict[Kind, list[Hearing]] = {}  # by the ids of the machines: the order is fixed
-        self._heard: dict[int, list[Kind]] = {}  # what others hear of a machine; of whom nobody hears anything, nothing
-        self._open_machines(NO_LEVEL)
+        self.active: frozenset[int] = frozenset()  # machines that may be proposed for
+        self.inactive: dict[int, int] = {}  # the others, each with the feature level that it waits for
+        self._consumers: dict[EventType, list[EventConsumer]] = {}  # by the ids of the machines: the order is fixed
+        self._consumed_types: dict[int, list[EventType]] = {}  # what others hear of a machine; of whom nobody hears anything, nothing
+        self._activate_machines(NO_LEVEL)
 
-    def follow(self, machine: int, follower: Follower) -> None:
+    def subscribe(self, machine: int, listener: LogListener) -> None:
         """Tell `follower` of this machine, after those that follow it already."""
         assert machine in self.machines, machine
-        if isinstance(follower, HearsEvents):
-            self._told_of_events.setdefault(machine, []).append(follower)
-        self.followers[machine] = joined(self.followers.get(machine), follower)
+        if isinstance(listener, EventListener):
+            self._event_listeners.setdefault(machine, []).append(listener)
+        self.listeners[machine] = combine_listeners(self.listeners.get(machine), listener)
 
-    def refuse_early(self, machine: int, until_ms: int = 0) -> None:
+    def check_active(self, machine: int, until_ms: int = 0) -> None:
         """NotReadyError: the feature level is not in force that brought the machine, or commands with an end."""
-        if machine in self.shut:
-            raise not_open(f"machine {machine}", self.shut[machine], self.stamps.level)
-        if until_ms and self.stamps.level < LAPSING_LEVEL:
-            raise not_open("a command with an end", LAPSING_LEVEL, self.stamps.level)
+        if machine in self.inactive:
+            raise level_not_active_error(f"machine {machine}", self.inactive[machine], self.stamps.level)
+        if until_ms and self.stamps.level < EXPIRING_LEVEL:
+            raise level_not_active_error("a command with an end", EXPIRING_LEVEL, self.stamps.level)
 
-    def _open_machines(self, level: int) -> None:
+    def _activate_machines(self, level: int) -> None:
         """This level is in force: who may be proposed for, and who hears what."""
         levels = {machine_id: getattr(machine, "LEVEL", OLDEST_LEVEL) for machine_id, machine in self.machines.items()}
-        self.shut = {machine_id: needed for machine_id, needed in levels.items() if needed > max(level, OLDEST_LEVEL)}
-        self.open = frozenset(levels.keys() - self.shut.keys())
-        self._hearers, self._heard = {}, {}
+        self.inactive = {machine_id: needed for machine_id, needed in levels.items() if needed > max(level, OLDEST_LEVEL)}
+        self.active = frozenset(levels.keys() - self.inactive.keys())
+        self._consumers, self._consumed_types = {}, {}
         for machine_id, machine in self.machines.items():
-            for kind in getattr(machine, "HEARS", ()) if machine_id in self.open else ():
-                self._hearers.setdefault(kind, []).append(cast(Hearing, machine))
+            for kind in getattr(machine, "HEARS", ()) if machine_id in self.active else ():
+                self._consumers.setdefault(kind, []).append(cast(EventConsumer, machine))
         for machine_id, machine in self.machines.items():
-            kinds = [kind for kind in getattr(machine, "MAKES", ()) if self._hearers.get(kind, [machine]) != [machine]]
+            kinds = [kind for kind in getattr(machine, "MAKES", ()) if self._consumers.get(kind, [machine]) != [machine]]
             if kinds:
-                self._heard[machine_id] = kinds
+                self._consumed_types[machine_id] = kinds
 
     def apply(self, slot: Slot, payload: bytes) -> None:
         """Apply the batch chosen in `slot`; an empty payload is a no-op. Slots come in order, each once. ConfigError: it is of a
@@ -191,98 +191,98 @@ class Registry:
             marks = self._apply_runs(payload)
             marks.append(self.index)
             digest = crc32c(array("q", marks).tobytes(), digest)
-            for follower in self.followers.values():
-                follower.batch_done(self.index)
+            for listener in self.listeners.values():
+                listener.batch_done(self.index)
         self.rolling_digest = digest
 
     def _stamps_of(self, slot: Slot, payload: bytes) -> Stamps:
         """What is in force from this batch on: neither the cell's clock nor the level goes back."""
-        before, (wall_ms, cell_ms, level) = self.stamps, decode_stamps(payload)
+        before, (wall_ms, cluster_ms, level) = self.stamps, decode_stamps(payload)
         if level > before.level or before.level == NO_LEVEL:
-            refuse_unknown_level(level, self.levels, f"the entry in slot {slot}")
-            self.has_risen = self.has_risen or before.level != NO_LEVEL
-            self._open_machines(level)
-        return Stamps(wall_ms, max(cell_ms, before.cell_ms), max(level, before.level))
+            check_level_known(level, self.levels, f"the entry in slot {slot}")
+            self.level_has_risen = self.level_has_risen or before.level != NO_LEVEL
+            self._activate_machines(level)
+        return Stamps(wall_ms, max(cluster_ms, before.cluster_ms), max(level, before.level))
 
     def _apply_runs(self, payload: bytes) -> list[int]:
         """Each run of a batch to its machine. Gives the marks of all operations: one loop, for it is the hottest there is."""
         is_mine, stamps = self.is_mine, self.stamps
         batch_marks: list[int] = []
-        known_id, plain_way = NO_MACHINE, None
-        for machine_id, origin, epoch, at, end in runs_of(payload, HEADER.size):
+        known_id, fast_path = NO_MACHINE, None
+        for machine_id, origin, epoch, at, end in parse_runs(payload, HEADER.size):
             if machine_id != known_id:
-                known_id, plain_way = machine_id, self.plain_way(machine_id)
+                known_id, fast_path = machine_id, self.fast_path(machine_id)
             mine = is_mine(origin, epoch)
-            if plain_way is not None:
+            if fast_path is not None:
                 index: Index = self.index + 1  # type: ignore[assignment]  # to say Index(…) costs a call
-                plain = plain_way(payload, at, end, index, stamps)
-                if plain is not None:
+                result = fast_path(payload, at, end, index, stamps)
+                if result is not None:
                     self.index = index
-                    batch_marks.append(plain[0])
+                    batch_marks.append(result[0])
                     if not mine:
                         continue
-                    self.plain_outcome_of(machine_id, index, plain)
+                    self.notify_fast_outcome(machine_id, index, result)
                     known_id = NO_MACHINE  # who was told may have to hear more from now on
                     continue
             batch_marks += self._apply_run(machine_id, payload[at:end], mine)
             known_id = NO_MACHINE
         return batch_marks
 
-    def plain_way(self, machine_id: int) -> PlainWay | None:
+    def fast_path(self, machine_id: int) -> FastPath | None:
         """The machine's short way, while nobody must be told what it does: no watch could fire."""
-        follower = self.followers.get(machine_id)
-        if follower is not None and follower.needs_all():
+        listener = self.listeners.get(machine_id)
+        if listener is not None and listener.needs_every_command():
             return None
-        return self._plain_ways.get(machine_id)
+        return self._fast_paths.get(machine_id)
 
-    def plain_outcome_of(self, machine_id: int, index: Index, plain: object) -> None:
+    def notify_fast_outcome(self, machine_id: int, index: Index, result: object) -> None:
         """Tell the follower what the short way did with a command of this node's own."""
-        follower = self.followers.get(machine_id)
-        if follower is not None:
-            follower.applied_plainly(index, plain)
+        listener = self.listeners.get(machine_id)
+        if listener is not None:
+            listener.applied_fast(index, result)
 
     def _apply_run(self, machine_id: int, command: bytes, mine: bool) -> list[int]:
         """One command, and whoever listens is told. Gives the marks of its operations."""
-        machine, follower = self.machines.get(machine_id), self.followers.get(machine_id)
+        machine, listener = self.machines.get(machine_id), self.listeners.get(machine_id)
         if machine is None:
-            if machine_id == LAPSING and self.stamps.level >= LAPSING_LEVEL:
-                return self._apply_lapsing(command, mine)
+            if machine_id == EXPIRING and self.stamps.level >= EXPIRING_LEVEL:
+                return self._apply_expiring(command, mine)
             raise InternalError(f"the log holds a command for machine {machine_id}, unknown here: upgrade this node")
         first: Index = self.index + 1  # type: ignore[assignment]  # to say Index(…) costs a call
-        answer = mine and follower is not None and follower.wants(command)
+        answer = mine and listener is not None and listener.wants_reply(command)
         outcome = machine.apply(first, self.stamps, command, answer)
         self.index += len(outcome.codes)  # type: ignore[assignment]
-        self.outcome_of(machine_id, command, outcome, first)
+        self.notify_outcome(machine_id, command, outcome, first)
         marks: list[int] = outcome.marks
         return marks
 
-    def _apply_lapsing(self, command: bytes, mine: bool) -> list[int]:
+    def _apply_expiring(self, command: bytes, mine: bool) -> list[int]:
         """A command with an end: the other machine's, while that has not passed."""
-        machine_id, until_ms, command = decode_lapsing(command)
-        if self.stamps.cell_ms <= until_ms:
+        machine_id, until_ms, command = decode_expiring(command)
+        if self.stamps.cluster_ms <= until_ms:
             return self._apply_run(machine_id, command, mine)
-        for follower in each_of(self.followers.get(machine_id)) if mine else ():
-            if isinstance(follower, HearsLapses):
-                follower.lapsed(command)
+        for listener in flatten_listeners(self.listeners.get(machine_id)) if mine else ():
+            if isinstance(listener, ExpiryListener):
+                listener.on_expired(command)
         return []
 
-    def outcome_of(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:
+    def notify_outcome(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:
         """Tell other machines, then the followers, what a command did; its operations took the indices from `first` to
         `self.index`."""
-        if machine_id in self._heard:
-            self._hand_over(machine_id, outcome)
-        follower = self.followers.get(machine_id)
-        if follower is not None:
-            follower.applied(self.index, command, outcome)
+        if machine_id in self._consumed_types:
+            self._dispatch_events(machine_id, outcome)
+        listener = self.listeners.get(machine_id)
+        if listener is not None:
+            listener.applied(self.index, command, outcome)
 
-    def _hand_over(self, machine_id: int, outcome: Any) -> None:
+    def _dispatch_events(self, machine_id: int, outcome: Any) -> None:
         """Rule 17: events in the order in which they were made, each to every machine that hears its kind."""
         source: Any = self.machines[machine_id]
-        for event in source.events(outcome, self._heard[machine_id]):
-            for hearer in self._hearers[type(event)]:
-                if hearer is not source and hearer.hear(self.index, self.stamps, event):
-                    for follower in self._told_of_events.get(cast(Machine, hearer).ID, ()):
-                        follower.heard(self.index, event)
+        for event in source.events(outcome, self._consumed_types[machine_id]):
+            for consumer in self._consumers[type(event)]:
+                if consumer is not source and consumer.handle_event(self.index, self.stamps, event):
+                    for listener in self._event_listeners.get(cast(StateMachine, consumer).ID, ()):
+                        listener.on_event(self.index, event)
 
     # --- snapshots -----------------------------------------------------------------------------------------------------------
 
@@ -308,14 +308,14 @@ class Registry:
             yield CHUNK_HEAD.pack(machine_id) + piece
 
     def snapshot_head(self) -> bytes:
-        wall_ms, cell_ms, level = self.stamps
-        return SNAPSHOT_HEAD.pack(level, self.slot, self.index, wall_ms, cell_ms, self.rolling_digest)
+        wall_ms, cluster_ms, level = self.stamps
+        return SNAPSHOT_HEAD.pack(level, self.slot, self.index, wall_ms, cluster_ms, self.rolling_digest)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace everything by a snapshot's state; followers are told."""
-        all_steps(self.restoring(chunks))()
+        run_steps(self.restore_steps(chunks))()
 
-    def restoring(self, chunks: Iterable[bytes], *, forget: bool = False) -> Steps:
+    def restore_steps(self, chunks: Iterable[bytes], *, discard_first: bool = False) -> Steps:
         """The same in steps of about a millisecond, between which batches may be applied to the present state; what it gives at
         last replaces that. DamageError, InternalError, ConfigError (its feature level is not known): nothing has changed.
 
@@ -325,54 +325,54 @@ class Registry:
         head = next(iterator, b"")
         if len(head) != SNAPSHOT_HEAD.size:
             raise DamageError("snapshot", 0, "it does not begin with a head")
-        level, slot, index, wall_ms, cell_ms, digest = SNAPSHOT_HEAD.unpack(head)
+        level, slot, index, wall_ms, cluster_ms, digest = SNAPSHOT_HEAD.unpack(head)
         if level != NO_LEVEL:
-            refuse_unknown_level(level, self.levels, f"the snapshot of slot {slot}")
+            check_level_known(level, self.levels, f"the snapshot of slot {slot}")
         yield
-        if forget:
-            yield from self._forgetting()
-        replacements = yield from _parts(iterator, self.machines)
+        if discard_first:
+            yield from self._discard_steps()
+        replacements = yield from _restore_machines(iterator, self.machines)
 
         def replace() -> None:
             for replacement in replacements:
                 replacement()
             self.slot, self.index, self.rolling_digest = Slot(slot), Index(index), digest
-            self.stamps = Stamps(wall_ms, cell_ms, level)
-            self.has_risen = False
-            self._open_machines(level)
-            self.is_whole = True
+            self.stamps = Stamps(wall_ms, cluster_ms, level)
+            self.level_has_risen = False
+            self._activate_machines(level)
+            self.has_state = True
             self.restores += 1
-            for follower in self.followers.values():
-                follower.restored()
+            for listener in self.listeners.values():
+                listener.restored()
 
         return replace
 
-    def _forgetting(self) -> Iterator[None]:
-        self.is_whole = False
+    def _discard_steps(self) -> Iterator[None]:
+        self.has_state = False
         self.restores += 1  # whoever walks over the state takes no further step
         for machine_id, machine in self.machines.items():
-            followers = each_of(self.followers.get(machine_id))
-            doing_without = [each for each in followers if isinstance(each, DoesWithout)]
-            if isinstance(machine, Forgets) and len(doing_without) == len(followers):
-                for each in doing_without:
-                    each.forgotten()
-                yield from machine.forgetting()
+            listeners = flatten_listeners(self.listeners.get(machine_id))
+            tolerant = [each for each in listeners if isinstance(each, DiscardListener)]
+            if isinstance(machine, Discardable) and len(tolerant) == len(listeners):
+                for each in tolerant:
+                    each.on_discarded()
+                yield from machine.discard_steps()
 
     # --- digests of the whole state ------------------------------------------------------------------------------------------
 
     def full_digest(self) -> int:
         """64 bits over the whole state of every machine that holds anything, now; takes time in proportion to it."""
-        return _full_digest(self._place(), [(machine.ID, machine.digest()) for machine in self._holding()])
+        return _full_digest(self._position(), [(machine.ID, machine.digest()) for machine in self._non_empty()])
 
-    def _holding(self) -> list[Machine]:
+    def _non_empty(self) -> list[StateMachine]:
         return [machine for machine in self.machines.values() if machine.item_count()]
 
-    def digesting(self) -> Digesting:
+    def digest_steps(self) -> DigestSteps:
         """The same in bounded steps, as machines have it (Machine.digesting)."""
-        if not self.is_whole:
+        if not self.has_state:
             return None
-        place, digests = self._place(), []
-        walks = [(machine.ID, machine.digesting()) for machine in self._holding()]
+        position, digests = self._position(), []
+        walks = [(machine.ID, machine.digest_steps()) for machine in self._non_empty()]
         for _, walk in walks:  # every machine fixes its start now
             try:
                 next(walk)
@@ -384,16 +384,16 @@ class Registry:
             if digest is None:
                 return None
             digests.append((machine_id, digest))
-        return _full_digest(place, digests)
+        return _full_digest(position, digests)
 
     def item_count(self) -> int:
         return sum(machine.item_count() for machine in self.machines.values())
 
-    def _place(self) -> bytes:
-        return PLACE.pack(self.slot, self.index, *self.stamps)
+    def _position(self) -> bytes:
+        return POSITION.pack(self.slot, self.index, *self.stamps)
 
 
-def _parts(chunks: Iterator[bytes], machines: dict[int, Machine]) -> Generator[None, None, list[Callable[[], None]]]:
+def _restore_machines(chunks: Iterator[bytes], machines: dict[int, StateMachine]) -> Generator[None, None, list[Callable[[], None]]]:
     """The states of all machines, made of chunks that come machine after machine: what puts each in its place."""
     made: dict[int, Callable[[], None]] = {}
     for machine_id, part in groupby(chunks, lambda chunk: chunk[0] if chunk else NO_MACHINE):
@@ -401,13 +401,13 @@ def _parts(chunks: Iterator[bytes], machines: dict[int, Machine]) -> Generator[N
             raise InternalError("a snapshot holds a machine that is unknown to this version: upgrade this node")
         if machine_id in made:
             raise InternalError(f"a snapshot holds machine {machine_id} in two parts")
-        made[machine_id] = yield from machines[machine_id].restoring(chunk[1:] for chunk in part)
+        made[machine_id] = yield from machines[machine_id].restore_steps(chunk[1:] for chunk in part)
     for machine_id, machine in machines.items():
         if machine_id not in made:
-            made[machine_id] = yield from machine.restoring(())
+            made[machine_id] = yield from machine.restore_steps(())
     return [made[machine_id] for machine_id in machines]
 
 
-def _full_digest(place: bytes, digests: list[tuple[int, int]]) -> int:
+def _full_digest(position: bytes, digests: list[tuple[int, int]]) -> int:
     parts = [MACHINE_DIGEST.pack(machine_id, digest) for machine_id, digest in digests]
-    return int.from_bytes(hashlib.blake2b(b"".join((place, *parts)), digest_size=8).digest(), "big")
+    return int.from_bytes(hashlib.blake2b(b"".join((position, *parts)), digest_size=8).digest(), "big")

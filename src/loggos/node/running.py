@@ -7,22 +7,22 @@ two looks counts up to a bound. Safety hangs on no clock; others that waited mea
 
 from __future__ import annotations
 
-from loggos.base.limits import STANDSTILL_COUNTED_MS
+from loggos.base.limits import PAUSE_COUNTED_MS_MAX
 from loggos.base.ports import Clock
 
 
-class RunningTime:
+class PauseAwareClock:
     """ports.Clock. It moves on when `look` is called, every tick."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._looked_s = clock.monotonic()
-        self._now_s = self._looked_s
+        self._last_read_s = clock.monotonic()
+        self._now_s = self._last_read_s
 
-    def look(self) -> None:
-        looked_s = self._clock.monotonic()
-        self._now_s += min(looked_s - self._looked_s, STANDSTILL_COUNTED_MS / 1000)
-        self._looked_s = looked_s
+    def advance(self) -> None:
+        read_s = self._clock.monotonic()
+        self._now_s += min(read_s - self._last_read_s, PAUSE_COUNTED_MS_MAX / 1000)
+        self._last_read_s = read_s
 
     def monotonic(self) -> float:
         return self._now_s

@@ -19,7 +19,7 @@ from loggos.base.limits import (
 
 
 @dataclass(frozen=True, slots=True)
-class Sizes:
+class StorageSizes:
     """When the journal turns over, a snapshot is made, and applied entries leave memory; simulation makes them small."""
 
     segment_bytes: int = SEGMENT_BYTES
@@ -28,11 +28,11 @@ class Sizes:
     disk_reserve_bytes: int = DISK_RESERVE_BYTES
 
 
-def fitting(sizes: Sizes, volume_bytes: int, data: str) -> Sizes:
+def fit_to_volume(sizes: StorageSizes, volume_bytes: int, data: str) -> StorageSizes:
     """Sizes for a volume of so many bytes in all. ConfigError: it is too small for any."""
     if volume_bytes < VOLUME_BYTES_MIN:
-        told = f"{volume_bytes >> 20} MiB, and a node needs {VOLUME_BYTES_MIN >> 20} MiB"
-        raise ConfigError(f"the data directory {data} lies on a volume of {told}: make it larger, or name another one")
+        detail = f"{volume_bytes >> 20} MiB, and a node needs {VOLUME_BYTES_MIN >> 20} MiB"
+        raise ConfigError(f"the data directory {data} lies on a volume of {detail}: make it larger, or name another one")
     return replace(
         sizes,
         segment_bytes=min(sizes.segment_bytes, volume_bytes // SEGMENT_VOLUME_SHARE),
@@ -41,7 +41,7 @@ def fitting(sizes: Sizes, volume_bytes: int, data: str) -> Sizes:
     )
 
 
-def refuse_full(free_bytes: int, data: str) -> None:
+def check_free_space(free_bytes: int, data: str) -> None:
     """OutOfSpaceError where a new node could not even begin: the others would wait for it at a first start."""
     if free_bytes < NEW_NODE_BYTES_MIN:
         free, needed = f"{free_bytes >> 20} MiB", f"{NEW_NODE_BYTES_MIN >> 20} MiB"

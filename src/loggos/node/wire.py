@@ -41,12 +41,12 @@ SNAPSHOT_REFUSED: Final = 0xFFFFFFFF
 EPOCH: Final = struct.Struct(">H")
 
 
-class Type(IntEnum):
+class FrameType(IntEnum):
     HELLO = 1
     MESSAGE = 2
     FORWARD = 3
     REFUSED = 4
-    NOTE = 5
+    PEER_MESSAGE = 5
     DIGEST = 6
     SNAPSHOT_BEGIN = 7
     SNAPSHOT_CHUNK = 8
@@ -55,17 +55,17 @@ class Type(IntEnum):
     FULL_DIGEST = 11
 
 
-class Standing(IntEnum):
+class BootstrapState(IntEnum):
     """How far a node's data directory has come (first start, docs/LOG.md)."""
 
     EMPTY = 0  # no identity: never started, or lost
-    VIRGIN = 1  # an identity, and nothing promised or accepted yet
+    FRESH = 1  # an identity, and nothing promised or accepted yet
     ESTABLISHED = 2
     LOST = 3  # no identity, and it had one: not empty, so nobody may begin a cell over it
     RECOVERED = 4  # like VIRGIN, and holds what its cell begins with (refounding.py)
 
 
-HAVE_IDENTITIES: Final = (Standing.VIRGIN, Standing.RECOVERED, Standing.ESTABLISHED)
+HAVE_IDENTITIES: Final = (BootstrapState.FRESH, BootstrapState.RECOVERED, BootstrapState.ESTABLISHED)
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -118,7 +118,7 @@ class FrameReader:
     """Bytes in any pieces → whole, verified frames, handed to `sink(kind, body)`; the body is its own bytes object. `types`: the
     frames of the protocol."""
 
-    def __init__(self, sink: Callable[[Any, bytes], None], types: type[IntEnum] = Type) -> None:
+    def __init__(self, sink: Callable[[Any, bytes], None], types: type[IntEnum] = FrameType) -> None:
         self._sink = sink
         self._types = {kind.value: kind for kind in types}
         self._pieces: list[bytes] = []

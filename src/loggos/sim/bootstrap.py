@@ -16,9 +16,9 @@ import uuid
 from collections.abc import Sequence
 from typing import Any, Final
 
-from loggos.sim.life import HostClock, current_life
+from loggos.sim.life import HostClock, current_incarnation
 from loggos.sim.loop import SimLoop
-from loggos.sim.trace import Draws
+from loggos.sim.trace import RandomStream
 
 # A process that runs many worlds must not grow, but a full collection takes time in proportion to the whole heap.
 # So one runs only after the heap has grown by this factor.
@@ -37,8 +37,8 @@ class Interposition:
 
     _collect_at_blocks = 0  # of allocated memory in this process
 
-    def __init__(self, loop: SimLoop, draws: Draws, clock: HostClock, adopt: Sequence[str]) -> None:
-        self._loop, self._draws, self._clock, self._adopt = loop, draws, clock, tuple(adopt)
+    def __init__(self, loop: SimLoop, rng: RandomStream, clock: HostClock, adopt: Sequence[str]) -> None:
+        self._loop, self._rng, self._clock, self._adopt = loop, rng, clock, tuple(adopt)
         self._saved: list[tuple[Any, str, Any]] = []
         self._random_state: Any = None
         self._had_gc = False
@@ -57,9 +57,9 @@ class Interposition:
         self._replace(time, "clock_gettime", lambda clock: self._monotonic())
         self._replace(time, "sleep", self._loop.advance)
         self._random_state = random.getstate()
-        random.seed(self._draws.getrandbits(64))
-        self._replace(os, "urandom", self._draws.randbytes)
-        self._replace(random, "_urandom", self._draws.randbytes)
+        random.seed(self._rng.getrandbits(64))
+        self._replace(os, "urandom", self._rng.randbytes)
+        self._replace(random, "_urandom", self._rng.randbytes)
         self._replace(random.Random, "seed", self._seed_function())
         self._replace(uuid, "_generate_time_safe", None)
         self._replace(uuid, "_node", 0x02_00_00_00_00_01)
@@ -90,8 +90,8 @@ class Interposition:
             gc.enable()
 
     def _host_clock(self) -> HostClock:
-        life = current_life.get()
-        return self._clock if life is None else life.clock
+        incarnation = current_incarnation.get()
+        return self._clock if incarnation is None else incarnation.clock
 
     def _wall(self) -> float:
         return self._host_clock().wall_ms() / 1000
@@ -100,9 +100,9 @@ class Interposition:
         return self._host_clock().monotonic()
 
     def _seed_function(self) -> Any:
-        original, draws = random.Random.seed, self._draws
+        original, rng = random.Random.seed, self._rng
 
         def seed(self: random.Random, a: Any = None, version: int = 2) -> None:
-            original(self, draws.getrandbits(64) if a is None else a, version)
+            original(self, rng.getrandbits(64) if a is None else a, version)
 
         return seed

@@ -1,6 +1,6 @@
 """The simulated disk: ports.Disk over inodes.py, with latencies and faults.
 
-Rules: a `Platter` is one machine's disk and survives its lives; a `SimDisk` is one life's port to it. As on the host, journal
+Rules: a `DiskDevice` is one machine's disk and survives its lives; a `SimDisk` is one life's port to it. As on the host, journal
 writes (`write_sync`) go one after another on one lane and everything else on another. What a life had handed over but not
 started dies with it; the one operation in progress happened wholly, or not at all, or (a journal write) without its sync, at
 random, so that a power cut can tear it. After a failed write or sync a
@@ -22,9 +22,9 @@ from typing import Any, Final, NamedTuple
 from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.ports import Buffer
 from loggos.sim.inodes import SECTOR_BYTES, DirectoryNode, FileNode, all_files, total_bytes
-from loggos.sim.life import Life
+from loggos.sim.life import ProcessIncarnation
 from loggos.sim.loop import SimLoop
-from loggos.sim.trace import Draws, Trace
+from loggos.sim.trace import RandomStream, Trace
 
 JOURNAL_LANE: Final = 0
 OTHER_LANE: Final = 1
@@ -52,14 +52,14 @@ class DiskFaults:
     quota_bytes: int = 1 << 40
     is_hung: bool = False
 
-    def calm(self) -> None:
+    def reset(self) -> None:
         """Everything works again (what was damaged stays so)."""
         for name, value in vars(DiskFaults()).items():
             setattr(self, name, value)
 
 
 class _Operation(NamedTuple):
-    life: Life
+    incarnation: ProcessIncarnation
     kind: str
     work: Callable[[], Any]
     future: asyncio.Future[Any]
@@ -68,13 +68,13 @@ class _Operation(NamedTuple):
     size_bytes: int = 0  # of a journal write
 
 
-class Platter:
+class DiskDevice:
     """One machine's disk."""
 
-    def __init__(self, host: str, loop: SimLoop, trace: Trace, draws: Draws, context: Context) -> None:
-        self.host, self.loop, self.trace, self.draws, self.context = host, loop, trace, draws, context
+    def __init__(self, host: str, loop: SimLoop, trace: Trace, rng: RandomStream, context: Context) -> None:
+        self.host, self.loop, self.trace, self.rng, self.context = host, loop, trace, rng, context
         self.faults = DiskFaults()
-        self.copies = False  # bytes that take the place of others need room, too, and a part of them may find it (btrfs, ZFS)
+        self.is_copy_on_write = False  # bytes that take the place of others need room, too, and a part of them may find it (btrfs, ZFS)
         self.volume_bytes = 1 << 40  # what a quota leaves of it is the faults' affair
         self.root = DirectoryNode()
         self.writes_since_tampering = 0  # journal writes that went where they should since the last that did not
@@ -93,10 +93,10 @@ class Platter:
     def _start(self, lane: int) -> None:
         faults = self.faults
         is_sync, size_bytes = self._lanes[lane][0].is_sync, self._lanes[lane][0].size_bytes
-        delay = self.draws.expovariate(1 / faults.latency_s) * (2 if is_sync else 1) + (faults.sync_s if is_sync else 0.0)
+        delay = self.rng.expovariate(1 / faults.latency_s) * (2 if is_sync else 1) + (faults.sync_s if is_sync else 0.0)
         delay += size_bytes / faults.bytes_per_s
-        if self.draws.chance(faults.slow):
-            delay += self.draws.expovariate(1 / faults.slow_s)
+        if self.rng.chance(faults.slow):
+            delay += self.rng.expovariate(1 / faults.slow_s)
             self.fault("slow disk", f"{delay:.3f} s")
         self._timers[lane] = self.loop.call_later(delay, self._finish, lane, context=self.context)
 
@@ -139,28 +139,28 @@ class Platter:
 
     # --- the machine's fate ---
 
-    def life_ended(self, life: Life) -> None:
+    def incarnation_ended(self, incarnation: ProcessIncarnation) -> None:
         """The process is gone: what it had queued never happens; the operation in progress may have."""
         for lane in (JOURNAL_LANE, OTHER_LANE):
             queue = self._lanes[lane]
-            head = queue[0] if queue and queue[0].life is life else None
+            head = queue[0] if queue and queue[0].incarnation is incarnation else None
             if head is not None:
                 timer = self._timers[lane]
                 if timer is not None:
                     timer.cancel()
                 self._timers[lane], self._due[lane] = None, False
-            left = [operation for operation in queue if operation.life is not life]
+            left = [operation for operation in queue if operation.incarnation is not incarnation]
             queue.clear()
             queue.extend(left)
             if head is not None:
                 is_torn = self.faults.tears and head.first_half is not None
-                unheard = head.first_half if is_torn else self.draws.choice([None, head.first_half, head.work])
-                if unheard is not None:
-                    self._do_unheard(unheard)
+                unreported = head.first_half if is_torn else self.rng.choice([None, head.first_half, head.work])
+                if unreported is not None:
+                    self._run_unreported(unreported)
                 if queue:
                     self._start(lane)
 
-    def _do_unheard(self, work: Callable[[], Any]) -> None:
+    def _run_unreported(self, work: Callable[[], Any]) -> None:
         try:
             work()
         except (OSError, StorageError, OutOfSpaceError):
@@ -168,8 +168,8 @@ class Platter:
 
     def lose_power(self, survival: str | None = None) -> None:
         """What was not synced is kept, dropped or torn; `survival` (one of SURVIVALS) is drawn if not given."""
-        survival = survival or self.draws.choice(SURVIVALS)
-        self.root.lose_power(self.draws, survival)
+        survival = survival or self.rng.choice(SURVIVALS)
+        self.root.lose_power(self.rng, survival)
         self.trace.event(self.loop.time(), self.host, "unsynced writes", survival)
 
     def wipe(self) -> None:
@@ -180,8 +180,8 @@ class Platter:
         nowhere. The last journal writes are spared: damage there cannot be told from a torn tail (a double fault)."""
         files = [(path, node) for path, node in all_files(self.root) if path.startswith(prefix) and node.data]
         for _ in range(_ROT_TRIES if files else 0):
-            path, node = self.draws.choice(files)
-            offset = self.draws.randrange(len(node.data))
+            path, node = self.rng.choice(files)
+            offset = self.rng.randrange(len(node.data))
             if not self._is_recent(node, offset - SECTOR_BYTES, offset + (sectors + 1) * SECTOR_BYTES):
                 return self.rot_at(path, offset, sectors)
         return ""
@@ -198,11 +198,11 @@ class Platter:
         node = dict(all_files(self.root))[path]
         start = offset - offset % SECTOR_BYTES
         end = min(len(node.data), start + sectors * SECTOR_BYTES)
-        if self.draws.chance(0.3):
+        if self.rng.chance(0.3):
             node.data[start:end] = bytes(end - start)
         else:
-            for _ in range(self.draws.randint(1, 8)):
-                node.data[self.draws.randrange(start, end)] ^= 1 << self.draws.randrange(8)
+            for _ in range(self.rng.randint(1, 8)):
+                node.data[self.rng.randrange(start, end)] ^= 1 << self.rng.randrange(8)
         self.fault("bit rot", f"{path} at {start}")
         return f"{path}:{start}"
 
@@ -211,7 +211,7 @@ class Platter:
 
     # --- names ---
 
-    def make_place(self, path: str) -> None:
+    def make_durable_directory(self, path: str) -> None:
         """A directory that is there for good, however the power goes."""
         node = self.root
         for part in path.split("/"):
@@ -231,10 +231,10 @@ class Platter:
     def parent(self, path: str) -> tuple[DirectoryNode, str]:
         if any(part in ("", ".", "..") for part in path.split("/")):
             raise StorageError(f"{path!r} is no path inside the data directory")
-        folder, _, name = path.rpartition("/")
-        directory = self.directory(folder)
+        parent_path, _, name = path.rpartition("/")
+        directory = self.directory(parent_path)
         if directory is None:
-            raise FileNotFoundError(errno.ENOENT, "no such directory", folder)
+            raise FileNotFoundError(errno.ENOENT, "no such directory", parent_path)
         return directory, name
 
     def free_bytes(self) -> int:
@@ -245,10 +245,10 @@ class SimFile:
     """ports.File in the simulated world."""
 
     def __init__(self, disk: SimDisk, path: str, node: FileNode) -> None:
-        self.path, self.is_read = path, True
+        self.path, self.keep_cached = path, True
         self._disk = disk
         self._node = node
-        self._platter = disk.platter
+        self._device = disk.device
 
     async def size(self) -> int:
         return int(await self._disk.run("size", lambda: len(self._node.data)))
@@ -257,10 +257,10 @@ class SimFile:
         kind = f"read {size_bytes} bytes at {offset} of {self.path}"
         return bytes(await self._disk.run(kind, lambda: self._read(offset, size_bytes)))
 
-    read_once = read
+    read_uncached = read
 
     def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
-        is_cached = offset + size_bytes <= len(self._node.data) and self._platter.draws.chance(0.5)
+        is_cached = offset + size_bytes <= len(self._node.data) and self._device.rng.chance(0.5)
         return bytes(self._node.data[offset : offset + size_bytes]) if is_cached else None
 
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
@@ -282,8 +282,8 @@ class SimFile:
     # --- what happens when the disk gets to it ---
 
     def _read(self, offset: int, size_bytes: int) -> bytes:
-        if self._platter.draws.chance(self._platter.faults.read_error):
-            self._platter.fault("EIO on read", self.path)
+        if self._device.rng.chance(self._device.faults.read_error):
+            self._device.fault("EIO on read", self.path)
             raise StorageError(f"cannot read {self.path} at byte {offset}: input/output error; replace the disk")
         return bytes(self._node.data[offset : offset + size_bytes])
 
@@ -292,41 +292,41 @@ class SimFile:
         self._sync()
 
     def _write_journal(self, offset: int, data: bytes) -> None:
-        self._platter.journal_written(self._node, offset, len(data))
+        self._device.journal_written(self._node, offset, len(data))
         self._write(offset, data)
 
     def _write(self, offset: int, data: bytes) -> None:
         self._refuse_if_failed()
-        platter, faults = self._platter, self._platter.faults
+        device, faults = self._device, self._device.faults
         growth = offset + len(data) - len(self._node.data)
-        needed = len(data) if platter.copies else growth
-        if needed > 0 and needed > platter.free_bytes():
-            platter.fault("ENOSPC", self.path)
-            if platter.copies and growth <= 0:
-                self._node.write(offset, data[: platter.draws.randrange(len(data))])
+        needed = len(data) if device.is_copy_on_write else growth
+        if needed > 0 and needed > device.free_bytes():
+            device.fault("ENOSPC", self.path)
+            if device.is_copy_on_write and growth <= 0:
+                self._node.write(offset, data[: device.rng.randrange(len(data))])
             raise OutOfSpaceError(f"no space left for {self.path}: free space on its disk, then try again")
-        if platter.draws.chance(faults.write_error):
-            platter.fault("EIO on write", self.path)
+        if device.rng.chance(faults.write_error):
+            device.fault("EIO on write", self.path)
             self._fail()
-        if platter.draws.chance(faults.lost):
-            platter.writes_since_tampering = 0
-            platter.fault("lost write", f"{self.path} at {offset}")
+        if device.rng.chance(faults.lost):
+            device.writes_since_tampering = 0
+            device.fault("lost write", f"{self.path} at {offset}")
             return
-        if platter.draws.chance(faults.misdirected) and len(self._node.data) > SECTOR_BYTES:
-            wrong = platter.draws.randrange(len(self._node.data) // SECTOR_BYTES) * SECTOR_BYTES + offset % SECTOR_BYTES
+        if device.rng.chance(faults.misdirected) and len(self._node.data) > SECTOR_BYTES:
+            wrong = device.rng.randrange(len(self._node.data) // SECTOR_BYTES) * SECTOR_BYTES + offset % SECTOR_BYTES
             data = data[: max(0, len(self._node.data) - wrong)]
-            platter.writes_since_tampering = 0
-            platter.fault("misdirected write", f"{self.path} at {wrong} for {offset}")
+            device.writes_since_tampering = 0
+            device.fault("misdirected write", f"{self.path} at {wrong} for {offset}")
             offset = wrong
         self._node.write(offset, data)
-        platter.trace.delivery(0, data)
+        device.trace.delivery(0, data)
 
     def _sync(self) -> None:
         self._refuse_if_failed()
-        platter = self._platter
-        if platter.draws.chance(platter.faults.sync_error):
-            platter.fault("EIO on sync", self.path)
-            if platter.draws.chance(0.5):
+        device = self._device
+        if device.rng.chance(device.faults.sync_error):
+            device.fault("EIO on sync", self.path)
+            if device.rng.chance(0.5):
                 self._node.revert()
             self._fail()
         self._node.sync()
@@ -343,13 +343,13 @@ class SimFile:
 class SimDisk:
     """ports.Disk in the simulated world: one life's way to its platter, or to the directory `place` of it."""
 
-    def __init__(self, platter: Platter, life: Life, place: str = "") -> None:
-        self.platter = platter
-        self._place = place
-        if place:
-            platter.make_place(place)
+    def __init__(self, device: DiskDevice, incarnation: ProcessIncarnation, root: str = "") -> None:
+        self.device = device
+        self._root = root
+        if root:
+            device.make_durable_directory(root)
         self.failed: dict[FileNode, None] = {}
-        self._life = life
+        self._incarnation = incarnation
 
     def submit(
         self,
@@ -360,23 +360,23 @@ class SimDisk:
         first_half: Callable[[], Any] | None = None,
         size_bytes: int = 0,
     ) -> asyncio.Future[Any]:
-        future = self.platter.loop.create_future()
-        if not self._life.dead:
-            self.platter.submit(lane, _Operation(self._life, kind, work, future, is_sync, first_half, size_bytes))
+        future = self.device.loop.create_future()
+        if not self._incarnation.dead:
+            self.device.submit(lane, _Operation(self._incarnation, kind, work, future, is_sync, first_half, size_bytes))
         return future
 
     async def run(self, kind: str, work: Callable[[], Any]) -> Any:
         return await self.submit(OTHER_LANE, kind, work)
 
     def _at(self, path: str) -> str:
-        return f"{self._place}/{path}" if self._place else path
+        return f"{self._root}/{path}" if self._root else path
 
     async def open(self, path: str, *, create: bool = False) -> SimFile:
         node = await self.run(f"open {path}", lambda: self._open(self._at(path), create))
         return SimFile(self, path, node)
 
     def _open(self, path: str, create: bool) -> FileNode:
-        directory, name = self.platter.parent(path)
+        directory, name = self.device.parent(path)
         node = directory.entries.get(name)
         if create:
             if node is not None:
@@ -391,7 +391,7 @@ class SimDisk:
 
     async def list(self, directory: str) -> Names:
         def names() -> Names:
-            node = self.platter.directory(self._at(directory))
+            node = self.device.directory(self._at(directory))
             return sorted(node.entries) if node is not None else []
 
         found: Names = await self.run("list", names)
@@ -401,7 +401,7 @@ class SimDisk:
         await self.run("make_directory", lambda: self._make_directory(self._at(path)))
 
     def _make_directory(self, path: str) -> None:
-        node = self.platter.root
+        node = self.device.root
         for part in [part for part in path.split("/") if part]:
             child = node.entries.get(part)
             if child is None:
@@ -415,7 +415,7 @@ class SimDisk:
         await self.run(f"rename {old} to {new}", lambda: self._rename(self._at(old), self._at(new)))
 
     def _rename(self, old: str, new: str) -> None:
-        (source, old_name), (target, new_name) = self.platter.parent(old), self.platter.parent(new)
+        (source, old_name), (target, new_name) = self.device.parent(old), self.device.parent(new)
         node = source.entries.get(old_name)
         if node is None:
             raise FileNotFoundError(errno.ENOENT, "no such file", old)
@@ -429,7 +429,7 @@ class SimDisk:
         await self.run(f"remove {path}", lambda: self._remove(self._at(path)))
 
     def _remove(self, path: str) -> None:
-        directory, name = self.platter.parent(path)
+        directory, name = self.device.parent(path)
         node = directory.entries.get(name)
         if node is None:
             raise FileNotFoundError(errno.ENOENT, "no such file", path)
@@ -441,16 +441,16 @@ class SimDisk:
         await self.submit(OTHER_LANE, f"sync_dir {directory}", lambda: self._sync_dir(self._at(directory)), is_sync=True)
 
     def _sync_dir(self, directory: str) -> None:
-        node = self.platter.directory(directory)
+        node = self.device.directory(directory)
         if node is None:
             raise FileNotFoundError(errno.ENOENT, "no such directory", directory)
         node.sync()
 
-    def place(self, size_bytes: int) -> memoryview:
+    def allocate_buffer(self, size_bytes: int) -> memoryview:
         return memoryview(bytearray(b"?") * size_bytes)
 
     async def volume_bytes(self) -> int:
-        return int(await self.run("volume_bytes", lambda: self.platter.volume_bytes))
+        return int(await self.run("volume_bytes", lambda: self.device.volume_bytes))
 
     async def free_bytes(self) -> int:
-        return int(await self.run("free_bytes", self.platter.free_bytes))
+        return int(await self.run("free_bytes", self.device.free_bytes))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from loggos.sim.trace import Draws
+from loggos.sim.trace import RandomStream
 
 SECTOR_BYTES: Final = 512
 _TEARS_MAX: Final = 16  # a torn write is torn into at most this many runs of sectors
@@ -53,22 +53,22 @@ class FileNode:
             del self.data[write.old_size :]
         return undone
 
-    def lose_power(self, draws: Draws, survival: str) -> None:
+    def lose_power(self, rng: RandomStream, survival: str) -> None:
         """`survival`: all, none, prefix, each (whole writes) or torn (sectors)."""
         undone = self.revert()
-        keep_until = draws.randrange(len(undone) + 1) if survival == "prefix" else 0
+        keep_until = rng.randrange(len(undone) + 1) if survival == "prefix" else 0
         for position, write in enumerate(undone):
             if survival == "torn" or (survival == "prefix" and position == keep_until):
-                self._store_torn(write, draws)
-            elif _survives(draws, survival, position, keep_until):
+                self._store_torn(write, rng)
+            elif _survives(rng, survival, position, keep_until):
                 self._store(write.offset, write.new)
 
-    def _store_torn(self, write: Write, draws: Draws) -> None:
+    def _store_torn(self, write: Write, rng: RandomStream) -> None:
         """Keep and drop alternating runs of whole sectors of one write."""
         first = write.offset // SECTOR_BYTES
         last = (write.offset + len(write.new) - 1) // SECTOR_BYTES
-        edges = sorted(draws.randint(first, last + 1) for _ in range(draws.randint(1, _TEARS_MAX)))
-        keep = draws.chance(0.5)
+        edges = sorted(rng.randint(first, last + 1) for _ in range(rng.randint(1, _TEARS_MAX)))
+        keep = rng.chance(0.5)
         at = write.offset
         for edge in [*edges, last + 1]:
             until = min(max(edge * SECTOR_BYTES, write.offset), write.offset + len(write.new))
@@ -102,23 +102,23 @@ class DirectoryNode:
         self.durable = dict(self.entries)
         self.unsynced.clear()
 
-    def lose_power(self, draws: Draws, survival: str) -> None:
+    def lose_power(self, rng: RandomStream, survival: str) -> None:
         """Names first, then all that is below the names that are left."""
         self.entries = dict(self.durable)
-        keep_until = draws.randrange(len(self.unsynced) + 1) if survival == "prefix" else 0
+        keep_until = rng.randrange(len(self.unsynced) + 1) if survival == "prefix" else 0
         for position, change in enumerate(self.unsynced):
-            if _survives(draws, survival, position, keep_until):
+            if _survives(rng, survival, position, keep_until):
                 _apply(self.entries, change)
         self.sync()
         for node in self.entries.values():
-            node.lose_power(draws, survival)
+            node.lose_power(rng, survival)
 
 
-def _survives(draws: Draws, survival: str, position: int, keep_until: int) -> bool:
+def _survives(rng: RandomStream, survival: str, position: int, keep_until: int) -> bool:
     """Does an unsynced change survive as a whole?"""
     if survival == "prefix":
         return position < keep_until
-    return survival == "all" or (survival in ("each", "torn") and draws.chance(0.5))
+    return survival == "all" or (survival in ("each", "torn") and rng.chance(0.5))
 
 
 def _apply(entries: dict[str, FileNode | DirectoryNode], change: NameChange) -> None:

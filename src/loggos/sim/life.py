@@ -41,7 +41,7 @@ class HostClock:
         self.rate = rate
 
 
-class Life:
+class ProcessIncarnation:
     """One life. `number` is unique in the world and small: it is what the trace hashes. `process`: the name of what lives, which
     is the host's for its first one. `failed(task, error)` is told of a supervised task or callback that died of an error."""
 
@@ -62,15 +62,15 @@ class Life:
     def context(self) -> Context:
         """A fresh context that belongs to this life."""
         context = copy_context()
-        context.run(current_life.set, self)
+        context.run(current_incarnation.set, self)
         return context
 
 
-current_life: ContextVar[Life | None] = ContextVar("current_life", default=None)
+current_incarnation: ContextVar[ProcessIncarnation | None] = ContextVar("current_life", default=None)
 
 
-def world_context() -> Context:
+def environment_context() -> Context:
     """A fresh context that belongs to no host."""
     context = copy_context()
-    context.run(current_life.set, None)
+    context.run(current_incarnation.set, None)
     return context

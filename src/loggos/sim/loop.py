@@ -22,7 +22,7 @@ from contextvars import Context, copy_context
 from math import inf, nextafter
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from loggos.sim.life import Life, current_life
+from loggos.sim.life import ProcessIncarnation, current_incarnation
 from loggos.sim.trace import Trace
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class SimTimeoutError(SimError):
 class SimHandle(asyncio.TimerHandle):
     """A callback that knows its life and its serial number. Sets asyncio's own slots here: there is one per callback."""
 
-    __slots__ = ("life", "serial")
+    __slots__ = ("incarnation", "serial")
     _scheduled: bool  # it lies in the heap
     _when: float
     _callback: Callback
@@ -67,7 +67,7 @@ class SimHandle(asyncio.TimerHandle):
         self._when, self._callback, self._args, self._loop, self._context = when, callback, args, loop, context
         self._scheduled = self._cancelled = False
         self._source_traceback = self._repr = None
-        self.life: Life | None = context.get(current_life)
+        self.incarnation: ProcessIncarnation | None = context.get(current_incarnation)
         self.serial = serial
 
 
@@ -89,7 +89,7 @@ class SimTask(asyncio.Task[Any]):
         self, coroutine: Coroutine[Any, Any, Any], loop: SimLoop, serial: int, name: str | None, context: Context | None
     ) -> None:
         self.serial = serial
-        self.life = (context.get(current_life) if context is not None else current_life.get()) or None
+        self.incarnation = (context.get(current_incarnation) if context is not None else current_incarnation.get()) or None
         super().__init__(coroutine, loop=loop, name=name or f"task-{serial}", context=context)
 
     def __hash__(self) -> int:
@@ -102,18 +102,18 @@ class SimLoop(asyncio.BaseEventLoop):
     def __init__(self, trace: Trace) -> None:
         super().__init__()
         self.trace = trace
-        self.fabric: SimNetwork | None = None
+        self.network: SimNetwork | None = None
         self.limit = float("inf")
         self.errors: list[dict[str, Any]] = []  # what was left to the loop's exception handler: callbacks, tasks nobody awaited
-        self.on_callback_error: Callable[[Life, BaseException], None] | None = None
+        self.on_callback_error: Callable[[ProcessIncarnation, BaseException], None] | None = None
         self._now = START_S
         self._timers: list[tuple[float, int, SimHandle]] = []
         self._cancelled = 0
         self._serial = 0
         self._collect_at = START_S + _COLLECT_EVERY_S
         self._finished = False  # the world is closed: whatever still stirs is ignored
-        self._generator_lives: dict[int, Life | None] = {}
-        self._buried: list[object] = []  # tasks and generators of dead lives: kept, so that their `finally` does not run
+        self._generator_incarnations: dict[int, ProcessIncarnation | None] = {}
+        self._retained: list[object] = []  # tasks and generators of dead lives: kept, so that their `finally` does not run
         self._ready: Any
 
     # --- time ---
@@ -148,9 +148,9 @@ class SimLoop(asyncio.BaseEventLoop):
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callback, *args: Any, context: Context | None = None
     ) -> SimHandle:
-        life = current_life.get() if context is None else context.get(current_life)
-        if life is not None:
-            delay /= life.clock.rate
+        incarnation = current_incarnation.get() if context is None else context.get(current_incarnation)
+        if incarnation is not None:
+            delay /= incarnation.clock.rate
         when = self._now + delay
         if when == self._now and delay > 0:  # too short for a float: time would stand still for who waits again and again
             when = nextafter(when, inf)
@@ -192,16 +192,16 @@ class SimLoop(asyncio.BaseEventLoop):
             handle = ready.popleft()
             if handle.cancelled():
                 continue
-            life = handle.life
-            if life is None:
+            incarnation = handle.incarnation
+            if incarnation is None:
                 step(self._now, handle.serial, 0)
-            elif life.dead:
+            elif incarnation.dead:
                 continue
-            elif life.paused:
-                life.held.append(handle)
+            elif incarnation.paused:
+                incarnation.held.append(handle)
                 continue
             else:
-                step(self._now, handle.serial, life.number)
+                step(self._now, handle.serial, incarnation.number)
             handle._run()
 
     def _advance_to_next_timer(self) -> None:
@@ -219,10 +219,10 @@ class SimLoop(asyncio.BaseEventLoop):
             self._collect_at = self._now + _COLLECT_EVERY_S
             gc.collect()
 
-    def release(self, life: Life) -> None:
+    def release(self, incarnation: ProcessIncarnation) -> None:
         """A paused life goes on: what was held back runs first, in its order."""
-        life.paused = False
-        held, life.held = life.held, []
+        incarnation.paused = False
+        held, incarnation.held = incarnation.held, []
         self._ready.extendleft(reversed(held))
 
     # --- tasks, futures, generators ---
@@ -240,33 +240,33 @@ class SimLoop(asyncio.BaseEventLoop):
         assert isinstance(coro, Coroutine) or hasattr(coro, "send"), coro
         return SimTask(coro, self, self.next_serial(), name, context)  # type: ignore[arg-type]
 
-    def bury(self, life: Life | None) -> None:
+    def retain_tasks(self, incarnation: ProcessIncarnation | None) -> None:
         """The life is over: keep its suspended tasks as they are. None: every task that is left."""
-        tasks = [task for task in asyncio.all_tasks(self) if isinstance(task, SimTask) and (life is None or task.life is life)]
+        tasks = [task for task in asyncio.all_tasks(self) if isinstance(task, SimTask) and (incarnation is None or task.incarnation is incarnation)]
         for task in sorted(tasks, key=lambda task: task.serial):
             task._log_destroy_pending = False  # type: ignore[attr-defined]
-            self._buried.append(task)
+            self._retained.append(task)
 
     def _asyncgen_firstiter_hook(self, agen: Any) -> None:
-        self._generator_lives[id(agen)] = current_life.get()  # identity only; overwritten when an address is used again
+        self._generator_incarnations[id(agen)] = current_incarnation.get()  # identity only; overwritten when an address is used again
         super()._asyncgen_firstiter_hook(agen)  # type: ignore[misc]
 
     def _asyncgen_finalizer_hook(self, agen: Any) -> None:
-        life = self._generator_lives.pop(id(agen), None)
-        if self._finished or (life is not None and life.dead):
-            self._buried.append(agen)
+        incarnation = self._generator_incarnations.pop(id(agen), None)
+        if self._finished or (incarnation is not None and incarnation.dead):
+            self._retained.append(agen)
             return
-        context = life.context() if life is not None else None
+        context = incarnation.context() if incarnation is not None else None
         self.call_soon(self.create_task, agen.aclose(), context=context)
 
     def finish(self) -> None:
         """The end of the world: nothing is scheduled any more; suspended coroutines are closed with their effects ignored."""
         self._finished = True
-        self.bury(None)
+        self.retain_tasks(None)
         self._ready.clear()
         self._timers.clear()
-        buried, self._buried = self._buried, []
-        for item in buried:
+        retained, self._retained = self._retained, []
+        for item in retained:
             if isinstance(item, SimTask):
                 _close_quietly(item.get_coro())
         self._ready.clear()
@@ -280,9 +280,9 @@ class SimLoop(asyncio.BaseEventLoop):
         error, handle = context.get("exception"), context.get("handle")
         self.errors.append(context)
         self.trace.event(self._now, "world", "loop error", type(error).__name__)
-        if isinstance(handle, SimHandle) and handle.life is not None and isinstance(error, BaseException):
+        if isinstance(handle, SimHandle) and handle.incarnation is not None and isinstance(error, BaseException):
             assert self.on_callback_error is not None
-            self.on_callback_error(handle.life, error)
+            self.on_callback_error(handle.incarnation, error)
 
     # --- what the simulator has no use for ---
 
@@ -300,7 +300,7 @@ class SimLoop(asyncio.BaseEventLoop):
         raise SimError("datagrams are not simulated")
 
     async def getaddrinfo(self, host: Any, port: Any, *, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0) -> Any:
-        address = self._network().resolve(host, current_life.get())
+        address = self._network().resolve(host, current_incarnation.get())
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, int(port or 0)))]
 
     async def getnameinfo(self, sockaddr: Any, flags: int = 0) -> tuple[str, str]:
@@ -309,14 +309,14 @@ class SimLoop(asyncio.BaseEventLoop):
     # --- connections ---
 
     def _network(self) -> SimNetwork:
-        assert self.fabric is not None, "the world connects the loop to its network"
-        return self.fabric
+        assert self.network is not None, "the world connects the loop to its network"
+        return self.network
 
     async def create_connection(  # type: ignore[override]
         self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: Any = None, port: Any = None, **options: Any
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         _refuse_options(options)
-        return await self._network().connect(_running_life(), str(host), int(port), protocol_factory)
+        return await self._network().connect(_running_incarnation(), str(host), int(port), protocol_factory)
 
     async def create_server(
         self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: Any = None, port: Any = None, **options: Any
@@ -324,14 +324,14 @@ class SimLoop(asyncio.BaseEventLoop):
         _refuse_options(options)
         if isinstance(host, list | tuple):
             host = host[0] if host else None
-        return self._network().listen(_running_life(), str(host or "0.0.0.0"), int(port or 0), protocol_factory)
+        return self._network().listen(_running_incarnation(), str(host or "0.0.0.0"), int(port or 0), protocol_factory)
 
 
-def _running_life() -> Life:
-    life = current_life.get()
-    if life is None:
+def _running_incarnation() -> ProcessIncarnation:
+    incarnation = current_incarnation.get()
+    if incarnation is None:
         raise SimError("only code that runs inside a host has a network: start it with SimHost.start")
-    return life
+    return incarnation
 
 
 def _refuse_options(options: dict[str, Any]) -> None:

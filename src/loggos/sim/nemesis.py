@@ -24,11 +24,11 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol
 
 from loggos.sim.network import SimNetwork
-from loggos.sim.trace import Draws
-from loggos.sim.world import SimHost, SimWorld
+from loggos.sim.trace import RandomStream
+from loggos.sim.world import SimHost, SimEnvironment
 
 Args = dict[str, Any]
-Arguments = Callable[[Draws, list[str], list[str]], Args]  # draws an action's arguments, given the voters and the others
+Arguments = Callable[[RandomStream, list[str], list[str]], Args]  # draws an action's arguments, given the voters and the others
 _WRITE_ON_S: Final = 1.0
 _WRITES_BEHIND: Final = 10  # journal writes behind a bad one
 DAMAGING: Final = ("wipe", "rot", "misdirect", "lose_write")
@@ -40,7 +40,7 @@ DEFAULT_WEIGHTS: Final[dict[str, float]] = {
 }  # fmt: skip
 
 
-class Step(NamedTuple):
+class FaultStep(NamedTuple):
     """One fault. `at_s`: after the start of the chaos."""
 
     at_s: float
@@ -49,45 +49,45 @@ class Step(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Schedule:
+class FaultSchedule:
     """What will be done to whom, and when the chaos ends."""
 
     chaos_s: float
-    steps: tuple[Step, ...]
+    steps: tuple[FaultStep, ...]
 
     def to_json(self) -> str:
         return json.dumps({"chaos_s": self.chaos_s, "steps": [list(step) for step in self.steps]})
 
     @staticmethod
-    def from_json(text: str) -> Schedule:
+    def from_json(text: str) -> FaultSchedule:
         """ValueError or KeyError when it is none."""
         raw = json.loads(text)
-        steps = tuple(Step(float(at), str(action), dict(args)) for at, action, args in raw["steps"])
-        return Schedule(float(raw["chaos_s"]), steps)
+        steps = tuple(FaultStep(float(at), str(action), dict(args)) for at, action, args in raw["steps"])
+        return FaultSchedule(float(raw["chaos_s"]), steps)
 
-    def without(self, positions: Sequence[int]) -> Schedule:
+    def without(self, positions: Sequence[int]) -> FaultSchedule:
         dropped = dict.fromkeys(positions)
-        return Schedule(self.chaos_s, tuple(step for i, step in enumerate(self.steps) if i not in dropped))
+        return FaultSchedule(self.chaos_s, tuple(step for i, step in enumerate(self.steps) if i not in dropped))
 
     def lines(self) -> list[str]:
         """For people."""
         return [f"{step.at_s:9.3f} s  {step.action}  {json.dumps(step.args)}" for step in self.steps]
 
 
-class Recovery(Protocol):
+class HostRecovery(Protocol):
     """What the nemesis asks of the scenario."""
 
     def restart(self, host: SimHost) -> None:
         """Start the host's program again."""
         ...
 
-    def is_whole(self, host: SimHost) -> bool:
+    def is_recovered(self, host: SimHost) -> bool:
         """Has a damaged or wiped host got back all it should have?"""
         ...
 
 
 def make_schedule(
-    draws: Draws,
+    rng: RandomStream,
     voters: Sequence[str],
     chaos_s: float,
     mean_gap_s: float = 2.0,
@@ -95,26 +95,26 @@ def make_schedule(
     others: Sequence[str] = (),
     more: dict[str, Arguments] | None = None,
     lasting_s: float = math.inf,
-) -> Schedule:
+) -> FaultSchedule:
     """Draw a schedule. `others`: hosts (clients) whose links and life may suffer too, but whose disks do not matter. `more`: the
     arguments of a scenario's own actions. `lasting_s`: all others end sooner: short ones last about as long as
     ever, long ones almost this long."""
     arguments = _ARGUMENTS | (more or {})
     weights = DEFAULT_WEIGHTS if weights is None else weights
     actions, shares = list(weights), list(weights.values())
-    steps: list[Step] = []
-    at = draws.expovariate(1 / mean_gap_s)
+    steps: list[FaultStep] = []
+    at = rng.expovariate(1 / mean_gap_s)
     while at < chaos_s:
-        action = draws.choices(actions, shares)[0]
-        args = arguments[action](draws, list(voters), list(others))
+        action = rng.choices(actions, shares)[0]
+        args = arguments[action](rng, list(voters), list(others))
         if action not in (more or {}) and "for_s" in args:
             args["for_s"] = _within(args["for_s"], lasting_s)
-        steps.append(Step(round(at, 6), action, args))
-        at += draws.expovariate(1 / mean_gap_s)
-    return Schedule(chaos_s, tuple(steps))
+        steps.append(FaultStep(round(at, 6), action, args))
+        at += rng.expovariate(1 / mean_gap_s)
+    return FaultSchedule(chaos_s, tuple(steps))
 
 
-def shrink(schedule: Schedule, still_fails: Callable[[Schedule], bool], runs_max: int = 100) -> Schedule:
+def shrink(schedule: FaultSchedule, still_fails: Callable[[FaultSchedule], bool], runs_max: int = 100) -> FaultSchedule:
     """The same failure with fewer steps: drop ever smaller pieces while it still fails (delta debugging)."""
     size = max(1, len(schedule.steps) // 2)
     runs = 0
@@ -142,93 +142,93 @@ def _within(seconds: float | list[float], limit_s: float) -> float | list[float]
 # --- drawing the arguments -----------------------------------------------------------------------------------------------
 
 
-def _seconds(draws: Draws, low: float, high: float) -> float:
+def _seconds(rng: RandomStream, low: float, high: float) -> float:
     """Mostly short, sometimes long."""
-    return round(low + (high - low) * draws.random() ** 2, 3)
+    return round(low + (high - low) * rng.random() ** 2, 3)
 
 
-def _one(low_s: float, high_s: float) -> Callable[[Draws, list[str], list[str]], Args]:
+def _one(low_s: float, high_s: float) -> Callable[[RandomStream, list[str], list[str]], Args]:
     """A fault of one voter, for a while."""
-    return lambda draws, voters, others: {"host": draws.choice(voters), "for_s": _seconds(draws, low_s, high_s)}
+    return lambda rng, voters, others: {"host": rng.choice(voters), "for_s": _seconds(rng, low_s, high_s)}
 
 
-def _crash(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    return {"host": draws.choice(voters), "for_s": _seconds(draws, 0.05, 8), "silent": draws.chance(0.2)}
+def _crash(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    return {"host": rng.choice(voters), "for_s": _seconds(rng, 0.05, 8), "silent": rng.chance(0.2)}
 
 
-def _power_cut(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    survival = draws.choice(["none", "all", "prefix", "each", "torn", "torn"])
-    return {"host": draws.choice(voters), "for_s": _seconds(draws, 0.2, 8), "survival": survival}
+def _power_cut(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    survival = rng.choice(["none", "all", "prefix", "each", "torn", "torn"])
+    return {"host": rng.choice(voters), "for_s": _seconds(rng, 0.2, 8), "survival": survival}
 
 
-def _power_cut_all(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _power_cut_all(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     """Often after a while in which every disk is slow, so that much is on its way."""
-    slow_s = draws.choice([0.0, _seconds(draws, 0.1, 1)])
-    return {"hosts": voters, "for_s": [_seconds(draws, 0.2, 3) for _ in voters], "slow_s": slow_s}
+    slow_s = rng.choice([0.0, _seconds(rng, 0.1, 1)])
+    return {"hosts": voters, "for_s": [_seconds(rng, 0.2, 3) for _ in voters], "slow_s": slow_s}
 
 
-def _clock_jump(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    size = int(10 ** draws.uniform(1, 8))
-    return {"host": draws.choice(voters), "milliseconds": size if draws.chance(0.5) else -size}
+def _clock_jump(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    size = int(10 ** rng.uniform(1, 8))
+    return {"host": rng.choice(voters), "milliseconds": size if rng.chance(0.5) else -size}
 
 
-def _clock_drift(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    return {"host": draws.choice(voters), "rate": round(draws.uniform(0.95, 1.05), 4), "for_s": _seconds(draws, 1, 20)}
+def _clock_drift(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    return {"host": rng.choice(voters), "rate": round(rng.uniform(0.95, 1.05), 4), "for_s": _seconds(rng, 1, 20)}
 
 
-def _rot(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    return {"host": draws.choice(voters), "sectors": draws.choice([1, 1, 1, 8])}
+def _rot(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    return {"host": rng.choice(voters), "sectors": rng.choice([1, 1, 1, 8])}
 
 
-def _halves(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _halves(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     names = voters + others
-    draws.shuffle(names)
-    at = draws.randint(1, max(1, len(names) - 1))
-    return {"groups": [names[:at], names[at:]], "for_s": _seconds(draws, 0.5, 12), "rejects": draws.chance(0.5)}
+    rng.shuffle(names)
+    at = rng.randint(1, max(1, len(names) - 1))
+    return {"groups": [names[:at], names[at:]], "for_s": _seconds(rng, 0.5, 12), "rejects": rng.chance(0.5)}
 
 
-def _isolate(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _isolate(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     """From the other voters only, or from everybody."""
-    host = draws.choice(voters)
-    rest = [name for name in voters + (others if draws.chance(0.5) else []) if name != host]
-    return {"groups": [[host], rest], "for_s": _seconds(draws, 0.5, 12), "rejects": draws.chance(0.5)}
+    host = rng.choice(voters)
+    rest = [name for name in voters + (others if rng.chance(0.5) else []) if name != host]
+    return {"groups": [[host], rest], "for_s": _seconds(rng, 0.5, 12), "rejects": rng.chance(0.5)}
 
 
-def _ring(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _ring(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     names = list(voters)
-    draws.shuffle(names)
-    return {"names": names, "for_s": _seconds(draws, 1, 10)}
+    rng.shuffle(names)
+    return {"names": names, "for_s": _seconds(rng, 1, 10)}
 
 
-def _pair(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _pair(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     """Mostly two voters: there are fewer of them than of others, and more depends on them."""
-    one = draws.choice(voters)
-    names = voters + (others if draws.chance(0.3) else [])
-    return {"source": one, "target": draws.choice([name for name in names if name != one] or [one])}
+    one = rng.choice(voters)
+    names = voters + (others if rng.chance(0.3) else [])
+    return {"source": one, "target": rng.choice([name for name in names if name != one] or [one])}
 
 
-def _one_way(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    pair = _pair(draws, voters, others)
-    if draws.chance(0.5):
+def _one_way(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    pair = _pair(rng, voters, others)
+    if rng.chance(0.5):
         pair = {"source": pair["target"], "target": pair["source"]}
-    return {**pair, "for_s": _seconds(draws, 0.5, 10)}
+    return {**pair, "for_s": _seconds(rng, 0.5, 10)}
 
 
-def _swizzle(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _swizzle(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     """Links are cut one by one and mended in another order."""
-    links = [[one, two] for one in voters for two in voters if one != two and draws.chance(0.6)]
-    draws.shuffle(links)
-    mend = list(range(len(links)))
-    draws.shuffle(mend)
-    return {"links": links, "mend": mend, "gap_s": _seconds(draws, 0.05, 1)}
+    links = [[one, two] for one in voters for two in voters if one != two and rng.chance(0.6)]
+    rng.shuffle(links)
+    restore_order = list(range(len(links)))
+    rng.shuffle(restore_order)
+    return {"links": links, "mend": restore_order, "gap_s": _seconds(rng, 0.05, 1)}
 
 
-def _lossy_link(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    return {**_pair(draws, voters, others), "loss": round(draws.uniform(0.01, 0.3), 3), "for_s": _seconds(draws, 1, 15)}
+def _lossy_link(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    return {**_pair(rng, voters, others), "loss": round(rng.uniform(0.01, 0.3), 3), "for_s": _seconds(rng, 1, 15)}
 
 
-def _slow_link(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    return {**_pair(draws, voters, others), "delay_s": _seconds(draws, 0.005, 0.4), "for_s": _seconds(draws, 1, 15)}
+def _slow_link(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    return {**_pair(rng, voters, others), "delay_s": _seconds(rng, 0.005, 0.4), "for_s": _seconds(rng, 1, 15)}
 
 
 _ARGUMENTS: Final[dict[str, Arguments]] = {
@@ -249,9 +249,9 @@ class Nemesis:
     after `restart_after_s`, as a service manager would."""
 
     def __init__(
-        self, world: SimWorld, voters: Sequence[str], schedule: Schedule, recovery: Recovery, restart_after_s: float = 1.0
+        self, env: SimEnvironment, voters: Sequence[str], schedule: FaultSchedule, recovery: HostRecovery, restart_after_s: float = 1.0
     ) -> None:
-        self.world, self.voters, self.schedule, self.recovery = world, list(voters), schedule, recovery
+        self.env, self.voters, self.schedule, self.recovery = env, list(voters), schedule, recovery
         self.restart_after_s = restart_after_s
         self.damaged: dict[str, bool] = {}  # by host: has it been restarted since, so that it knows?
         self.spared: dict[str, None] = {}  # hosts whose disk is being tampered with
@@ -260,35 +260,35 @@ class Nemesis:
         self._next = 0
         self._is_healed = False
         for name in self.voters:
-            host = world.hosts[name]
+            host = env.hosts[name]
             if host.on_failure is None:
                 host.on_failure = self._stopped_by_itself(host)
 
     async def chaos(self) -> None:
         """Carry out the schedule, step by step, and wait for its end."""
-        loop = self.world.loop
+        loop = self.env.loop
         start = loop.time()
         for step in self.schedule.steps:
-            await _sleep_until(self.world, start + step.at_s)
+            await _sleep_until(self.env, start + step.at_s)
             self.perform(step)
-        await _sleep_until(self.world, start + self.schedule.chaos_s)
+        await _sleep_until(self.env, start + self.schedule.chaos_s)
 
-    def perform(self, step: Step) -> None:
+    def perform(self, step: FaultStep) -> None:
         """One step, now."""
-        host = self.world.hosts.get(step.args.get("host", ""))
+        host = self.env.hosts.get(step.args.get("host", ""))
         if host is not None and (not host.is_running or host.name in self.spared or not self._is_recoverable(step, host)):
             self.skipped += 1
             return
-        self.world.trace.event(self.world.loop.time(), "nemesis", step.action, json.dumps(step.args))
+        self.env.trace.event(self.env.loop.time(), "nemesis", step.action, json.dumps(step.args))
         getattr(self, "_do_" + step.action)(step.args)
 
-    def _is_recoverable(self, step: Step, host: SimHost) -> bool:
+    def _is_recoverable(self, step: FaultStep, host: SimHost) -> bool:
         return step.action not in DAMAGING or self.may_damage(host.name)
 
     def may_damage(self, name: str) -> bool:
         """Would the cell still be recoverable if this voter lost data now?"""
         for other, knows in list(self.damaged.items()):
-            if knows and self.world.hosts[other].is_running and self.recovery.is_whole(self.world.hosts[other]):
+            if knows and self.env.hosts[other].is_running and self.recovery.is_recovered(self.env.hosts[other]):
                 del self.damaged[other]
         return len(dict.fromkeys([*self.damaged, name])) <= (len(self.voters) - 1) // 2
 
@@ -299,11 +299,11 @@ class Nemesis:
         for timer, undo in pending.values():
             timer.cancel()
             undo()
-        self.world.network.heal()
+        self.env.network.heal()
         for name in self.voters:
-            host = self.world.hosts[name]
-            host.platter.faults.calm()
-            host.platter.unhang()
+            host = self.env.hosts[name]
+            host.device.faults.reset()
+            host.device.unhang()
             host.resume()
             if host.clock.rate != 1.0:
                 host.clock_drift(1.0)
@@ -320,7 +320,7 @@ class Nemesis:
             del self._undoing[number]
             undo()
 
-        timer = self.world.loop.call_later(seconds, due, context=self.world.context)
+        timer = self.env.loop.call_later(seconds, due, context=self.env.context)
         self._undoing[number] = (timer, undo)
 
     def _restart(self, host: SimHost) -> None:
@@ -333,7 +333,7 @@ class Nemesis:
         return lambda task, error: self._later(self.restart_after_s, lambda: self._restart(host))
 
     def _host(self, args: Args) -> SimHost:
-        return self.world.hosts[args["host"]]
+        return self.env.hosts[args["host"]]
 
     # --- hosts ---
 
@@ -359,7 +359,7 @@ class Nemesis:
         if self._is_healed:
             return
         for name, seconds in zip(args["hosts"], args["for_s"], strict=True):
-            host = self.world.hosts[name]
+            host = self.env.hosts[name]
             if host.is_running and name not in self.spared:
                 host.power_cut()
                 self._later(seconds, lambda host=host: self._restart(host))  # type: ignore[misc]
@@ -399,13 +399,13 @@ class Nemesis:
 
     def rot(self, host: SimHost, sectors: int) -> str:
         """Where to damage; a scenario overrides it to spare what cannot be recovered."""
-        return host.platter.rot(sectors=sectors)
+        return host.device.rot(sectors=sectors)
 
     def _set_fault(self, args: Args, name: str, value: Any) -> None:
-        faults = self._host(args).platter.faults
-        calm = getattr(type(faults)(), name)
+        faults = self._host(args).device.faults
+        default = getattr(type(faults)(), name)
         setattr(faults, name, value)
-        self._later(args["for_s"], lambda: setattr(faults, name, calm))
+        self._later(args["for_s"], lambda: setattr(faults, name, default))
 
     def _do_misdirect(self, args: Args) -> None:
         self._tamper(args, "misdirected")
@@ -422,7 +422,7 @@ class Nemesis:
 
     def _end_tampering(self, host: SimHost) -> None:
         """Restart it once it has written enough behind the bad writes; at the end of the chaos, leave it alone."""
-        if not self._is_healed and host.is_running and host.platter.writes_since_tampering < _WRITES_BEHIND:
+        if not self._is_healed and host.is_running and host.device.writes_since_tampering < _WRITES_BEHIND:
             self._later(_WRITE_ON_S, lambda: self._end_tampering(host))
             return
         del self.spared[host.name]
@@ -443,21 +443,21 @@ class Nemesis:
         self._set_fault(args, "quota_bytes", 0)
 
     def _do_hang_disk(self, args: Args) -> None:
-        platter = self._host(args).platter
-        platter.hang()
-        self._later(args["for_s"], platter.unhang)
+        device = self._host(args).device
+        device.hang()
+        self._later(args["for_s"], device.unhang)
 
     # --- links ---
 
     def _cut_for(self, links: list[tuple[str, str]], seconds: float) -> None:
-        network = self.world.network
-        self.world.trace.fault(self.world.loop.time(), "network", "partition", f"{len(links)} links")
+        network = self.env.network
+        self.env.trace.fault(self.env.loop.time(), "network", "partition", f"{len(links)} links")
         for source, target in links:
             network.cut(source, target)
-        self._later(seconds, lambda: _mend_all(network, links))
+        self._later(seconds, lambda: _restore_links(network, links))
 
     def _reject_for(self, pairs: list[tuple[str, str]], seconds: float) -> None:
-        network = self.world.network
+        network = self.env.network
         for one, two in pairs:
             network.reject(one, two)
         self._later(seconds, lambda: _allow_all(network, pairs))
@@ -473,42 +473,42 @@ class Nemesis:
     _do_isolate = _do_halves
 
     def _do_ring(self, args: Args) -> None:
-        self._cut_for(self.world.network.ring_links(args["names"]), args["for_s"])
+        self._cut_for(self.env.network.ring_links(args["names"]), args["for_s"])
 
     def _do_one_way(self, args: Args) -> None:
         self._cut_for([(args["source"], args["target"])], args["for_s"])
 
     def _do_swizzle(self, args: Args) -> None:
-        network, gap = self.world.network, args["gap_s"]
+        network, gap = self.env.network, args["gap_s"]
         links = args["links"]
         for position, (source, target) in enumerate(links):
             place = len(links) + args["mend"].index(position)
             self._later(position * gap, lambda source=source, target=target: network.cut(source, target))  # type: ignore[misc]
-            self._later(place * gap + gap / 2, lambda source=source, target=target: network.mend(source, target))  # type: ignore[misc]
+            self._later(place * gap + gap / 2, lambda source=source, target=target: network.restore_link(source, target))  # type: ignore[misc]
         if links:
-            self.world.trace.fault(self.world.loop.time(), "network", "swizzle", f"{len(links)} links")
+            self.env.trace.fault(self.env.loop.time(), "network", "swizzle", f"{len(links)} links")
 
     def _do_lossy_link(self, args: Args) -> None:
-        link = self.world.network.link_between(args["source"], args["target"])
+        link = self.env.network.link_between(args["source"], args["target"])
         link.loss = args["loss"]
         self._later(args["for_s"], lambda: setattr(link, "loss", 0.0))
 
     def _do_slow_link(self, args: Args) -> None:
-        link = self.world.network.link_between(args["source"], args["target"])
+        link = self.env.network.link_between(args["source"], args["target"])
         link.extra_s = args["delay_s"]
-        self.world.network.count_fault("slow link", link)
+        self.env.network.count_fault("slow link", link)
         self._later(args["for_s"], lambda: setattr(link, "extra_s", 0.0))
 
     def _do_half_open(self, args: Args) -> None:
-        self.world.network.half_open(args["source"], args["target"])
+        self.env.network.half_open(args["source"], args["target"])
 
     def _do_reset(self, args: Args) -> None:
-        self.world.network.reset_connections(args["source"], args["target"])
+        self.env.network.reset_connections(args["source"], args["target"])
 
 
-def _mend_all(network: SimNetwork, links: list[tuple[str, str]]) -> None:
+def _restore_links(network: SimNetwork, links: list[tuple[str, str]]) -> None:
     for source, target in links:
-        network.mend(source, target)
+        network.restore_link(source, target)
 
 
 def _allow_all(network: SimNetwork, pairs: list[tuple[str, str]]) -> None:
@@ -516,7 +516,7 @@ def _allow_all(network: SimNetwork, pairs: list[tuple[str, str]]) -> None:
         network.allow(one, two)
 
 
-async def _sleep_until(world: SimWorld, when: float) -> None:
-    future = world.loop.create_future()
-    world.loop.call_at(when, future.set_result, None)
+async def _sleep_until(env: SimEnvironment, when: float) -> None:
+    future = env.loop.create_future()
+    env.loop.call_at(when, future.set_result, None)
     await future

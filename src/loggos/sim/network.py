@@ -19,9 +19,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from loggos.base.ports import ProtocolFactory
-from loggos.sim.life import Life, current_life
+from loggos.sim.life import ProcessIncarnation, current_incarnation
 from loggos.sim.loop import SimError, SimLoop
-from loggos.sim.trace import Draws, Trace
+from loggos.sim.trace import RandomStream, Trace
 from loggos.sim.transport import SimTransport, Wire
 
 _ANY_ADDRESSES: Final = ("0.0.0.0", "", "::")
@@ -69,7 +69,7 @@ class Link:
         self.loss, self.extra_s, self.cuts, self.rejects = 0.0, 0.0, 0, 0
 
 
-class Conditions(NamedTuple):
+class LinkLatency(NamedTuple):
     """What a link is set to."""
 
     delay_s: float
@@ -85,13 +85,13 @@ class SimServer(asyncio.AbstractServer):
     address: str
     port: int
     factory: ProtocolFactory
-    life: Life
+    incarnation: ProcessIncarnation
     context: Context
     is_open: bool = True
     _closed: list[asyncio.Future[None]] = field(default_factory=list)
 
     def close(self) -> None:
-        if self.is_open and not self.life.dead:
+        if self.is_open and not self.incarnation.dead:
             self.is_open = False
             self.network.unlisten(self)
             for future in self._closed:
@@ -136,10 +136,10 @@ class _SocketName:
 class SimNetwork:
     """All hosts' network. `add_host` before use; hosts are named, addresses are theirs."""
 
-    def __init__(self, loop: SimLoop, trace: Trace, draws: Draws, context: Context) -> None:
-        self.loop, self.trace, self.draws, self.context = loop, trace, draws, context
+    def __init__(self, loop: SimLoop, trace: Trace, rng: RandomStream, context: Context) -> None:
+        self.loop, self.trace, self.rng, self.context = loop, trace, rng, context
         self.model = TcpModel()
-        self.default = Conditions(0.0002, 0.0002)
+        self.default = LinkLatency(0.0002, 0.0002)
         self.links: dict[tuple[str, str], Link] = {}
         self.failures: list[tuple[str, str, Exception]] = []  # (host, protocol method, error)
         self._addresses: dict[str, str] = {}  # address or name -> name
@@ -150,7 +150,7 @@ class SimNetwork:
         self._ends: dict[SimTransport, None] = {}  # open ends, in the order they were made
         self._next_port: dict[str, int] = {}
         self._regions: dict[str, str] = {}
-        self._region_delay: dict[tuple[str, str], Conditions] = {}
+        self._region_delay: dict[tuple[str, str], LinkLatency] = {}
 
     # --- hosts and links ---
 
@@ -165,10 +165,10 @@ class SimNetwork:
     def hosts(self) -> list[str]:
         return list(self._address_of)
 
-    def resolve(self, host: str | None, life: Life | None) -> str:
+    def resolve(self, host: str | None, incarnation: ProcessIncarnation | None) -> str:
         """The address for a name or address; loopback means the asking host."""
         if host in _LOOPBACK or not host:
-            return self._address_of[life.host] if life is not None else "127.0.0.1"
+            return self._address_of[incarnation.host] if incarnation is not None else "127.0.0.1"
         if host in self._addresses:
             return self._address_of[self._addresses[host]]
         raise OSError(errno.ENOENT, f"simulated network: no host {host!r}")
@@ -186,9 +186,9 @@ class SimNetwork:
             link = self.links[source, target] = Link(source, target, conditions.delay_s, conditions.jitter_s)
         return link
 
-    def _conditions(self, source: str, target: str) -> Conditions:
+    def _conditions(self, source: str, target: str) -> LinkLatency:
         if source.partition("/")[0] == target.partition("/")[0]:
-            return Conditions(_LOOPBACK_DELAY_S, _LOOPBACK_DELAY_S / 2)
+            return LinkLatency(_LOOPBACK_DELAY_S, _LOOPBACK_DELAY_S / 2)
         regions = (self._regions.get(source, ""), self._regions.get(target, ""))
         return self._region_delay.get(regions, self.default)
 
@@ -200,8 +200,8 @@ class SimNetwork:
         for one in regions:
             for two in regions:
                 if one < two:
-                    delay = self.draws.uniform(*delay_s)
-                    self._region_delay[one, two] = self._region_delay[two, one] = Conditions(delay, delay * 0.02)
+                    delay = self.rng.uniform(*delay_s)
+                    self._region_delay[one, two] = self._region_delay[two, one] = LinkLatency(delay, delay * 0.02)
         for link in self.links.values():
             link.delay_s, link.jitter_s = self._conditions(link.source, link.target)
 
@@ -210,13 +210,13 @@ class SimNetwork:
 
     def draw_delay(self, link: Link, size_bytes: int) -> float:
         """How long something that is sent now takes to arrive."""
-        delay = link.delay_s + link.extra_s + self.draws.random() * 2 * link.jitter_s
+        delay = link.delay_s + link.extra_s + self.rng.random() * 2 * link.jitter_s
         if size_bytes:
             now = self.loop.time()
             link.free_at = max(now, link.free_at) + size_bytes / link.bytes_per_s
             delay += link.free_at - now
         retransmit = self.model.retransmit_s
-        while self.draws.chance(link.loss):
+        while self.rng.chance(link.loss):
             self.count_fault("packet loss", link)
             delay += retransmit
             retransmit = min(retransmit * 2, self.model.retransmit_max_s)
@@ -232,7 +232,7 @@ class SimNetwork:
         self.link_between(source, target).cuts += 1
         self.trace.event(self.loop.time(), source, "cut", "to " + target)
 
-    def mend(self, source: str, target: str) -> None:
+    def restore_link(self, source: str, target: str) -> None:
         link = self.link_between(source, target)
         link.cuts = max(0, link.cuts - 1)
         self.trace.event(self.loop.time(), source, "mended", "to " + target)
@@ -285,17 +285,17 @@ class SimNetwork:
 
     # --- listening and connecting ---
 
-    def listen(self, life: Life, host: str, port: int, factory: ProtocolFactory) -> SimServer:
-        name = life.host
+    def listen(self, incarnation: ProcessIncarnation, host: str, port: int, factory: ProtocolFactory) -> SimServer:
+        name = incarnation.host
         address = self._address_of[name]
-        if host not in _ANY_ADDRESSES and self.resolve(host, life) != address:
+        if host not in _ANY_ADDRESSES and self.resolve(host, incarnation) != address:
             raise OSError(errno.EADDRNOTAVAIL, f"{host} is not an address of host {name}")
         if port == 0:
             port = self._free_port(name)
         if (name, port) in self._listeners:
             raise OSError(errno.EADDRINUSE, f"port {port} of host {name} is in use")
-        server = SimServer(self, name, address, port, factory, life, copy_context())
-        server.context.run(_set_life, life)
+        server = SimServer(self, name, address, port, factory, incarnation, copy_context())
+        server.context.run(_set_incarnation, incarnation)
         self._listeners[name, port] = server
         return server
 
@@ -303,35 +303,35 @@ class SimNetwork:
         if self._listeners.get((server.host, server.port)) is server:
             del self._listeners[server.host, server.port]
 
-    def listen_local(self, life: Life, path: str, factory: ProtocolFactory) -> SimServer:
+    def listen_local(self, incarnation: ProcessIncarnation, path: str, factory: ProtocolFactory) -> SimServer:
         """A local socket: a port of this host that is found by its path."""
-        served = self._local.get((life.host, path))
-        if served is not None and served.is_open and not served.life.dead:
-            raise OSError(errno.EADDRINUSE, f"a process already serves at {path} of host {life.host}")
-        server = self._local[life.host, path] = self.listen(life, "", 0, factory)
+        served = self._local.get((incarnation.host, path))
+        if served is not None and served.is_open and not served.incarnation.dead:
+            raise OSError(errno.EADDRINUSE, f"a process already serves at {path} of host {incarnation.host}")
+        server = self._local[incarnation.host, path] = self.listen(incarnation, "", 0, factory)
         return server
 
     async def connect_local(
-        self, life: Life, path: str, factory: ProtocolFactory
+        self, incarnation: ProcessIncarnation, path: str, factory: ProtocolFactory
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         """Open a connection to a path of this host. OSError when nobody serves there."""
-        server = self._local.get((life.host, path))
+        server = self._local.get((incarnation.host, path))
         if server is None:
             raise FileNotFoundError(errno.ENOENT, "nobody has served there", path)
-        return await self.connect(life, "127.0.0.1", server.port, factory)
+        return await self.connect(incarnation, "127.0.0.1", server.port, factory)
 
     def _free_port(self, name: str) -> int:
         self._next_port[name] += 1
         return self._next_port[name]
 
     async def connect(
-        self, life: Life, host: str, port: int, factory: ProtocolFactory
+        self, incarnation: ProcessIncarnation, host: str, port: int, factory: ProtocolFactory
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         """Open a connection from the host of `life`. ConnectionRefusedError, TimeoutError (both OSError)."""
-        target = self._addresses[self.resolve(host, life)]
+        target = self._addresses[self.resolve(host, incarnation)]
         context = copy_context()
-        context.run(_set_life, life)
-        attempt = _Attempt(self, life, context, target, port)
+        context.run(_set_incarnation, incarnation)
+        attempt = _ConnectAttempt(self, incarnation, context, target, port)
         try:
             transport = await attempt.result
         except asyncio.CancelledError:
@@ -353,25 +353,25 @@ class SimNetwork:
         self._ends.pop(end, None)
 
     def protocol_failed(self, end: SimTransport, method: str, error: Exception) -> None:
-        self.failures.append((end.life.host, method, error))
-        self.trace.event(self.loop.time(), end.life.host, "protocol failed", f"{method}: {error!r}")
+        self.failures.append((end.incarnation.host, method, error))
+        self.trace.event(self.loop.time(), end.incarnation.host, "protocol failed", f"{method}: {error!r}")
 
     # --- what becomes of connections ---
 
-    def ends_of(self, name: str) -> list[SimTransport]:
+    def endpoints_of(self, name: str) -> list[SimTransport]:
         """Of a host, or of one process."""
-        return [end for end in self._ends if name in (end.life.host, end.life.process)]
+        return [end for end in self._ends if name in (end.incarnation.host, end.incarnation.process)]
 
-    def life_ended(self, life: Life, silent: bool) -> None:
+    def incarnation_ended(self, incarnation: ProcessIncarnation, silent: bool) -> None:
         """Its listeners are gone. Its connections: reset for the others, or (`silent`) simply no longer answered."""
         for key, server in list(self._listeners.items()):
-            if server.life is life:
+            if server.incarnation is incarnation:
                 del self._listeners[key]
-        for end in self.ends_of(life.process):
-            if end.life is life:
+        for end in self.endpoints_of(incarnation.process):
+            if end.incarnation is incarnation:
                 if silent:
                     end.out.cut_off()
-                elif self.draws.random() < 0.5:
+                elif self.rng.random() < 0.5:
                     end.out.send_reset()
                 else:
                     end.out.send(b"")
@@ -379,7 +379,7 @@ class SimNetwork:
 
     def half_open(self, name: str, other: str) -> int:
         """The ends at `name` of its connections with `other` break; the ends at `other` hear nothing. How many."""
-        ends = [end for end in self.ends_of(name) if end.out.link.target == other]
+        ends = [end for end in self.endpoints_of(name) if end.out.link.target == other]
         for end in ends:
             end.out.cut_off()
             end.fail(ConnectionResetError(errno.ECONNRESET, "connection lost (one side only)"))
@@ -389,7 +389,7 @@ class SimNetwork:
 
     def reset_connections(self, name: str, other: str) -> int:
         """Both ends of all connections between the two are reset at once. How many."""
-        ends = [end for end in self.ends_of(name) if end.out.link.target == other]
+        ends = [end for end in self.endpoints_of(name) if end.out.link.target == other]
         for end in ends:
             end.out.send_reset()
             end.fail(ConnectionResetError(errno.ECONNRESET, "connection reset"))
@@ -398,18 +398,18 @@ class SimNetwork:
         return len(ends)
 
 
-class _Attempt:
+class _ConnectAttempt:
     """One call of connect: SYN, SYN-ACK, their losses and repetitions."""
 
-    def __init__(self, network: SimNetwork, life: Life, context: Context, target: str, port: int) -> None:
-        self.network, self.life, self.context, self.target, self.port = network, life, context, target, port
+    def __init__(self, network: SimNetwork, incarnation: ProcessIncarnation, context: Context, target: str, port: int) -> None:
+        self.network, self.incarnation, self.context, self.target, self.port = network, incarnation, context, target, port
         self.result: asyncio.Future[SimTransport] = network.loop.create_future()
         self._deadline = network.loop.time() + network.model.connect_timeout_s
         self._retry_s = network.model.connect_retry_s
-        source, there = life.host, target
+        source, there = incarnation.host, target
         listener = network.listener(target, port)
-        if target == life.host and listener is not None:
-            source, there = life.process, listener.life.process
+        if target == incarnation.host and listener is not None:
+            source, there = incarnation.process, listener.incarnation.process
         self._there, self._back = network.link_between(source, there), network.link_between(there, source)
         self._send_syn()
 
@@ -423,7 +423,7 @@ class _Attempt:
         if self._there.rejects:
             error = ConnectionRefusedError(errno.ECONNREFUSED, f"a firewall refuses connections to {self.target}")
             self._later(network.draw_delay(self._there, 0), self._fail, error)
-        elif not network.is_cut(self._there) and not network.draws.chance(self._there.loss):
+        elif not network.is_cut(self._there) and not network.rng.chance(self._there.loss):
             self._later(network.draw_delay(self._there, 0), self._syn_arrives)
         else:
             self._again()
@@ -444,7 +444,7 @@ class _Attempt:
             self._again()
             return
         listener = network.listener(self.target, self.port)
-        lost = network.is_cut(self._back) or network.draws.chance(self._back.loss)
+        lost = network.is_cut(self._back) or network.rng.chance(self._back.loss)
         delay = network.draw_delay(self._back, 0)
         if listener is None:
             if lost:
@@ -464,10 +464,10 @@ class _Attempt:
 
     def _accept(self, listener: SimServer) -> SimTransport:
         network = self.network
-        here = (network.resolve(None, self.life), network._free_port(self.life.host))
+        here = (network.resolve(None, self.incarnation), network._free_port(self.incarnation.host))
         there = (listener.address, listener.port)
-        client = SimTransport(network, self.life, self.context, here, there)
-        server = SimTransport(network, listener.life, listener.context, there, here)
+        client = SimTransport(network, self.incarnation, self.context, here, there)
+        server = SimTransport(network, listener.incarnation, listener.context, there, here)
         network.make_pair(client, server, self._there)
         network.loop.call_soon(_accepted, listener, server, context=listener.context)
         return client
@@ -482,7 +482,7 @@ class _Attempt:
         self.result.set_result(client)
 
     def _is_over(self) -> bool:
-        return self.result.done() or self.life.dead
+        return self.result.done() or self.incarnation.dead
 
     def _fail(self, error: OSError) -> None:
         if not self._is_over():
@@ -509,5 +509,5 @@ def _accepted(listener: SimServer, transport: SimTransport) -> None:
     transport.start(protocol)
 
 
-def _set_life(life: Life) -> None:
-    current_life.set(life)
+def _set_incarnation(incarnation: ProcessIncarnation) -> None:
+    current_incarnation.set(incarnation)

@@ -30,10 +30,10 @@ class Trace:
         self._hash = hashlib.blake2b(digest_size=16)
         self._second = 0
 
-    def step(self, now: float, serial: int, life: int) -> None:
+    def step(self, now: float, serial: int, incarnation: int) -> None:
         """A callback is about to run."""
         self.steps += 1
-        self.numbers.extend((now, serial, life))
+        self.numbers.extend((now, serial, incarnation))
         if len(self.numbers) > _FLUSH_NUMBERS:
             self.flush()
 
@@ -41,8 +41,8 @@ class Trace:
         self.numbers.append(value)
         return value
 
-    def delivery(self, life: int, data: bytes) -> None:
-        self.numbers.extend((life, len(data), crc32(data)))
+    def delivery(self, incarnation: int, data: bytes) -> None:
+        self.numbers.extend((incarnation, len(data), crc32(data)))
 
     def event(self, now: float, host: str, label: str, detail: str = "") -> None:
         """Something worth a line: hashed by its text, kept when recording."""
@@ -86,7 +86,7 @@ class Trace:
         return None if self.digest() == other.digest() else self._second
 
 
-class Draws(random.Random):
+class RandomStream(random.Random):
     """A named stream of randomness: depends on the seed and the name only, and every draw goes into the trace."""
 
     def __init__(self, trace: Trace, seed: int, name: str) -> None:
@@ -94,7 +94,7 @@ class Draws(random.Random):
         super().__init__(f"{seed}/{name}")
         self._trace = trace
 
-    def __new__(cls, *args: object) -> Draws:
+    def __new__(cls, *args: object) -> RandomStream:
         return random.Random.__new__(cls, 0)  # type: ignore[call-arg,unused-ignore]
 
     def random(self) -> float:

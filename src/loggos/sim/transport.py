@@ -20,7 +20,7 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from loggos.sim.life import Life
+    from loggos.sim.life import ProcessIncarnation
     from loggos.sim.network import Link, SimNetwork
 
 Address = tuple[str, int]
@@ -73,11 +73,11 @@ class Wire:
         """The sender is gone, and a reset cannot pass."""
         self.cut_off()
         if self.link.is_local:
-            self._reset_when_mended()
+            self._reset_when_restored()
 
-    def _reset_when_mended(self) -> None:
+    def _reset_when_restored(self) -> None:
         if self.network.is_cut(self.link):
-            self.network.loop.call_later(self.network.model.retransmit_s, self._reset_when_mended, context=self.network.context)
+            self.network.loop.call_later(self.network.model.retransmit_s, self._reset_when_restored, context=self.network.context)
         elif not self.target.gone:
             self.target.receive(RESET)
 
@@ -103,8 +103,8 @@ class Wire:
         loop = self.network.loop
         size = len(item) if item else 0
         arrival = max(self._last_arrival, loop.time() + self.network.draw_delay(self.link, size))
-        if item and size > 1 and self.network.draws.chance(self.link.split):
-            at = self.network.draws.randrange(1, size)
+        if item and size > 1 and self.network.rng.chance(self.link.split):
+            at = self.network.rng.randrange(1, size)
             self.flight.append((arrival, item[:at]))
             item = item[at:]
             arrival += self.network.draw_delay(self.link, size)
@@ -188,9 +188,9 @@ class Wire:
 class SimTransport(asyncio.Transport):
     """One end. `life` owns it; `gone`: its machine has forgotten the connection (closed, aborted, crashed)."""
 
-    def __init__(self, network: SimNetwork, life: Life, context: Context, local: Address, remote: Address) -> None:
+    def __init__(self, network: SimNetwork, incarnation: ProcessIncarnation, context: Context, local: Address, remote: Address) -> None:
         super().__init__({"sockname": local, "peername": remote})
-        self.network, self.life, self.context = network, life, context
+        self.network, self.incarnation, self.context = network, incarnation, context
         self.local, self.remote = local, remote
         self.out: Wire
         self.into: Wire
@@ -254,7 +254,7 @@ class SimTransport(asyncio.Transport):
             raise TypeError(f"data argument must be a bytes-like object, not {type(data).__name__!r}")
         if self._wrote_eof:
             raise RuntimeError("Cannot call write() after write_eof()")
-        if self._closing or self._lost or self.life.dead or not data:
+        if self._closing or self._lost or self.incarnation.dead or not data:
             return
         self.out.send(bytes(data))
         self._check_high()
@@ -270,7 +270,7 @@ class SimTransport(asyncio.Transport):
 
     def close(self) -> None:
         """Send what is buffered, then end the connection. What the peer still sends is answered with a reset."""
-        if self._closing or self.life.dead:
+        if self._closing or self.incarnation.dead:
             return
         self._closing = True
         self._drop_inbox()
@@ -278,7 +278,7 @@ class SimTransport(asyncio.Transport):
             self._finish_close()
 
     def abort(self) -> None:
-        if self._lost or self.life.dead:
+        if self._lost or self.incarnation.dead:
             return
         self.out.send_reset()
         self.fail(None)
@@ -286,7 +286,7 @@ class SimTransport(asyncio.Transport):
     # --- used by the wires ---
 
     def machine_is_up(self) -> bool:
-        return self.network.is_up(self.life.host)
+        return self.network.is_up(self.incarnation.host)
 
     @property
     def takes_data(self) -> bool:
@@ -308,7 +308,7 @@ class SimTransport(asyncio.Transport):
 
     def drained(self) -> None:
         """Some of our bytes have arrived."""
-        if self._lost or self.life.dead:
+        if self._lost or self.incarnation.dead:
             return
         size = self.get_write_buffer_size()
         if self._closing and size == 0:
@@ -376,10 +376,10 @@ class SimTransport(asyncio.Transport):
         return data
 
     def _deliver_data(self, data: bytes) -> None:
-        self.network.trace.delivery(self.life.number, data)
+        self.network.trace.delivery(self.incarnation.number, data)
         if self.network.trace.recording:
             sender = f"from {self.into.link.source}:{self.remote[1]} to port {self.local[1]}"
-            self.network.trace.line(self.network.loop.time(), self.life.host, "received", f"{len(data)} bytes {sender}")
+            self.network.trace.line(self.network.loop.time(), self.incarnation.host, "received", f"{len(data)} bytes {sender}")
         protocol = self._protocol
         if not isinstance(protocol, asyncio.BufferedProtocol):
             self._call("data_received", data)

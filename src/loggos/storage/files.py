@@ -24,7 +24,7 @@ def is_zero(data: Contents, start: int = 0) -> bool:
     return all(piece.count(0) == len(piece) for piece in pieces)
 
 
-def last_byte_set(data: Contents) -> int:
+def end_of_data(data: Contents) -> int:
     """The offset after the last byte that is not zero."""
     for end in range(len(data), 0, -JOURNAL_FILL_BYTES):
         start = max(0, end - JOURNAL_FILL_BYTES)
@@ -71,7 +71,7 @@ async def read_sparse(disk: Disk, path: str) -> Contents:
         await file.close()
 
 
-def forget(contents: Contents, end: int) -> None:
+def release_pages(contents: Contents, end: int) -> None:
     """Give back the memory of what lies before `end`, which nobody reads again."""
     pages = end // mmap.PAGESIZE * mmap.PAGESIZE
     if pages and isinstance(contents, mmap.mmap):

@@ -3,12 +3,12 @@
 A node refuses the directory of another cell, of another node, of other voters or of a newer version, and touches nothing. A name
 is soon given twice, so a cell is known by its founding, too: a number drawn when it began.
 
-The journal has a copy in each of its segments (`owner_of`): cleaners of temporary directories remove files by their age, and this
+The journal has a copy in each of its segments (`encode_owner`): cleaners of temporary directories remove files by their age, and this
 one is never written again. The copy is believed where the file is missing or damaged: a journal that is whole holds all that its
 life promised. Where the file is sound it counts, for it alone says that promises were lost. An incarnation is never guessed.
 
 An identity that cannot be read, or is missing beside data, is damage if the journal has no copy: whose promises it holds is not
-known, so they count as lost. Damaged journals and snapshots are never deleted: `set_aside_damaged` moves them to `damaged-N/`.
+known, so they count as lost. Damaged journals and snapshots are never deleted: `quarantine_damaged` moves them to `damaged-N/`.
 Before the first file moves, the identity is marked `is_lost`: from then on, whatever crashes, this incarnation's promises are
 gone, and the node must come back under a new one (safety rule 6).
 """
@@ -27,17 +27,17 @@ from loggos.base.ids import Incarnation, NodeId
 from loggos.base.limits import SEGMENT_BYTES
 from loggos.base.ports import Disk
 from loggos.storage import files, journal, snapshots
-from loggos.storage.recovery import Recovery
+from loggos.storage.recovery import JournalRecovery
 
 PATH: Final = "identity.json"
 RECOVERED: Final = "recovered"  # a directory that is about to take the place of this one (node/refounding.py)
 DAMAGED: Final = "damaged"
 FORMAT_VERSION: Final = 2
 _CHECKSUM: Final = b'"checksum":'  # the last key, in every format: so damage is told from a newer version
-NO_FOUNDING: Final = 0  # not known yet
-OLD_FOUNDING: Final = 1  # of cells that began before foundings were drawn
-FIRST_FOUNDING: Final = 2
-FOUNDING_BITS: Final = 62
+NO_CLUSTER_ID: Final = 0  # not known yet
+LEGACY_CLUSTER_ID: Final = 1  # of cells that began before foundings were drawn
+FIRST_CLUSTER_ID: Final = 2
+CLUSTER_ID_BITS: Final = 62
 _TEMPORARY: Final = "identity.json.tmp"
 
 
@@ -50,12 +50,12 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     voters: Sequence[int]  # of the cell when this identity was written
     has_journal: bool = False  # a journal was begun under this identity: if there is none, it was lost
     is_lost: bool = False  # promises of this incarnation were lost: take a new one
-    founding: int = OLD_FOUNDING  # drawn when the cell began, the same at all its nodes
+    founding: int = LEGACY_CLUSTER_ID  # drawn when the cell began, the same at all its nodes
     format: int = FORMAT_VERSION
     checksum: int = 0  # CRC-32C of the same text with checksum 0; filled in by `write`
 
 
-def _is_whole(data: bytes) -> bool:
+def _has_valid_checksum(data: bytes) -> bool:
     head, key, tail = data.rpartition(_CHECKSUM)
     return tail.strip() == b"%d}" % crc32c(head + key + b"0}")
 
@@ -70,13 +70,13 @@ def encode(identity: Identity) -> bytes:
     return msgspec.json.encode(msgspec.structs.replace(identity, format=FORMAT_VERSION, checksum=crc32c(text)))
 
 
-def owner_of(identity: Identity) -> bytes:
+def encode_owner(identity: Identity) -> bytes:
     """What a journal that was begun under it says of whose it is."""
     return encode(msgspec.structs.replace(identity, has_journal=True, is_lost=False))
 
 
 async def load(
-    disk: Disk, *, cell: str | None = None, node: NodeId | None = None, voters: Sequence[int] | None = None
+    disk: Disk, *, cluster: str | None = None, node: NodeId | None = None, voters: Sequence[int] | None = None
 ) -> Identity | None:
     """The identity of this directory; None if it has none yet.
 
@@ -90,7 +90,7 @@ async def load(
         if identity is None:
             raise
     if identity is not None:
-        _refuse_others(identity, cell, node, voters)
+        _check_matches(identity, cluster, node, voters)
     return identity
 
 
@@ -112,13 +112,13 @@ async def _read(disk: Disk) -> Identity | None:
 
 async def _copy_in_journal(disk: Disk) -> Identity | None:
     try:
-        owner = (await Recovery(disk, journal.DIRECTORY, SEGMENT_BYTES).scan()).owner
+        owner = (await JournalRecovery(disk, journal.DIRECTORY, SEGMENT_BYTES).scan()).owner
         return _decode(owner) if owner else None
     except DamageError:
         return None
 
 
-async def mend(disk: Disk, identity: Identity) -> bool:
+async def repair(disk: Disk, identity: Identity) -> bool:
     """Write the file again if it is not whole, and this the copy. True: it was written."""
     with suppress(DamageError):
         if await _read(disk) is not None:
@@ -127,10 +127,10 @@ async def mend(disk: Disk, identity: Identity) -> bool:
     return True
 
 
-def _refuse_others(identity: Identity, cell: str | None, node: NodeId | None, voters: Sequence[int] | None) -> None:
+def _check_matches(identity: Identity, cluster: str | None, node: NodeId | None, voters: Sequence[int] | None) -> None:
     """ConfigError if it is not of this cell, this node and these voters; None: of any."""
-    if cell is not None and identity.cell != cell:
-        raise ConfigError(f"the data directory belongs to cell {identity.cell!r}, not {cell!r}: use another, or mend the name")
+    if cluster is not None and identity.cell != cluster:
+        raise ConfigError(f"the data directory belongs to cell {identity.cell!r}, not {cluster!r}: use another, or mend the name")
     if node is not None and identity.node != node:
         raise ConfigError(f"the data directory belongs to node {identity.node}, not {node}: use another, or mend the id")
     if voters is not None and list(identity.voters) != list(voters):
@@ -142,7 +142,7 @@ def _refuse_others(identity: Identity, cell: str | None, node: NodeId | None, vo
 
 
 def _decode(data: bytes) -> Identity:
-    if not _is_whole(data):
+    if not _has_valid_checksum(data):
         raise DamageError(PATH, 0, "wrong checksum")
     try:
         version = msgspec.json.decode(data, type=_Version).format
@@ -172,26 +172,26 @@ async def has_data(disk: Disk) -> bool:
     return False
 
 
-async def set_aside_damaged(disk: Disk, identity: Identity) -> str:
+async def quarantine_damaged(disk: Disk, identity: Identity) -> str:
     """Mark the identity lost, then move what is in journal/ and snapshots/ to `damaged-N/`, durably; gives that directory's name.
     After a crash in the middle, do it again: nothing is overwritten but an identity that could not be read."""
     if not identity.is_lost:
         await write(disk, msgspec.structs.replace(identity, is_lost=True))
-    place = await free_name(disk, DAMAGED)
-    await disk.make_directory(place)
+    target = await unused_name(disk, DAMAGED)
+    await disk.make_directory(target)
     await disk.sync_dir("")
     for directory in (journal.DIRECTORY, snapshots.DIRECTORY):
-        await _move_files(disk, directory, f"{place}/{directory}")
-    return place
+        await _move_files(disk, directory, f"{target}/{directory}")
+    return target
 
 
-async def set_aside(disk: Disk) -> list[str]:
-    """The directories that `set_aside_damaged` made, the newest first."""
+async def quarantine_directories(disk: Disk) -> list[str]:
+    """The directories that `quarantine_damaged` made, the newest first."""
     numbers = [name.removeprefix(f"{DAMAGED}-") for name in await disk.list("") if name.startswith(f"{DAMAGED}-")]
     return [f"{DAMAGED}-{number}" for number in sorted([int(number) for number in numbers if number.isdecimal()], reverse=True)]
 
 
-async def free_name(disk: Disk, what: str) -> str:
+async def unused_name(disk: Disk, what: str) -> str:
     """`what-N` that is not there yet."""
     names = await disk.list("")
     number = 1

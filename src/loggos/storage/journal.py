@@ -30,11 +30,11 @@ from loggos.base.limits import DISK_FULL_RETRY_MS, FIRST_SEGMENT_BYTES, JOURNAL_
 from loggos.base.ports import Buffer, Disk, File
 from loggos.consensus.types import Entry, HardState
 from loggos.storage import files, records
-from loggos.storage.recovery import NO_SLOT, Found, Recovery, Segment, segment_path
+from loggos.storage.recovery import NO_SLOT, ScanResult, JournalRecovery, Segment, segment_path
 
 DIRECTORY: Final = "journal"
 _ZEROS: Final = bytes(JOURNAL_SECTOR_BYTES)
-_SEAL_ROOM_BYTES: Final = records.next_sector(records.SEAL_BATCH_BYTES)
+_SEAL_RESERVE_BYTES: Final = records.next_sector(records.SEAL_BATCH_BYTES)
 
 
 class _Done:
@@ -56,7 +56,7 @@ class Journal:
     def __init__(
         self,
         disk: Disk,
-        found: Found,
+        found: ScanResult,
         *,
         segment_bytes: int = SEGMENT_BYTES,
         directory: str = DIRECTORY,
@@ -83,13 +83,13 @@ class Journal:
         self._floor = found.floor
         self._floor_durable = found.floor
         self._is_persisting = False
-        self._turn: asyncio.Future[None] | None = None  # held from a batch's start to its end
+        self._write_lock: asyncio.Future[None] | None = None  # held from a batch's start to its end
         self._preparing: asyncio.Future[None] | None = None
         self._is_removing = False
         self._next_wanted = asyncio.Event()
         self._failure: str | None = None
         self._may_wait = False  # for room: not while it starts or closes
-        self.waits_for_room = False  # a batch found none, though its place was there
+        self.waits_for_space = False  # a batch found none, though its place was there
         self._owner = (records.owner_entry(owner),) if owner else ()
 
     # --- what others see ---
@@ -111,7 +111,7 @@ class Journal:
         return self._failure
 
     @property
-    def wants_next(self) -> bool:
+    def needs_next_segment(self) -> bool:
         """No segment is prepared: `prepare_next` would make one."""
         return self._blank is None
 
@@ -122,12 +122,12 @@ class Journal:
         if not self._is_sealed:
             self._file = await self.disk.open(segment_path(self.directory, self._segments[-1].number))
         try:
-            await self._in_turn(() if self._file is None else self._owner, is_mark=True)  # a new segment says it anyway
+            await self._write_locked(() if self._file is None else self._owner, is_mark=True)  # a new segment says it anyway
         except OutOfSpaceError:
             if not self._segments or self._failure is not None:
                 raise
         self._may_wait = True
-        if self.wants_next:
+        if self.needs_next_segment:
             self._next_wanted.set()
 
     def persist(self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool) -> Awaitable[None]:
@@ -137,20 +137,20 @@ class Journal:
         an unchanged promise is a hint (`chosen`): it rides with the next batch. StorageError: the journal is finished.
         OutOfSpaceError: nothing was written, and the call may be made again.
         """
-        self._refuse_if_failed()
+        self._raise_if_failed()
         assert not self._is_persisting, "one batch in flight at a time"
         if hard_state is not None:
-            self._note_hard_state(hard_state)
+            self._update_hard_state(hard_state)
         is_hint = not sync and not entries and self._hard_state.promised == self._promised_written
         if is_hint or (not entries and not self._is_hard_pending):
             return _DONE
         self._is_persisting = True
-        if self._turn is None and self._fits(records.entries_bytes(entries)):
-            self._take_turn()
+        if self._write_lock is None and self._fits(records.entries_bytes(entries)):
+            self._acquire_write_lock()
             return self._finish(self._begin(self._items(entries, opens=False), entries))
-        return self._persist_in_turn(entries)
+        return self._persist_locked(entries)
 
-    def _note_hard_state(self, hard_state: HardState) -> None:
+    def _update_hard_state(self, hard_state: HardState) -> None:
         assert hard_state.promised >= self._hard_state.promised, (hard_state, self._hard_state)
         if hard_state.chosen < self._hard_state.chosen:
             hard_state = hard_state._replace(chosen=self._hard_state.chosen)
@@ -161,33 +161,33 @@ class Journal:
         try:
             await written
         finally:
-            self._end_turn()
+            self._release_write_lock()
             self._is_persisting = False
 
-    async def _persist_in_turn(self, entries: Sequence[Entry]) -> None:
+    async def _persist_locked(self, entries: Sequence[Entry]) -> None:
         """The slow way: behind a batch of the journal's own, or into the next segment."""
         try:
-            await self._in_turn(entries)
+            await self._write_locked(entries)
         finally:
             self._is_persisting = False
 
-    async def _own_batch(self) -> None:
+    async def _write_marker(self) -> None:
         """A batch of the journal's own, with the hard state and the floor. Waits for the batch in flight."""
-        await self._in_turn((), is_mark=True)
+        await self._write_locked((), is_mark=True)
 
-    async def _in_turn(self, entries: Sequence[Entry], *, is_mark: bool = False) -> None:
-        while self._turn is not None:
-            await asyncio.wait((self._turn,))
-        self._take_turn()
+    async def _write_locked(self, entries: Sequence[Entry], *, is_mark: bool = False) -> None:
+        while self._write_lock is not None:
+            await asyncio.wait((self._write_lock,))
+        self._acquire_write_lock()
         try:
             self._is_hard_pending = self._is_hard_pending or is_mark
             await self._write(entries)
         finally:
-            self._end_turn()
+            self._release_write_lock()
 
     async def _write(self, entries: Sequence[Entry]) -> None:
         """Write one batch, having the turn."""
-        self._refuse_if_failed()
+        self._raise_if_failed()
         if not entries and not self._is_hard_pending:
             return  # the batch that this one waited for has saved the hard state
         if self._fits(records.entries_bytes(entries)):
@@ -207,7 +207,7 @@ class Journal:
         if self._is_sealed:
             return False
         end = records.next_sector(self._position + records.HARD_BYTES + size_bytes)
-        return end + _SEAL_ROOM_BYTES <= self._segments[-1].size_bytes
+        return end + _SEAL_RESERVE_BYTES <= self._segments[-1].size_bytes
 
     def _items(self, entries: Sequence[Entry], *, opens: bool) -> list[records.Item]:
         items = [records.entry_item(entry) for entry in entries]
@@ -223,7 +223,7 @@ class Journal:
 
     def _begin(self, items: Sequence[records.Item], entries: Sequence[Entry]) -> Awaitable[None]:
         """Start the write of one batch; await what this gives."""
-        assert self._file is not None and self._turn is not None and self._failure is None
+        assert self._file is not None and self._write_lock is not None and self._failure is None
         segment = self._segments[-1]
         chunks, size_bytes = records.encode_batch(segment.number, self._position, self._batch, items)
         assert self._position + size_bytes <= segment.size_bytes, (self._position, size_bytes, segment)
@@ -251,7 +251,7 @@ class Journal:
     ) -> None:
         is_durable = False
         try:
-            while not await self._has_room(write):
+            while not await self._try_write(write):
                 write = self._write_sync(position, chunks)
             is_durable = True
         except OutOfSpaceError as error:
@@ -260,21 +260,21 @@ class Journal:
         except LoggosError as error:
             raise self._fail(error) from error
         finally:
-            self.waits_for_room = False
+            self.waits_for_space = False
             if not is_durable and self._failure is None:
                 self._failure = "a write was abandoned"
         self._floor_durable = max(self._floor_durable, floor)
         if self._clock is not None and self._observe_sync is not None:
             self._observe_sync(self._clock() - started)
 
-    async def _has_room(self, write: Awaitable[None]) -> bool:
+    async def _try_write(self, write: Awaitable[None]) -> bool:
         """Is it durable? False, after a while: there was no room, and it must be written again. OutOfSpaceError: nobody waits."""
         try:
             await self._await_durable(write)
         except OutOfSpaceError:
             if not self._may_wait:
                 raise
-            self.waits_for_room = True
+            self.waits_for_space = True
             await asyncio.sleep(DISK_FULL_RETRY_MS / 1000)
             return False
         return True
@@ -287,20 +287,20 @@ class Journal:
         self._failure = str(error)
         return StorageError(f"{self.directory}: a write failed, the node must stop: {error}")
 
-    def _refuse_if_failed(self) -> None:
+    def _raise_if_failed(self) -> None:
         if self._failure is not None:
             raise StorageError(f"{self.directory}: refused after an earlier failure: {self._failure}")
 
     # --- taking turns ---
 
-    def _take_turn(self) -> None:
-        assert self._turn is None
-        self._turn = asyncio.get_running_loop().create_future()
+    def _acquire_write_lock(self) -> None:
+        assert self._write_lock is None
+        self._write_lock = asyncio.get_running_loop().create_future()
 
-    def _end_turn(self) -> None:
-        assert self._turn is not None
-        self._turn.set_result(None)
-        self._turn = None
+    def _release_write_lock(self) -> None:
+        assert self._write_lock is not None
+        self._write_lock.set_result(None)
+        self._write_lock = None
 
     # --- segments ---
 
@@ -320,7 +320,7 @@ class Journal:
             await asyncio.wait((self._preparing,))
         if self._blank is not None:
             return
-        self._refuse_if_failed()
+        self._raise_if_failed()
         self._preparing = asyncio.get_running_loop().create_future()
         try:
             if self._segments:
@@ -362,7 +362,7 @@ class Journal:
         segment = self._blank
         assert segment is not None and not segment.last_slot
         first_bytes = records.OPENING_BYTES + records.HARD_BYTES + size_bytes
-        needed_bytes = records.next_sector(first_bytes) + _SEAL_ROOM_BYTES
+        needed_bytes = records.next_sector(first_bytes) + _SEAL_RESERVE_BYTES
         file = await self.disk.open(segment_path(self.directory, segment.number))
         if needed_bytes > segment.size_bytes:
             await self._grow(segment, file, needed_bytes)
@@ -413,19 +413,19 @@ class Journal:
         self._floor = max(self._floor, floor)
         self._is_hard_pending = True
         while self._floor_durable < floor:
-            if self._turn is None:
-                await self._own_batch()
+            if self._write_lock is None:
+                await self._write_marker()
             else:
-                await asyncio.wait((self._turn,))
+                await asyncio.wait((self._write_lock,))
 
     async def close(self) -> None:
         """Write the closing mark (so that rot of the last batch is not taken for a torn tail) and let go of the file."""
         self._may_wait = False
-        while self._turn is not None:
-            await asyncio.wait((self._turn,))
+        while self._write_lock is not None:
+            await asyncio.wait((self._write_lock,))
         if self._failure is None:
             try:
-                await self._own_batch()
+                await self._write_marker()
             except OutOfSpaceError:
                 pass  # without a mark then
         self._failure = self._failure or "it was closed"  # before anybody has the turn again
@@ -435,7 +435,7 @@ class Journal:
 
 
 @dataclass(frozen=True, slots=True)
-class Recovered:
+class RecoveredJournal:
     """What `open_journal` gives. `entries`: the latest of each slot, in no order; slots may be missing. `shelved`: those of the
     slots from the snapshot up to this one are left in the files, and `replay` reads them again, in order: before anything is
     persisted."""
@@ -446,8 +446,8 @@ class Recovered:
     cut_bytes: int  # of a torn tail, never acknowledged
     is_fresh: bool  # no batch was found: a first start, or a journal that was lost
     accepted: Ballot  # the highest at which an entry was accepted
-    shelved: Slot
-    shelved_bytes: int
+    deferred_upto: Slot
+    deferred_bytes: int
     replay: Callable[[], AsyncGenerator[list[Entry], None]]
 
 
@@ -461,9 +461,9 @@ async def open_journal(
     clock: Callable[[], float] | None = None,
     observe_sync: Callable[[float], None] | None = None,
     journal_type: type[Journal] = Journal,
-    recovery_type: type[Recovery] = Recovery,
+    recovery_type: type[JournalRecovery] = JournalRecovery,
     owner: bytes = b"",
-) -> Recovered:
+) -> RecoveredJournal:
     """Recover the journal and take it up. `clock` (in seconds) and `observe_sync` (given the seconds of each) go together.
 
     `owner`: whose it is, kept in every segment. `must_exist`: one was begun here before, so its absence is damage. `covered`,
@@ -471,11 +471,11 @@ async def open_journal(
     rest by `replay`. DamageError: something a torn tail cannot explain; nothing was changed. ConfigError: of a newer version.
     Else StorageError or OutOfSpaceError.
     """
-    assert segment_bytes >= 8 * _SEAL_ROOM_BYTES, segment_bytes
+    assert segment_bytes >= 8 * _SEAL_RESERVE_BYTES, segment_bytes
     await files.make_directory(disk, DIRECTORY)
 
     recovery = recovery_type(disk, DIRECTORY, segment_bytes)
-    recovery.spare(covered, kept_bytes_max)
+    recovery.limit_memory(covered, kept_bytes_max)
     found = await recovery.scan()
     if must_exist and found.is_fresh:
         raise DamageError(DIRECTORY, 0, "the journal that was here is gone")
@@ -485,18 +485,18 @@ async def open_journal(
 
     def replay() -> AsyncGenerator[list[Entry], None]:
         again = recovery_type(disk, DIRECTORY, segment_bytes)
-        again.shelve_again(covered, found.shelved)
-        return again.shelving()
+        again.prepare_replay(covered, found.deferred_upto)
+        return again.scan_deferred()
 
     await journal.start()
-    return Recovered(
+    return RecoveredJournal(
         journal,
         found.hard_state,
         found.entries,
         found.cut_bytes,
         is_fresh,
         found.accepted,
-        found.shelved,
-        found.shelved_bytes,
+        found.deferred_upto,
+        found.deferred_bytes,
         replay,
     )

@@ -30,7 +30,7 @@ from crc32c import crc32c
 from loggos.base.ids import NO_BALLOT, Ballot, Slot
 from loggos.base.limits import JOURNAL_SECTOR_BYTES
 from loggos.base.ports import Buffer
-from loggos.consensus.types import Entry, HardState, Kind
+from loggos.consensus.types import Entry, HardState, EntryKind
 
 FORMAT_VERSION: Final = 1
 MAGIC: Final = b"LgJ\xc1"
@@ -98,7 +98,7 @@ def entry_item(entry: Entry) -> Item:
 
 def owner_entry(identity: bytes) -> Entry:
     """Whose journal this is."""
-    return Entry(OWNER_SLOT, NO_BALLOT, NO_BALLOT, Kind.NOOP, identity)
+    return Entry(OWNER_SLOT, NO_BALLOT, NO_BALLOT, EntryKind.NOOP, identity)
 
 
 def seal_item(next_segment: int, next_bytes: int) -> Item:
@@ -164,7 +164,7 @@ def decode_entry(body: memoryview) -> Entry:
         raise MalformedError("an entry of the wrong size")
     slot, ballot, origin, kind = _ENTRY_BODY.unpack_from(body)
     try:
-        return Entry(Slot(slot), Ballot(ballot), Ballot(origin), Kind(kind), bytes(body[_ENTRY_BODY.size :]))
+        return Entry(Slot(slot), Ballot(ballot), Ballot(origin), EntryKind(kind), bytes(body[_ENTRY_BODY.size :]))
     except ValueError as error:
         raise MalformedError(f"an entry of unknown kind {kind}") from error
 

@@ -28,7 +28,7 @@ from crc32c import crc32c
 
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import NO_BALLOT, Ballot, Slot
-from loggos.base.limits import SHELVED_TOGETHER_BYTES
+from loggos.base.limits import REPLAY_BATCH_BYTES
 from loggos.base.ports import Disk
 from loggos.consensus.types import Entry, HardState
 from loggos.storage import files, records
@@ -49,7 +49,7 @@ class Segment:
 
 
 @dataclass(slots=True)
-class Found:
+class ScanResult:
     """The result of recovery."""
 
     hard_state: HardState = NO_HARD_STATE
@@ -64,8 +64,8 @@ class Found:
     record_bytes: int = 0  # of all batches held
     owner: bytes = b""  # whose journal this is, by its newest record of that; b"": it does not say
     accepted: Ballot = NO_BALLOT  # the highest at which an entry was accepted
-    shelved: Slot = NO_SLOT  # entries up to this one are chosen, and left in the files
-    shelved_bytes: int = 0  # their records
+    deferred_upto: Slot = NO_SLOT  # entries up to this one are chosen, and left in the files
+    deferred_bytes: int = 0  # their records
 
     @property
     def is_fresh(self) -> bool:
@@ -77,14 +77,14 @@ def segment_path(directory: str, number: int) -> str:
     return f"{directory}/{number:016x}.log"
 
 
-class Recovery:
+class JournalRecovery:
     """One recovery of one journal directory."""
 
     def __init__(self, disk: Disk, directory: str, segment_bytes: int) -> None:
         self.disk = disk
         self.directory = directory
         self.segment_bytes = segment_bytes
-        self.found = Found()
+        self.found = ScanResult()
         self._kept_bytes_max = self._last_slot = sys.maxsize
         self._kept_bytes = 0
         self._ended = False  # the last whole batch has been read
@@ -99,44 +99,44 @@ class Recovery:
             records.SEAL: self._take_seal,
         }
 
-    def spare(self, covered: Slot, kept_bytes_max: int) -> None:
+    def limit_memory(self, covered: Slot, kept_bytes_max: int) -> None:
         """Before a scan: a snapshot covers the slots up to `covered`, and of what is chosen after them only so much is to be
         kept."""
-        self.found.shelved = covered
+        self.found.deferred_upto = covered
         self._kept_bytes_max = kept_bytes_max
 
-    def shelve_again(self, covered: Slot, last: Slot) -> None:
+    def prepare_replay(self, covered: Slot, last: Slot) -> None:
         """Before a second scan: what the first let go after `covered` ended with `last`, and nothing else is wanted."""
-        self.spare(covered, 0)
+        self.limit_memory(covered, 0)
         self._last_slot = last
 
-    async def scan(self) -> Found:
+    async def scan(self) -> ScanResult:
         """Read and judge; changes nothing. DamageError."""
-        async for _ in self.shelving():
+        async for _ in self.scan_deferred():
             pass
         return self.found
 
-    async def shelving(self) -> AsyncGenerator[list[Entry], None]:
+    async def scan_deferred(self) -> AsyncGenerator[list[Entry], None]:
         """The same, and gives the entries that are let go, in the order of their slots."""
         numbers = self._segment_numbers(await self.disk.list(self.directory))
         for number in numbers:
             path = segment_path(self.directory, number)
-            for shelved in self._read_segment(number, path, await files.read_sparse(self.disk, path)):
-                yield shelved
+            for deferred in self._read_segment(number, path, await files.read_sparse(self.disk, path)):
+                yield deferred
         self._check_ends(numbers)
 
-    def _shelve(self) -> list[Entry]:
+    def _defer_oldest(self) -> list[Entry]:
         """Let go of the oldest entries that are chosen, until the rest is small enough."""
-        found, shelved = self.found, []
-        while self._kept_bytes > self._kept_bytes_max and found.shelved < found.hard_state.chosen:
-            entry = found.entries.pop(Slot(found.shelved + 1), None)
+        found, deferred = self.found, []
+        while self._kept_bytes > self._kept_bytes_max and found.deferred_upto < found.hard_state.chosen:
+            entry = found.entries.pop(Slot(found.deferred_upto + 1), None)
             if entry is None:
                 break  # a gap: for the node to judge
-            found.shelved = entry.slot
-            found.shelved_bytes += records.entries_bytes((entry,))
+            found.deferred_upto = entry.slot
+            found.deferred_bytes += records.entries_bytes((entry,))
             self._kept_bytes -= records.entries_bytes((entry,))
-            shelved.append(entry)
-        return shelved
+            deferred.append(entry)
+        return deferred
 
     def _segment_numbers(self, names: list[str]) -> list[int]:
         names = [name for name in names if not name.startswith(".")]
@@ -154,25 +154,25 @@ class Recovery:
     def _read_segment(self, number: int, path: str, data: files.Contents) -> Generator[list[Entry], None, None]:
         """Take the segment's batches; judge what lies after them. Gives what is let go."""
         if self._ended:
-            self.refuse_later(number, path, data, 0, None)
+            self.check_no_later_batch(number, path, data, 0, None)
             self._add_blank(number, data)
             return
         was_sealed, self.found.is_sealed = self.found.is_sealed, False
         segment = Segment(number, len(data))
         end = yield from self._take_batches(segment, path, data)
-        yield self._shelve()
+        yield self._defer_oldest()
         if self.found.is_sealed:
             if not files.is_zero(data, end):
                 raise DamageError(path, end, "bytes after the segment's seal")
             return
         self._ended = True
-        self.refuse_later(number, path, data, end, self.found.next_batch)
+        self.check_no_later_batch(number, path, data, end, self.found.next_batch)
         if end == 0:
             self.found.is_sealed = was_sealed
             self._add_blank(number, data)
-            self.found.cut_bytes += files.last_byte_set(data)
+            self.found.cut_bytes += files.end_of_data(data)
         elif not files.is_zero(data, end):
-            self._torn = (number, end, files.last_byte_set(data))
+            self._torn = (number, end, files.end_of_data(data))
             self.found.cut_bytes += self._torn[2] - end
 
     def _add_blank(self, number: int, data: files.Contents) -> None:
@@ -181,11 +181,11 @@ class Recovery:
 
     def _take_batches(self, segment: Segment, path: str, data: files.Contents) -> Generator[list[Entry], None, int]:
         """Take whole batches from the segment's start on, and let go of entries on the way; at last where the batches end."""
-        end = forgotten = 0
+        end = released = 0
         view = memoryview(data)
         while not self.found.is_sealed:
             start = records.next_sector(end)
-            batch = self._whole_batch(segment.number, view, start)
+            batch = self._complete_batch(segment.number, view, start)
             if not batch:
                 break
             if not files.is_zero(data[end:start]):
@@ -197,13 +197,13 @@ class Recovery:
             self.found.record_bytes += batch[0].batch_bytes
             self.found.next_batch = batch[0].batch + 1
             self.found.end = end
-            if end - forgotten > SHELVED_TOGETHER_BYTES:
-                files.forget(data, end)
-                forgotten = end
-                yield self._shelve()
+            if end - released > REPLAY_BATCH_BYTES:
+                files.release_pages(data, end)
+                released = end
+                yield self._defer_oldest()
         return end
 
-    def _whole_batch(self, number: int, view: memoryview, start: int) -> list[records.Header]:
+    def _complete_batch(self, number: int, view: memoryview, start: int) -> list[records.Header]:
         """The headers of the batch at `start`; none if it is not whole, or not the one that is due."""
         first = records.parse_header(view, start)
         if first is None or (first.batch != self.found.next_batch and not (self._is_oldest() and number > 1)):
@@ -216,7 +216,7 @@ class Recovery:
                 return []
             body_start = offset + records.HEADER_BYTES
             offset = body_start + header.length
-            if offset > min(end, len(view)) or not self.body_is_whole(header, view[body_start:offset]):
+            if offset > min(end, len(view)) or not self.body_is_valid(header, view[body_start:offset]):
                 return []
             headers.append(header)
         return headers
@@ -224,11 +224,11 @@ class Recovery:
     def _is_oldest(self) -> bool:
         return not self.found.segments
 
-    def body_is_whole(self, header: records.Header, body: memoryview) -> bool:
+    def body_is_valid(self, header: records.Header, body: memoryview) -> bool:
         """Are the bytes those that were written?"""
         return crc32c(body) == header.body_crc
 
-    def refuse_later(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
+    def check_no_later_batch(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
         """After the last whole batch lies at most a wreck, of `torn_batch`. DamageError for a valid record of any other."""
         view, at = memoryview(data), data.find(records.MAGIC, end)
         while at >= 0:
@@ -282,7 +282,7 @@ class Recovery:
             found.owner = entry.payload
             return
         found.accepted = max(found.accepted, entry.ballot)
-        if not found.shelved < entry.slot <= self._last_slot:
+        if not found.deferred_upto < entry.slot <= self._last_slot:
             return
         before = found.entries.get(entry.slot)
         found.entries[entry.slot] = entry

@@ -125,7 +125,7 @@ class SnapshotReader:
 
     async def chunks(self) -> AsyncIterator[bytes]:
         """The chunks in order, verified once more as they are read."""
-        file = await _opened(self._disk, self.slot)
+        file = await _open_snapshot(self._disk, self.slot)
         try:
             async for header, body in _frames(file, self.slot):
                 if header.kind == CHUNK:
@@ -134,7 +134,7 @@ class SnapshotReader:
             await file.close()
 
 
-async def _opened(disk: Disk, slot: Slot) -> File:
+async def _open_snapshot(disk: Disk, slot: Slot) -> File:
     """DamageError: somebody has removed it."""
     try:
         return await disk.open(snapshot_path(slot))
@@ -242,7 +242,7 @@ class SnapshotStore:
 
     async def _verify(self, slot: Slot) -> tuple[bytes, int]:
         """Read it all. Gives meta and size in bytes; DamageError."""
-        file = await _opened(self.disk, slot)
+        file = await _open_snapshot(self.disk, slot)
         try:
             meta = b""
             async for header, body in _frames(file, slot):

@@ -8,10 +8,10 @@ from __future__ import annotations
 from hashlib import blake2b
 
 from loggos.base.table import Table
-from loggos.streams.topics.records import Broker
+from loggos.streams.topics.records import BrokerRow
 
 
-def coordinator(name: str, brokers: Table[int, Broker]) -> int | None:
+def coordinator_for(name: str, brokers: Table[int, BrokerRow]) -> int | None:
     """The node; None: no broker is live. A broker that comes or goes moves only its own share of the names (rendezvous hashing,
     Thaler and Ravishankar 1998)."""
     staying = [broker.node for broker in brokers if not broker.is_draining] or list(brokers.keys())

@@ -7,9 +7,9 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from loggos.base.recovery_floor import RecoveryFloor
-from loggos.streams.topics.records import RECOVERED_PRODUCERS, Counter, Partition
+from loggos.streams.topics.records import RECOVERED_PRODUCERS, Counter, PartitionRow
 from loggos.streams.topics.rules import Topics
-from loggos.streams.transactions.records import Identity, State
+from loggos.streams.transactions.records import ProducerIdentity, TransactionState
 from loggos.streams.transactions.rules import EPOCH_LAST, Transactions
 
 
@@ -35,7 +35,7 @@ def recover_topics(topics: Topics, node: int, directory: int, voters: Collection
     return sorted(elsewhere)
 
 
-def _restricted(partition: Partition, voters: Collection[int]) -> Partition:
+def _restricted(partition: PartitionRow, voters: Collection[int]) -> PartitionRow:
     """Return the partition with only its replicas on `voters`. If it loses any, a reassignment in progress is cancelled."""
     replicas = tuple([node for node in partition.replicas if node in voters])
     if replicas == partition.replicas:
@@ -50,8 +50,8 @@ def retire_transactional_producers(transactions: Transactions) -> None:
     An open transaction may have lost records, so its producer is fenced. It is aborted when it times out or its id is used again.
     """
     for row in list(transactions.ids):
-        if row.state is State.ONGOING or row.state.is_decided:
-            exhausted = Identity(row.identity.producer, EPOCH_LAST + 1)
+        if row.state is TransactionState.ONGOING or row.state.is_decided:
+            exhausted = ProducerIdentity(row.identity.producer, EPOCH_LAST + 1)
             transactions.ids.put(replace(row, identity=exhausted, was=None))
         else:
             transactions.ids.drop(row.name)

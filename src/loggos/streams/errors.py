@@ -145,9 +145,9 @@ class Code(IntEnum):
     SHARE_SESSION_LIMIT_REACHED = 133
 
 
-class Wrong(Exception):
+class KafkaError(Exception):
     """What somebody asked for cannot be done: `code` says why for programs, `why` for people."""
 
-    def __init__(self, code: Code, why: str) -> None:
-        super().__init__(why)
-        self.code, self.why = code, why
+    def __init__(self, code: Code, reason: str) -> None:
+        super().__init__(reason)
+        self.code, self.reason = code, reason

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from loggos.base.events import Event, LockBound, LockGone, PartDraining, PartFenced, PartLive
+from loggos.base.events import Event, LockBound, LockReleased, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, Rule, TableMachine
+from loggos.base.machine import Command, CommandHandler, TableStateMachine
 from loggos.streams.groups.rules import Groups
 from loggos.streams.quotas.rules import Quotas
-from loggos.streams.topics.changes import Changes
+from loggos.streams.topics.changes import TopicChanges
 from loggos.streams.topics.rules import DropTopic, Topics
 from loggos.streams.transactions.rules import Transactions
 
@@ -21,10 +21,10 @@ STREAMS = 3  # the machine's id
 LEVEL = 4
 
 
-class StreamsMachine(TableMachine):
+class StreamsMachine(TableStateMachine):
     ID = STREAMS
     LEVEL = LEVEL
-    HEARS = (PartLive, PartDraining, PartFenced, LockBound, LockGone)
+    HEARS = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
 
     GROUPS: ClassVar[type[Groups]] = Groups
 
@@ -33,12 +33,12 @@ class StreamsMachine(TableMachine):
         self.groups = self.GROUPS(self.topics)
         topics = (self.topics.brokers, self.topics.topics, self.topics.partitions, self.topics.counters)
         self.transactions = Transactions(self.topics, self.groups)
-        rules: dict[type[Command], Rule] = {**self.topics.rules, **Changes(self.topics).rules, **self.groups.rules}
+        rules: dict[type[Command], CommandHandler] = {**self.topics.rules, **TopicChanges(self.topics).rules, **self.groups.rules}
         rules.update(self.transactions.rules)
         rules[DropTopic] = self._drop_topic
         self.quotas = Quotas()
         rules.update(self.quotas.rules)
-        tables = (*topics, *self.groups.tables, *self.transactions.tables, self.quotas.quotas, self.topics.told)
+        tables = (*topics, *self.groups.tables, *self.transactions.tables, self.quotas.quotas, self.topics.broker_settings)
         super().__init__(tables, rules)
 
     def _drop_topic(self, command: DropTopic, index: Index, stamps: Stamps) -> int:
@@ -46,5 +46,5 @@ class StreamsMachine(TableMachine):
         self.transactions.topic_dropped(command.id, stamps)
         return dropped
 
-    def hear(self, index: Index, stamps: Stamps, event: Event) -> bool:
+    def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
         return self.topics.hear(event) or self.transactions.hear(event, stamps)

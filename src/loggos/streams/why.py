@@ -6,50 +6,50 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from loggos.streams.machine import StreamsMachine
-from loggos.streams.topics.records import Partition
+from loggos.streams.topics.records import PartitionRow
 from loggos.streams.topics.rules import IN_MEMORY
 
 
-def of_group(machine: StreamsMachine, name: str) -> list[str]:
+def explain_group(machine: StreamsMachine, name: str) -> list[str]:
     """Its latest rebalances; empty: there is no such group."""
     group = machine.groups.groups.get(name)
     if group is None:
         return []
-    told = [f"{_time(each.wall_ms)} generation {each.generation}: {each.why}" for each in group.rebalances]
-    return told or ["it has never had members"]
+    lines = [f"{_format_time(each.wall_ms)} generation {each.generation}: {each.why}" for each in group.rebalances]
+    return lines or ["it has never had members"]
 
 
-def of_partition(machine: StreamsMachine, topic_name: str, number: int) -> list[str]:
+def explain_partition(machine: StreamsMachine, topic_name: str, number: int) -> list[str]:
     """Who leads, who is behind, and what that waits for; empty: there is no such partition."""
     topics = machine.topics
     topic = topics.named(topic_name)
     row = topics.partitions.get((topic.id, number)) if topic is not None else None
     if row is None:
         return []
-    told = [_leader(machine, row)]
+    lines = [_explain_leader(machine, row)]
     stalls = {stall.node: stall.why for stall in row.stalls}
     for node in row.replicas:
         if node not in row.in_sync:
             behind = stalls.get(node, "it has not caught up with the leader yet")
             what = behind if node in topics.brokers else "its broker is away"
-            told.append(f"the replica on node {node} is not in sync: {what}")
+            lines.append(f"the replica on node {node} is not in sync: {what}")
         elif node in stalls:
-            told.append(f"the replica on node {node} is still in sync, but {stalls[node]}")
-    if row.moves:
-        told.append(f"it is moving: nodes {list(row.adding)} come, {list(row.removing)} leave once those are in sync")
-    return told
+            lines.append(f"the replica on node {node} is still in sync, but {stalls[node]}")
+    if row.is_reassigning:
+        lines.append(f"it is moving: nodes {list(row.adding)} come, {list(row.removing)} leave once those are in sync")
+    return lines
 
 
-def _leader(machine: StreamsMachine, row: Partition) -> str:
+def _explain_leader(machine: StreamsMachine, row: PartitionRow) -> str:
     topics = machine.topics
-    if topics.is_led(row):
+    if topics.has_leader(row):
         return f"node {row.leader} leads, in epoch {row.leader_epoch}; in sync are nodes {list(row.in_sync)}"
-    missing = [replica.node for replica in row.isr if not topics.has_copy(replica)]
+    missing = [replica.node for replica in row.isr if not topics.is_replica_live(replica)]
     replaced = [node for node in missing if node in topics.brokers]
     if missing and IN_MEMORY in topics.topics[row.topic].settings:
         live = {(broker.node, broker.epoch) for broker in topics.brokers}
-        told = [each.node for each in row.offered if (each.node, each.part) in live]
-        silent = [node for node in missing if node not in told]
+        reported = [each.node for each in row.offered if (each.node, each.part) in live]
+        silent = [node for node in missing if node not in reported]
         return f"nobody leads: all in sync have started again; the longest log leads once nodes {silent} have told of theirs"
     if replaced:
         return f"nobody leads: only nodes {missing} had all that was acknowledged, and {replaced} came back without their data"
@@ -58,5 +58,5 @@ def _leader(machine: StreamsMachine, row: Partition) -> str:
     return "nobody leads yet: an election is on its way"
 
 
-def _time(wall_ms: int) -> str:
+def _format_time(wall_ms: int) -> str:
     return datetime.fromtimestamp(wall_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S")

@@ -63,9 +63,9 @@ def is_date(cell: str) -> bool:
     return _DATE.match(cell) is not None
 
 
-def is_datum(cell: str) -> bool:
+def is_number_or_date(cell: str) -> bool:
     """Return whether the cell is a number or a time, which a column's name rarely is."""
-    return figures.is_like(cell) or is_date(cell)
+    return figures.looks_like_number(cell) or is_date(cell)
 
 
 def dialect_of(delimiter: str) -> Dialect:
@@ -174,7 +174,7 @@ def header_index(rows: Sequence[Row]) -> int:
         if is_title and len(row.cells) == width and index + 1 < len(rows):
             # "id," directly above "1,x" is a header whose last column has no name.
             below = rows[index + 1]
-            is_title = below.line > row.line + 1 or not is_datum(below.cells[0].strip())
+            is_title = below.line > row.line + 1 or not is_number_or_date(below.cells[0].strip())
         if not is_comment and not is_title:
             return _after_preamble(rows, index)
     return len(rows)
@@ -188,7 +188,7 @@ def _after_preamble(rows: Sequence[Row], first: int) -> int:
         filled = sum(map(bool, row.cells))
         is_set_apart = index > first and row.line > rows[index - 1].line + 1 and rows[index + 1].line == row.line + 1
         has_line_breaks = any("\n" in cell or "\r" in cell for cell in row.cells)
-        if is_set_apart and not has_line_breaks and filled > most and not any(is_datum(cell.strip()) for cell in row.cells):
+        if is_set_apart and not has_line_breaks and filled > most and not any(is_number_or_date(cell.strip()) for cell in row.cells):
             return index
         if filled == len(rows[-1].cells):
             break
@@ -198,11 +198,11 @@ def _after_preamble(rows: Sequence[Row], first: int) -> int:
 
 def is_header_of(names: Sequence[str], body: Sequence[Row]) -> bool:
     """Return whether `names` are all words, and one of them stands above a column of numbers or times."""
-    if any(is_datum(name.strip()) for name in names):
+    if any(is_number_or_date(name.strip()) for name in names):
         return False
     columns = zip(*[row.cells for row in body if len(row.cells) == len(names)], strict=True)
     values = [[cell.strip() for cell in column if cell.strip().lower() not in figures.MISSING] for column in columns]
-    return any(column and all(map(is_datum, column)) for column in values)
+    return any(column and all(map(is_number_or_date, column)) for column in values)
 
 
 def delimiter_of(lines: Sequence[str], decimal: str = "", cell_chars_max: int = CELL_CHARS_MAX) -> str:
@@ -229,7 +229,7 @@ def delimiter_below_title(lines: Sequence[str]) -> str:
 def is_column_of_decimal_commas(lines: Sequence[str]) -> bool:
     """Return whether the lines are one name above numbers such as 1,5, which a spreadsheet that uses ";" does not quote."""
     filled = [line.strip() for line in lines[:SAMPLE_ROWS] if line.strip()]
-    if len(filled) < 2 or any(mark in filled[0] for mark in DELIMITERS) or is_datum(filled[0]):
+    if len(filled) < 2 or any(mark in filled[0] for mark in DELIMITERS) or is_number_or_date(filled[0]):
         return False
     return any("," in line for line in filled) and all(map(_DECIMAL_COMMA.fullmatch, filled[1:]))
 

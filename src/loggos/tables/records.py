@@ -20,7 +20,7 @@ GROUP_LINES: Final = 8_192
 
 
 @dataclass(frozen=True)
-class Bad:
+class BadRecord:
     """Stands in for a record that cannot be read."""
 
     raw: object
@@ -35,7 +35,7 @@ class CsvOptions(NamedTuple):
     header: bool = True
 
 
-Record = dict[str, str] | Bad
+CsvRecord = dict[str, str] | BadRecord
 
 
 def _group(lines: Iterator[str]) -> list[str]:
@@ -65,7 +65,7 @@ class RecordReader:
         self._blank_names: list[str] = []  # of unnamed columns that are empty in the sample
         self._empty_rows = 0
 
-    def blocks(self) -> Iterator[list[Record]]:
+    def blocks(self) -> Iterator[list[CsvRecord]]:
         """Yield the records in lists of bounded size. Raises InputError if the header or the quoting is invalid."""
         group = _group(self._lines)
         reader, header_line = self._start(group)
@@ -126,7 +126,7 @@ class RecordReader:
             is_quoted = header.line > len(group) or group[header.line - 1].rstrip("\r\n").endswith('"')
             names = header.cells if is_quoted else [name.strip().lstrip("\ufeff") for name in header.cells]
             self._names = self._completed(names, body)
-            if any(map(delimited.is_datum, names)) and body and _kinds(names) == _kinds(body[0].cells):
+            if any(map(delimited.is_number_or_date, names)) and body and _kinds(names) == _kinds(body[0].cells):
                 advice = "if the file has no header, use --format 'csv?header=no'"
                 self._warn(f"{self._source}: the header {names[:5]} looks like a row of data; {advice}")
         elif not self._options.quoted and (doubt := _doubt_about_tsv(header.cells)):
@@ -152,10 +152,10 @@ class RecordReader:
                 self._blank_names.append(names[place])
         return names
 
-    def _records(self, rows: Sequence[Row], group: Sequence[str], first_line: int) -> list[Record]:
+    def _records(self, rows: Sequence[Row], group: Sequence[str], first_line: int) -> list[CsvRecord]:
         names = self._names
         width = len(names)
-        records: list[Record] = []
+        records: list[CsvRecord] = []
         for line, cells in rows:
             if len(cells) == width and any(cells):
                 record = dict(zip(names, cells, strict=False))
@@ -167,7 +167,7 @@ class RecordReader:
                 record = {names[0]: ""}
             else:
                 why = f"line {line} has {len(cells)} fields, and the header {names[:5]} has {width}"
-                records.append(Bad(cells, why))
+                records.append(BadRecord(cells, why))
                 continue
             for name in self._blank_names:
                 if not record[name]:
@@ -202,4 +202,4 @@ def _doubt_about_tsv(names: Sequence[str]) -> str:
 
 
 def _kinds(cells: Sequence[str]) -> list[bool]:
-    return [delimited.is_datum(cell.strip()) for cell in cells]
+    return [delimited.is_number_or_date(cell.strip()) for cell in cells]

@@ -31,12 +31,12 @@ from loggos.tables.delimited import (
     delimiter_of,
     dialect_of,
     is_date,
-    is_datum,
+    is_number_or_date,
     sample_rows,
 )
-from loggos.tables.figures import Marks
+from loggos.tables.figures import NumberFormat
 
-LOOK_BYTES: Final = 8 << 20  # of the text that is looked at before anything is decided
+SAMPLE_BYTES: Final = 8 << 20  # of the text that is looked at before anything is decided
 BLOCK_ROWS: Final = 4096
 _COMMENTS: Final = ("#", "```")
 _ANNOTATIONS: Final = ("#group", "#datatype", "#default")  # InfluxDB's, above each of its tables: never a heading
@@ -45,7 +45,7 @@ _ABOVE_MAX: Final = 20  # rows that look like data and are above a heading after
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class CsvHints:
     """What the caller knows of a table; None: to be found out."""
 
     delimiter: str | None = None
@@ -53,14 +53,14 @@ class Known:
     decimal: str | None = None
 
 
-class Block(NamedTuple):
+class RowBlock(NamedTuple):
     """Rows one after another, each with its line."""
 
     lines: list[int]
     rows: list[list[str]]
 
 
-class Even(NamedTuple):
+class PlainRows(NamedTuple):
     """The same as text: lines of plain cells, as many in each, none of them in quotes, and the first one never empty."""
 
     lines: Sequence[int]
@@ -75,40 +75,40 @@ class Even(NamedTuple):
 class Sheet:
     """One table. `names`: of its columns, "column 3" where there is none; `first`: the rows that were looked at, maybe none."""
 
-    def __init__(self, lines: Iterator[str], source: str, known: Known | None = None) -> None:
-        self.source, self._known = source, known or Known()
-        self.taken: list[str] = []
+    def __init__(self, lines: Iterator[str], source: str, known: CsvHints | None = None) -> None:
+        self.source, self._hints = source, known or CsvHints()
+        self.assumptions: list[str] = []
         self._lines = lines
-        begin = _begin(lines)
-        self.looked_bytes = sum(map(len, begin))
+        begin = _read_sample(lines)
+        self.sampled_bytes = sum(map(len, begin))
         if begin and (named := declared_delimiter(begin[0])):
             begin[0] = "\n"
-            self.delimiter = self._known.delimiter or named
+            self.delimiter = self._hints.delimiter or named
         else:
-            self.delimiter = self._known.delimiter or separator_of(begin, self._known.decimal or "")
-        self._commented = _uncommented(begin, self.delimiter) if self._known.header is not False else ""
+            self.delimiter = self._hints.delimiter or separator_of(begin, self._hints.decimal or "")
+        self._commented = _uncommented(begin, self.delimiter) if self._hints.header is not False else ""
         # Blanks before a number or a time mean nothing, and a row with bad quoting becomes a finding, not an error.
         self._reader = CsvReader(dialect_of(self.delimiter)._replace(padded=True), source)
-        looked = [_Row(line, row) for line, row in self._some(begin)]
-        if not looked:
+        sample = [_Row(line, row) for line, row in self._parse_rows(begin)]
+        if not sample:
             raise InputError(f"{source} holds no rows; expected a heading and rows of data")
-        _join_units(looked)
-        heading = self._heading(looked)
-        self.line = looked[heading].line if heading is not None else looked[0].line
-        body = looked[heading + 1 :] if heading is not None else looked
-        self.names = self._named(looked[heading].cells if heading is not None else [], body)
-        self._heading_cells = looked[heading].cells if heading is not None else []
-        self.first = Block([row.line for row in body], [row.cells for row in body])
+        _join_units(sample)
+        heading = self._heading(sample)
+        self.line = sample[heading].line if heading is not None else sample[0].line
+        body = sample[heading + 1 :] if heading is not None else sample
+        self.names = self._column_names(sample[heading].cells if heading is not None else [], body)
+        self._heading_cells = sample[heading].cells if heading is not None else []
+        self.first = RowBlock([row.line for row in body], [row.cells for row in body])
         self.percentages: set[int] = set()  # the columns whose cells end in "%"
         self._units = self._take_units()
         self.marks = self._marks()
         if heading:
-            self.taken.append(f"{heading} row(s) above the heading in line {self.line} are taken as a title")
+            self.assumptions.append(f"{heading} row(s) above the heading in line {self.line} are taken as a title")
 
-    def bare(self, place: int, cells: Sequence[str]) -> Sequence[str]:
+    def without_unit(self, place: int, cells: Sequence[str]) -> Sequence[str]:
         """The cells of a column without the unit that all of them repeat; its name has it then."""
         unit = self._units.get(place)
-        return cells if unit is None else [figures.plain(cell).strip().removesuffix(unit) for cell in cells]
+        return cells if unit is None else [figures.normalize(cell).strip().removesuffix(unit) for cell in cells]
 
     @property
     def is_plain(self) -> bool:
@@ -117,27 +117,27 @@ class Sheet:
 
     # --- its rows ------------------------------------------------------------------------------------------------------------
 
-    def blocks(self) -> Iterator[Block]:
+    def blocks(self) -> Iterator[RowBlock]:
         """All rows below the heading, once. Cells are as they stand, blanks around them included."""
         for part in self.parts():
-            if isinstance(part, Even):
-                part = Block(list(part.lines), [list(row) for row in zip(*part.columns(self.delimiter), strict=True)])
+            if isinstance(part, PlainRows):
+                part = RowBlock(list(part.lines), [list(row) for row in zip(*part.columns(self.delimiter), strict=True)])
             yield part
 
-    def parts(self) -> Iterator[Block | Even]:
+    def parts(self) -> Iterator[RowBlock | PlainRows]:
         """The same, as text where that is quick."""
         lines, rows = self.first
         for at in range(0, len(rows), BLOCK_ROWS):
-            yield self._whole(lines[at : at + BLOCK_ROWS], rows[at : at + BLOCK_ROWS])
+            yield self._without_headers(lines[at : at + BLOCK_ROWS], rows[at : at + BLOCK_ROWS])
         while group := list(islice(self._lines, BLOCK_ROWS)):
-            even = self._even(group)
+            even = self._as_plain_rows(group)
             if even is not None:
                 self._reader.lines_read += len(group)
                 yield even
-            elif taken := list(self._some(group)):
-                yield self._whole([line for line, _ in taken], [row for _, row in taken])
+            elif parsed := list(self._parse_rows(group)):
+                yield self._without_headers([line for line, _ in parsed], [row for _, row in parsed])
 
-    def _even(self, group: Sequence[str]) -> Even | None:
+    def _as_plain_rows(self, group: Sequence[str]) -> PlainRows | None:
         """None: some of these lines need a closer look."""
         mark, others = self.delimiter, len(self.names) - 1
         if {*map(str.count, group, repeat(mark))} != {others}:
@@ -147,16 +147,16 @@ class Sheet:
         if '"' in text or mark + " " in text or any("\n" + begin in text for begin in begins) or (not others and "\n\n" in text):
             return None
         first = self._reader.lines_read + 1
-        return Even(range(first, first + len(group)), text[1:])
+        return PlainRows(range(first, first + len(group)), text[1:])
 
-    def _whole(self, lines: list[int], rows: list[list[str]]) -> Block:
+    def _without_headers(self, lines: list[int], rows: list[list[str]]) -> RowBlock:
         heading = self._heading_cells
         if heading and heading in rows:
             kept = [place for place, row in enumerate(rows) if row != heading]
-            return Block([lines[place] for place in kept], [rows[place] for place in kept])
-        return Block(lines, rows)
+            return RowBlock([lines[place] for place in kept], [rows[place] for place in kept])
+        return RowBlock(lines, rows)
 
-    def _some(self, group: list[str]) -> Iterator[tuple[int, list[str]]]:
+    def _parse_rows(self, group: list[str]) -> Iterator[tuple[int, list[str]]]:
         """(line, cells) of every row in these lines that is no comment and not empty; a row in quotes may go on behind them."""
         first = self._reader.lines_read + 1
         lines = list(self._without_comments(group, first))
@@ -180,37 +180,37 @@ class Sheet:
 
     # --- what is where -------------------------------------------------------------------------------------------------------
 
-    def _heading(self, looked: Sequence[_Row]) -> int | None:
+    def _heading(self, sample: Sequence[_Row]) -> int | None:
         """The place of the heading among the rows; None: there is none."""
-        if self._known.header is not None:
-            return 0 if self._known.header else None
+        if self._hints.header is not None:
+            return 0 if self._hints.header else None
         data_above = 0
-        for place, row in enumerate(looked[:_SAMPLE_ROWS]):
-            is_above_data = place + 1 < len(looked) and row.names(looked[place + 1])
+        for place, row in enumerate(sample[:_SAMPLE_ROWS]):
+            is_above_data = place + 1 < len(sample) and row.names(sample[place + 1])
             if row.is_data and not is_above_data:
                 data_above += 1
                 if data_above > _ABOVE_MAX:
                     return None
                 continue
-            if row.filled >= 2 and (is_above_data or place + 1 == len(looked) or place + 2 == len(looked) == 2):
-                return place if not data_above or self._is_above(looked, place) else None
-        single = all(row.filled <= 1 for row in looked[:_SAMPLE_ROWS])
-        return 0 if single and not looked[0].is_data else None
+            if row.filled >= 2 and (is_above_data or place + 1 == len(sample) or place + 2 == len(sample) == 2):
+                return place if not data_above or self._is_above(sample, place) else None
+        single = all(row.filled <= 1 for row in sample[:_SAMPLE_ROWS])
+        return 0 if single and not sample[0].is_data else None
 
-    def _is_above(self, looked: Sequence[_Row], place: int) -> bool:
+    def _is_above(self, sample: Sequence[_Row], place: int) -> bool:
         """Are the rows above this one something else than the table's data? Then they have fewer cells than it, or than what is
         below, or an empty line stands between."""
-        if place + 1 >= len(looked):
+        if place + 1 >= len(sample):
             return False
-        most = max(row.filled for row in looked[place : place + 2])
-        return all(row.filled < most for row in looked[:place]) or looked[place].line > looked[place - 1].line + 1
+        most = max(row.filled for row in sample[place : place + 2])
+        return all(row.filled < most for row in sample[:place]) or sample[place].line > sample[place - 1].line + 1
 
     def _take_units(self) -> dict[int, str]:
         """Of the columns whose every cell has a unit behind its number; it is brought into the column's name."""
         units = {}
         rows = [row for row in self.first.rows[:_SAMPLE_ROWS] if len(row) == len(self.names)]
         for place, cells in enumerate(zip(*rows, strict=True)):
-            unit = figures.unit_behind(cells)
+            unit = figures.common_unit(cells)
             if unit == "%":
                 self.percentages.add(place)
             elif unit and not any(map(is_date, map(str.strip, cells))):
@@ -219,9 +219,9 @@ class Sheet:
                     self.names[place] += f" ({unit})"
         return units
 
-    def _named(self, heading: Sequence[str], body: Sequence[_Row]) -> list[str]:
+    def _column_names(self, heading: Sequence[str], body: Sequence[_Row]) -> list[str]:
         width = max((len(row.cells) for row in body[:_SAMPLE_ROWS]), default=len(heading))
-        names = [figures.plain(cell).strip() or f"column {place + 1}" for place, cell in enumerate(heading)]
+        names = [figures.normalize(cell).strip() or f"column {place + 1}" for place, cell in enumerate(heading)]
         while len(names) > width and names[-1] == f"column {len(names)}":
             names.pop()
         names += [f"column {place + 1}" for place in range(len(names), width)]
@@ -230,15 +230,15 @@ class Sheet:
             raise InputError(f"{self.source}:{self.line}: two columns have the same name, {twice!r}; rename one")
         return names
 
-    def _marks(self) -> Marks:
-        if self._known.decimal is not None:
-            return Marks(self._known.decimal)
+    def _marks(self) -> NumberFormat:
+        if self._hints.decimal is not None:
+            return NumberFormat(self._hints.decimal)
         width, rows = len(self.names), self.first.rows
         even = [row for row in rows if len(row) == width]
-        columns = [self.bare(place, cells) for place, cells in enumerate(zip(*even, strict=True))]
-        marks = figures.marks_of([cells for cells in columns if any(map(figures.is_like, map(str.strip, cells[:_SAMPLE_ROWS])))])
+        columns = [self.without_unit(place, cells) for place, cells in enumerate(zip(*even, strict=True))]
+        marks = figures.detect_number_format([cells for cells in columns if any(map(figures.looks_like_number, map(str.strip, cells[:_SAMPLE_ROWS])))])
         if marks.decimal != ".":
-            self.taken.append("numbers are taken as written with a decimal comma")
+            self.assumptions.append("numbers are taken as written with a decimal comma")
         return marks
 
 
@@ -258,27 +258,27 @@ class _Row:
     @property
     def is_data(self) -> bool:
         if self._is_data is None:
-            self._is_data = any(is_datum(cell.strip()) for cell in self.cells)
+            self._is_data = any(is_number_or_date(cell.strip()) for cell in self.cells)
         return self._is_data
 
     def names(self, below: _Row) -> bool:
         """Has it a word where the row below has a number or a time? "50%" can be a column's name, too."""
         return any(
-            not is_datum(cell) and cell.lower() not in figures.MISSING and is_datum(datum)
+            not is_number_or_date(cell) and cell.lower() not in figures.MISSING and is_number_or_date(datum)
             for cell, datum in zip(map(str.strip, self.cells), map(str.strip, below.cells), strict=False)
         )
 
 
-def _join_units(looked: list[_Row]) -> None:
+def _join_units(sample: list[_Row]) -> None:
     """A row of units below the heading is brought into it."""
-    for place in range(1, min(len(looked) - 1, _ABOVE_MAX)):
-        above, row, below = looked[place - 1 : place + 2]
+    for place in range(1, min(len(sample) - 1, _ABOVE_MAX)):
+        above, row, below = sample[place - 1 : place + 2]
         if above.filled < 2 or not above.names(below):
             continue
         if all(not cell.strip("- ") or figures.is_unit(cell) for cell in row.cells):
             pairs = zip(above.cells, row.cells, strict=False)
             above.cells = [_with_unit(name.strip(), unit.strip("- ")) for name, unit in pairs]
-            del looked[place]
+            del sample[place]
             return
 
 
@@ -301,7 +301,7 @@ def _are_names(line: str, delimiter: str) -> bool:
     cells = _cells(line.lstrip("#"), delimiter)
     if line.startswith(_ANNOTATIONS):
         return False
-    return len(cells) > 1 and all(cell.strip() and not is_datum(cell.strip()) for cell in cells)
+    return len(cells) > 1 and all(cell.strip() and not is_number_or_date(cell.strip()) for cell in cells)
 
 
 def _cells(line: str, delimiter: str) -> list[str]:
@@ -309,14 +309,14 @@ def _cells(line: str, delimiter: str) -> list[str]:
     return rows[0].cells if rows else []
 
 
-def _begin(lines: Iterator[str]) -> list[str]:
-    taken, size = [], 0
+def _read_sample(lines: Iterator[str]) -> list[str]:
+    sample, size = [], 0
     for line in lines:
-        taken.append(line)
+        sample.append(line)
         size += len(line)
-        if size >= LOOK_BYTES:
+        if size >= SAMPLE_BYTES:
             break
-    return taken
+    return sample
 
 
 def separator_of(lines: Sequence[str], decimal: str = "") -> str:

@@ -1,7 +1,7 @@
 """The lines of a text file as people save it: UTF-8, UTF-16 or Windows' own encoding, any line ends, gzip by its first bytes.
 
 Lines are of bounded length and come with "\\n" at their end. Bytes that are no UTF-8 are taken as Windows-1252, which every
-byte of Western Europe's older files is; `Lines.is_older` says that it was so. InputError: no file, no text, a line beyond the
+byte of Western Europe's older files is; `Lines.used_fallback_encoding` says that it was so. InputError: no file, no text, a line beyond the
 limit.
 """
 
@@ -22,11 +22,11 @@ BLOCK_BYTES: Final = 1 << 20
 _READ_ERRORS: Final = (OSError, EOFError, zlib.error)  # gzip.BadGzipFile is an OSError
 
 
-class Lines(Iterator[str]):
+class TextLines(Iterator[str]):
     """A file's lines. `line_bytes_max`: of the longest that is taken."""
 
     def __init__(self, path: Path, line_bytes_max: int) -> None:
-        self.path, self.is_older = path, False
+        self.path, self.used_fallback_encoding = path, False
         self._line_bytes_max = line_bytes_max
         self._count = 0
         self._lines = self._read()
@@ -43,7 +43,7 @@ class Lines(Iterator[str]):
         return next(self._lines)
 
     def _read(self) -> Iterator[str]:
-        with opened(self.path) as file:
+        with open_binary(self.path) as file:
             block = self._block(file)
             encoding, mark = encoding_of(block)
             if encoding == "" or (encoding == "utf-8" and block.count(0) > len(block) // 100 + 1):
@@ -65,7 +65,7 @@ class Lines(Iterator[str]):
         try:
             return file.read(BLOCK_BYTES)
         except _READ_ERRORS as error:
-            raise InputError(f"{self.path}:{self._count + 1}: cannot be read further: {reason(error)}") from error
+            raise InputError(f"{self.path}:{self._count + 1}: cannot be read further: {describe_error(error)}") from error
 
     def _decoded(self, block: bytes, encoding: str) -> Iterator[str]:
         """Whole lines."""
@@ -74,7 +74,7 @@ class Lines(Iterator[str]):
         try:
             text = block.decode(encoding)
         except UnicodeDecodeError:
-            self.is_older = True
+            self.used_fallback_encoding = True
             text = block.decode("cp1252" if encoding == "utf-8" else encoding, "replace")
         if "\r" in text:
             text = text.replace("\r\n", "\n").replace("\r", "\n")
@@ -100,51 +100,51 @@ def _end_of(block: bytes, newline: bytes) -> int:
     return at + len(newline) if at >= 0 else 0
 
 
-def beginning(path: Path, lines_max: int) -> list[str]:
+def first_lines(path: Path, lines_max: int) -> list[str]:
     """The first lines. The last one may be cut: a JSON document can be a single one. Nothing, if it is no text."""
-    with opened(path) as file:
+    with open_binary(path) as file:
         try:
             raw = file.read(BLOCK_BYTES)
         except _READ_ERRORS as error:
-            raise InputError(f"{path} cannot be read: {reason(error)}") from error
+            raise InputError(f"{path} cannot be read: {describe_error(error)}") from error
     encoding, mark = encoding_of(raw)
     text = raw[mark:].decode(encoding, "ignore") if encoding else ""
     return text.replace("\r\n", "\n").replace("\r", "\n").splitlines(keepends=True)[:lines_max]
 
 
-def opened(path: Path) -> IO[bytes]:
+def open_binary(path: Path) -> IO[bytes]:
     """The file, unzipped if it is gzip. InputError says why not."""
     try:
         file = open(path, "rb")  # noqa: SIM115 -- the caller closes it
     except (OSError, ValueError) as error:
-        raise InputError(f"{path} cannot be opened: {reason(error)}; check the path and its permissions") from error
+        raise InputError(f"{path} cannot be opened: {describe_error(error)}; check the path and its permissions") from error
     try:
         zipped = file.read(2) == b"\x1f\x8b"
         file.seek(0)
     except OSError as error:
         file.close()
-        raise InputError(f"{path} cannot be read: {reason(error)}") from error
+        raise InputError(f"{path} cannot be read: {describe_error(error)}") from error
     return gzip.GzipFile(fileobj=file) if zipped else file  # type: ignore[return-value]
 
 
-def document(path: Path, bytes_max: int) -> bytes:
+def read_bytes(path: Path, bytes_max: int) -> bytes:
     """A whole file, unzipped. InputError: it cannot be read, or is larger than the limit."""
-    with opened(path) as file:
+    with open_binary(path) as file:
         try:
             raw = file.read(bytes_max + 1)
         except _READ_ERRORS as error:
-            raise InputError(f"{path} cannot be read: {reason(error)}") from error
+            raise InputError(f"{path} cannot be read: {describe_error(error)}") from error
     if len(raw) > bytes_max:
         raise InputError(f"{path} is larger than {bytes_max:,} bytes; take a shorter span, a coarser step, or less of it")
     return raw
 
 
-def whole(path: Path) -> str:
+def read_small_text(path: Path) -> str:
     """A small file (settings, an intent) as text, whatever its encoding. InputError: it cannot be read."""
-    return text_of(document(path, SETTINGS_BYTES_MAX), str(path))
+    return decode_text(read_bytes(path, SETTINGS_BYTES_MAX), str(path))
 
 
-def text_of(raw: bytes, source: str) -> str:
+def decode_text(raw: bytes, source: str) -> str:
     """With "\\n" at the end of each line."""
     encoding, mark = encoding_of(raw)
     if not encoding:
@@ -156,5 +156,5 @@ def text_of(raw: bytes, source: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def reason(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     return (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__

@@ -35,7 +35,7 @@ class Server:
         from loggos.app.processes import child_environment
 
         self._owner = os.getpid()
-        self._orders, theirs = socket.socketpair()
+        self._requests, theirs = socket.socketpair()
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115 (open as long as the process runs)
         self._process = subprocess.Popen(
             [sys.executable, "-m", "loggos.testing.server"],
@@ -52,20 +52,20 @@ class Server:
         ours, theirs = socket.socketpair()
         with theirs:
             try:
-                socket.send_fds(self._orders, [b"+"], [theirs.fileno()])
+                socket.send_fds(self._requests, [b"+"], [theirs.fileno()])
             except OSError:
                 ours.close()
-                raise self.has_ended() from None
+                raise self.exit_error() from None
         return ours
 
-    def has_ended(self) -> ClusterFailure:
+    def exit_error(self) -> ClusterFailure:
         self._errors.seek(0)
-        said = self._errors.read().decode("utf-8", "replace").strip()
-        return ClusterFailure(f"the process that starts clusters has ended: {said or 'it said nothing'}")
+        output = self._errors.read().decode("utf-8", "replace").strip()
+        return ClusterFailure(f"the process that starts clusters has ended: {output or 'it said nothing'}")
 
     def close(self) -> None:
         """It ends once its orders do; clusters that still run end with their own connections."""
-        self._orders.close()
+        self._requests.close()
         if os.getpid() == self._owner:
             self._process.wait()
         else:
@@ -105,7 +105,7 @@ class Cluster:
             except (OSError, ValueError):
                 line = ""
         if not line:
-            raise self._server.has_ended()
+            raise self._server.exit_error()
         answer: dict[str, Any] = json.loads(line)
         if "error" in answer:
             raise ClusterFailure(answer["error"])

@@ -20,15 +20,15 @@ from typing import Any, Final
 from loggos.app.ports import DATA, PEER, PORTS_PER_NODE
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import TESTING_HEAL_TIMEOUT_MS, TESTING_POLL_MS
-from loggos.cli.ports import ports_of, taken
+from loggos.cli.ports import ports_of, ports_in_use
 from loggos.cli.process import run_node
-from loggos.cli.up import Child, UpOptions
-from loggos.cli.up import Cluster as Nodes
+from loggos.cli.up import ChildNode, UpOptions
+from loggos.cli.up import ClusterSupervisor as Nodes
 from loggos.host.disk import SystemCalls
-from loggos.host.world import FailureHandler, HostWorld
+from loggos.host.world import FailureHandler, HostEnvironment
 from loggos.node.config import NodeConfig
-from loggos.testing.cable import CutNetwork, Switch
-from loggos.testing.together import Together
+from loggos.testing.cable import PartitionableNetwork, PartitionSwitch
+from loggos.testing.together import InProcessChildren
 
 HOST: Final = "127.0.0.1"
 LOG_LINES: Final = 10  # of a node that does not start, told with the reason
@@ -38,10 +38,10 @@ GUARD: Final = PORTS_PER_NODE - 1  # the port in a block that no node uses: who 
 STATUS_TIMEOUT_S: Final = 1.0
 
 
-class Unsynced(SystemCalls):
+class UnsyncedSystemCalls(SystemCalls):
     """Durable as long as the system runs."""
 
-    can_join = False
+    has_write_sync = False
 
     def sync(self, descriptor: int) -> None:
         pass
@@ -50,33 +50,33 @@ class Unsynced(SystemCalls):
         return -1
 
 
-class ClusterWorld(HostWorld):
+class ClusterEnvironment(HostEnvironment):
     """A node's world, with a switch between it and the other nodes."""
 
-    def __init__(self, data: str, on_failure: FailureHandler, config: NodeConfig, switch: Switch) -> None:
-        super().__init__(data, on_failure, Unsynced())
-        self.network = CutNetwork(self.loop, switch, config.own_address[1])
+    def __init__(self, data: str, on_failure: FailureHandler, config: NodeConfig, switch: PartitionSwitch) -> None:
+        super().__init__(data, on_failure, UnsyncedSystemCalls())
+        self.network = PartitionableNetwork(self.loop, switch, config.own_address[1])
 
-        def beside(directory: Path) -> HostWorld:
-            world = HostWorld(directory, on_failure, Unsynced())
-            world.network = CutNetwork(self.loop, switch, config.own_address[1] - PEER + DATA)
-            return world
+        def child_env(directory: Path) -> HostEnvironment:
+            env = HostEnvironment(directory, on_failure, UnsyncedSystemCalls())
+            env.network = PartitionableNetwork(self.loop, switch, config.own_address[1] - PEER + DATA)
+            return env
 
-        self.children = Together(Path(data), beside)
+        self.children = InProcessChildren(Path(data), child_env)
 
 
-class Refused(LoggosError):
+class ClusterCommandError(LoggosError):
     """An order that cannot be carried out."""
 
 
-class Keeper:
+class ClusterSupervisor:
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
         self._nodes: Nodes | None = None
-        self._switches: dict[int, Switch] = {}
+        self._switches: dict[int, PartitionSwitch] = {}
         self._guard: socket.socket | None = None
         self._paused: set[int] = set()
-        self._orders: dict[str, Callable[..., dict[str, Any]]] = {
+        self._commands: dict[str, Callable[..., dict[str, Any]]] = {
             "start": self.start,
             "kill": self.kill,
             "pause": self.pause,
@@ -90,9 +90,9 @@ class Keeper:
         try:
             with self._connection.makefile("r", encoding="utf-8") as lines:
                 for line in lines:
-                    order = json.loads(line)
+                    command = json.loads(line)
                     try:
-                        answer = self._orders[order.pop("do")](**order)
+                        answer = self._commands[command.pop("do")](**command)
                     except LoggosError as error:
                         answer = {"error": str(error)}
                     self._connection.sendall(json.dumps(answer).encode() + b"\n")
@@ -104,34 +104,34 @@ class Keeper:
     # --- life ----------------------------------------------------------------------------------------------------------------
 
     def start(self, nodes: int, services: bool) -> dict[str, Any]:
-        self._switches = {number: Switch() for number in range(1, nodes + 1)}
+        self._switches = {number: PartitionSwitch() for number in range(1, nodes + 1)}
         self._guard, base = reserve_ports(nodes)
-        self._nodes = cluster = Nodes(UpOptions(nodes=nodes, base_port=base, services=services), lambda line: None, self._be_node)
+        self._nodes = cluster = Nodes(UpOptions(nodes=nodes, base_port=base, services=services), lambda line: None, self._run_node)
         try:
             cluster.start()
             cluster.wait_ready()
         except LoggosError as error:
-            raise Refused(f"{error}{self._last_words()}") from None
+            raise ClusterCommandError(f"{error}{self._log_tails()}") from None
         return cluster.describe()
 
-    def _be_node(self, config: NodeConfig, report_to: int, lifeline: int) -> int:
+    def _run_node(self, config: NodeConfig, report_to: int, lifeline: int) -> int:
         self._connection.close()
-        world = partial(ClusterWorld, config=config, switch=self._switches[config.id])
-        return run_node(config, report_to, quiet=True, lifeline=lifeline, make_world=world)
+        env = partial(ClusterEnvironment, config=config, switch=self._switches[config.id])
+        return run_node(config, report_to, quiet=True, lifeline=lifeline, make_env=env)
 
     @property
     def _cluster(self) -> Nodes:
         assert self._nodes is not None
         return self._nodes
 
-    def _last_words(self) -> str:
+    def _log_tails(self) -> str:
         """The ends of the nodes' logs: the directory goes with the cluster."""
-        told = []
+        found = []
         for child in self._cluster.children:
             with suppress(OSError):
                 lines = (Path(child.config.data) / "node.log").read_text("utf-8", "replace").splitlines()
-                told += [f"\n  node {child.number}: {line}" for line in lines[-LOG_LINES:]]
-        return "".join(told)
+                found += [f"\n  node {child.number}: {line}" for line in lines[-LOG_LINES:]]
+        return "".join(found)
 
     def _end(self) -> None:
         if self._nodes is not None:
@@ -145,7 +145,7 @@ class Keeper:
     def kill(self, nodes: list[int]) -> dict[str, Any]:
         for child in self._running(nodes):
             os.kill(child.pid, signal.SIGKILL)
-            while self._cluster.ended(child) is None:
+            while self._cluster.reap(child) is None:
                 time.sleep(TESTING_POLL_MS / 1000)
             self._paused.discard(child.number)
         return {}
@@ -163,13 +163,13 @@ class Keeper:
             self._switches[child.number].set(True)
         return {}
 
-    def _running(self, nodes: list[int]) -> list[Child]:
+    def _running(self, nodes: list[int]) -> list[ChildNode]:
         children = {child.number: child for child in self._cluster.children}
         for number in nodes:
             if number not in children:
-                raise Refused(f"there is no node {number}: this cluster has {len(children)}, counted from 1")
+                raise ClusterCommandError(f"there is no node {number}: this cluster has {len(children)}, counted from 1")
             if not children[number].pid:
-                raise Refused(f"node {number} does not run: heal() starts it again")
+                raise ClusterCommandError(f"node {number} does not run: heal() starts it again")
         return [children[number] for number in nodes]
 
     def heal(self) -> dict[str, Any]:
@@ -179,7 +179,7 @@ class Keeper:
         for child in self._cluster.children:
             if child.number in self._paused:
                 os.kill(child.pid, signal.SIGCONT)
-            if not child.pid or self._cluster.ended(child) is not None:
+            if not child.pid or self._cluster.reap(child) is not None:
                 self._cluster.fork(child)
         self._paused.clear()
         self.leader()
@@ -187,20 +187,20 @@ class Keeper:
 
     def leader(self) -> dict[str, Any]:
         """Whom all nodes name that run and reach each other."""
-        able = [child for child in self._cluster.children if self._is_able(child)]
+        reachable = [child for child in self._cluster.children if self._is_reachable(child)]
         count = len(self._cluster.children)
-        if len(able) <= count // 2:
-            raise Refused(f"{len(able)} of {count} nodes run and reach each other: no quorum, so none leads; heal() helps")
+        if len(reachable) <= count // 2:
+            raise ClusterCommandError(f"{len(reachable)} of {count} nodes run and reach each other: no quorum, so none leads; heal() helps")
         deadline = time.monotonic() + TESTING_HEAL_TIMEOUT_MS / 1000
         while time.monotonic() < deadline:
-            told = {status_of(child.config) for child in able}
-            leader, _ = told.pop()
-            if not told and leader in [child.number for child in able]:
+            found = {status_of(child.config) for child in reachable}
+            leader, _ = found.pop()
+            if not found and leader in [child.number for child in reachable]:
                 return {"leader": leader}
             time.sleep(TESTING_POLL_MS / 1000)
-        raise Refused(f"the nodes name no common leader after {TESTING_HEAL_TIMEOUT_MS / 1000:g} s{self._last_words()}")
+        raise ClusterCommandError(f"the nodes name no common leader after {TESTING_HEAL_TIMEOUT_MS / 1000:g} s{self._log_tails()}")
 
-    def _is_able(self, child: Child) -> bool:
+    def _is_reachable(self, child: ChildNode) -> bool:
         return bool(child.pid) and child.number not in self._paused and not self._switches[child.number].is_cut
 
 
@@ -211,8 +211,8 @@ def status_of(config: NodeConfig) -> tuple[int, int]:
     console = http.client.HTTPConnection(config.host, config.ports.console, timeout=STATUS_TIMEOUT_S)
     try:
         console.request("GET", "/status")
-        told = json.loads(console.getresponse().read())
-        return told["leader"], told.get("ballot", 0)
+        found = json.loads(console.getresponse().read())
+        return found["leader"], found.get("ballot", 0)
     except (OSError, http.client.HTTPException):
         return 0, 0
     finally:
@@ -230,7 +230,7 @@ def reserve_ports(nodes: int) -> tuple[socket.socket, int]:
         except OSError:
             guard.close()
             continue
-        if not any(taken(HOST, ports_of(base, number)) for number in range(1, nodes + 1)):
+        if not any(ports_in_use(HOST, ports_of(base, number)) for number in range(1, nodes + 1)):
             return guard, base
         guard.close()
     raise ConfigError(f"no {BLOCK} free ports in a row between {BLOCKS.start} and {BLOCKS.stop} on {HOST}: stop other clusters")

@@ -13,26 +13,26 @@ import signal
 import socket
 import sys
 
-from loggos.testing.keeper import Keeper
+from loggos.testing.keeper import ClusterSupervisor
 
 
-def serve(orders: socket.socket) -> None:
+def serve(requests: socket.socket) -> None:
     while True:
-        word, descriptors, _, _ = socket.recv_fds(orders, 1, 1)
+        word, descriptors, _, _ = socket.recv_fds(requests, 1, 1)
         if not word:
             return
         if os.fork() == 0:
-            orders.close()
-            _keep(socket.socket(fileno=descriptors[0]))
+            requests.close()
+            _supervise(socket.socket(fileno=descriptors[0]))
         os.close(descriptors[0])
 
 
-def _keep(connection: socket.socket) -> None:
+def _supervise(connection: socket.socket) -> None:
     """The forked process, to its end: it must not go on as a second server."""
     code = 1
     try:
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        Keeper(connection).run()
+        ClusterSupervisor(connection).run()
         code = 0
     finally:
         if (error := sys.exc_info()[1]) is not None:

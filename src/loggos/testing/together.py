@@ -10,18 +10,18 @@ from collections.abc import Callable
 from pathlib import Path
 
 from loggos.base.ports import Program
-from loggos.host.world import HostWorld
+from loggos.host.world import HostEnvironment
 
 
-class Inside:
+class InProcessChild:
     """ports.Child."""
 
-    def __init__(self, world: HostWorld, task: asyncio.Task[None]) -> None:
-        self._world, self._task = world, task
+    def __init__(self, env: HostEnvironment, task: asyncio.Task[None]) -> None:
+        self._env, self._task = env, task
 
-    async def ended(self) -> str:
+    async def wait(self) -> str:
         await asyncio.wait([self._task])
-        await self._world.close()
+        await self._env.close()
         return "stopped"
 
     def stop(self) -> None:
@@ -30,12 +30,12 @@ class Inside:
     kill = stop
 
 
-class Together:
-    """ports.Children. `make_world` makes the world of one of them, on its directory."""
+class InProcessChildren:
+    """ports.Children. `make_env` makes the world of one of them, on its directory."""
 
-    def __init__(self, root: Path, make_world: Callable[[Path], HostWorld]) -> None:
-        self._root, self._make_world = root, make_world
+    def __init__(self, root: Path, make_env: Callable[[Path], HostEnvironment]) -> None:
+        self._root, self._make_env = root, make_env
 
-    async def start(self, program: Program, given: bytes, directory: str) -> Inside:
-        world = self._make_world(self._root / directory)
-        return Inside(world, world.spawner.spawn(program(world, given), directory))
+    async def start(self, program: Program, arguments: bytes, directory: str) -> InProcessChild:
+        env = self._make_env(self._root / directory)
+        return InProcessChild(env, env.spawner.spawn(program(env, arguments), directory))

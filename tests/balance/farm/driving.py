@@ -5,14 +5,14 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from loggos.balance.farm.farm import Make, Streams, run
-from loggos.balance.farm.result import Result
-from loggos.balance.farm.scenario import Scenario
+from loggos.balance.farm.farm import ChooserFactory, RandomStreams, run
+from loggos.balance.farm.result import FarmResult
+from loggos.balance.farm.scenario import FarmScenario
 from loggos.balance.policies import make
 from loggos.balance.types import Dice, Policy
 
 
-def streams(seed: object) -> Streams:
+def streams(seed: object) -> RandomStreams:
     return lambda purpose: random.Random(f"{seed} {purpose}")
 
 
@@ -20,5 +20,5 @@ def policy(name: str, **options: object) -> Callable[[Dice], Policy]:
     return lambda dice: make(name, dice, **options)
 
 
-def runs(scenario: Scenario, of: Make, seeds: range) -> list[Result]:
+def runs(scenario: FarmScenario, of: ChooserFactory, seeds: range) -> list[FarmResult]:
     return [run(scenario, of, streams(seed)) for seed in seeds]

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.balance.farm.farm import run
-from loggos.balance.farm.gauge import Gauge
-from loggos.balance.farm.scenario import Scenario, unequal_servers
+from loggos.balance.farm.gauge import SimulatedMeter
+from loggos.balance.farm.scenario import FarmScenario, unequal_servers
 from loggos.balance.middleware.meter import LoadMeter
 from tests.balance.farm.driving import policy, streams
 
@@ -20,7 +20,7 @@ FOREVER_S = 1e12
 @given(st.lists(st.tuples(st.booleans(), st.integers(1, 30), st.integers(0, 99)), max_size=120))
 def test_gauge_and_meter_say_the_same(steps: list[tuple[bool, int, int]]) -> None:
     """Requests come, and any of those in flight ends; the two are asked after each."""
-    gauge, meter = Gauge(), LoadMeter(window_s=FOREVER_S)
+    gauge, meter = SimulatedMeter(), LoadMeter(window_s=FOREVER_S)
     tickets, now_s = list[tuple[Any, Any]](), 0.0
     assert gauge.report(0.0) == meter.report(0.0) == (0, 0.0)
     for arrives, gap, which in steps:
@@ -36,7 +36,7 @@ def test_gauge_and_meter_say_the_same(steps: list[tuple[bool, int, int]]) -> Non
 
 def test_a_long_series_at_few_levels() -> None:
     """More samples per level than are kept: the oldest go, equal ones among them."""
-    gauge, meter, dice = Gauge(), LoadMeter(window_s=FOREVER_S), random.Random(1)
+    gauge, meter, dice = SimulatedMeter(), LoadMeter(window_s=FOREVER_S), random.Random(1)
     tickets, now_s = list[tuple[Any, Any]](), 0.0
     for _ in range(3_000):
         now_s += dice.randrange(4)
@@ -50,7 +50,7 @@ def test_a_long_series_at_few_levels() -> None:
 
 
 def test_a_farm_with_the_middlewares_meter_is_the_same_farm() -> None:
-    scenario = Scenario(unequal_servers(), balancers=2, requests=1_500, warm_up=0)
+    scenario = FarmScenario(unequal_servers(), balancers=2, requests=1_500, warm_up=0)
     ours = run(scenario, policy("prequal"), streams(1))
     theirs = run(scenario, policy("prequal"), streams(1), meter=lambda: LoadMeter(window_s=FOREVER_S))
     assert ours == theirs

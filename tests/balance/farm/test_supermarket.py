@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from loggos.balance.farm.farm import run
-from loggos.balance.farm.scenario import Scenario, equal_servers
+from loggos.balance.farm.scenario import FarmScenario, equal_servers
 from loggos.balance.farm.supermarket import supermarket, tail, theory
 from loggos.base.errors import InputError
 from loggos.des.laws import exponential
-from loggos.des.statistics import Estimate, mean, over_runs
+from loggos.des.statistics import Estimate, mean, replication_estimate
 from tests.balance.farm.driving import policy, streams
 
 # the mean time for d = 1, 2, 3, in service times (Mitzenmacher 2001)
@@ -39,7 +39,7 @@ def measured(load: float, d: int, *, servers: int, requests: int, runs: int, is_
             equilibrium=d if is_warm else 0,
         )
         means.append(mean(times if is_warm else times[requests // 4 :]))
-    return over_runs(means)
+    return replication_estimate(means)
 
 
 @pytest.mark.parametrize(("load", "d"), CASES)
@@ -93,7 +93,7 @@ def test_another_policy_leaves_the_fixed_point(claimed: int, d: int) -> None:
 def test_the_farm_and_the_loop_agree() -> None:
     """Both simulate the same model, each with its own code: from the same chance every request takes the same time."""
     of = streams("both")
-    scenario = Scenario(equal_servers(30), load=0.9, work=exponential(1.0), requests=5_000, warm_up=0)
+    scenario = FarmScenario(equal_servers(30), load=0.9, work=exponential(1.0), requests=5_000, warm_up=0)
     farm = run(scenario, policy("p2c"), of).latencies
     one = policy("p2c")(of("balancer 0"))
     loop = supermarket(one, servers=30, load=0.9, requests=5_000, arrivals=of("arrivals"), works=of("works"))

@@ -11,9 +11,9 @@ from itertools import pairwise
 
 import pytest
 
-from loggos.balance.farm.farm import Make
-from loggos.balance.farm.result import Summary, summary
-from loggos.balance.farm.scenario import Scenario, equal_servers, unequal_servers
+from loggos.balance.farm.farm import ChooserFactory
+from loggos.balance.farm.result import LatencySummary, summary
+from loggos.balance.farm.scenario import FarmScenario, equal_servers, unequal_servers
 from tests.balance.farm.driving import policy, runs
 
 SEEDS = range(5)
@@ -29,7 +29,7 @@ PRINTED_B = {
     "least request": (3.94, 25.5),
     "p2c local": (4.72, 32.5),
 }
-POLICIES_B: dict[str, Make] = {
+POLICIES_B: dict[str, ChooserFactory] = {
     "prequal": PREQUAL,
     "p2c reported": REPORTED,
     "weighted round robin": policy("smooth_weighted_round_robin"),
@@ -40,20 +40,20 @@ POLICIES_B: dict[str, Make] = {
 PRINTED_D = {1: (13.4, 7.4), 3: (19.1, 12.2), 10: (32.5, 25.5), 30: (65.7, 55.5)}  # balancers: p99 of P2C, least request
 
 
-def scenario_b(load: float, requests: int, balancers: int = 10, *, is_weighted: bool = False) -> Scenario:
+def scenario_b(load: float, requests: int, balancers: int = 10, *, is_weighted: bool = False) -> FarmScenario:
     servers = unequal_servers(oracle_weights=is_weighted)
-    return Scenario(servers, balancers, load, requests=requests, warm_up=requests // 10)
+    return FarmScenario(servers, balancers, load, requests=requests, warm_up=requests // 10)
 
 
 @cache
-def table_b(load: float, requests: int) -> dict[str, Summary]:
+def table_b(load: float, requests: int) -> dict[str, LatencySummary]:
     return {
         name: summary(runs(scenario_b(load, requests, is_weighted=name == "weighted round robin"), of, SEEDS))
         for name, of in POLICIES_B.items()
     }
 
 
-def assert_prequal_wins(table: dict[str, Summary], live: Summary | None = None) -> None:
+def assert_prequal_wins(table: dict[str, LatencySummary], live: LatencySummary | None = None) -> None:
     """Prequal's p99 ≤ 0.75 × P2C with reported load and ≤ 0.35 × P2C with local counts; `live`: P2C with exact global counts."""
     prequal = table["prequal"].p99
     assert prequal.value <= 0.75 * table["p2c reported"].p99.value
@@ -91,7 +91,7 @@ def test_more_balancers_see_less() -> None:
 
 def test_a_hundred_equal_servers_at_90_percent() -> None:
     """Random is near 10 (M/M/1), P2C near 2.61 (the supermarket), the shortest queue near 1."""
-    scenario = Scenario(equal_servers(100), load=0.9, requests=30_000, warm_up=10_000)
+    scenario = FarmScenario(equal_servers(100), load=0.9, requests=30_000, warm_up=10_000)
     found = {name: runs(scenario, policy(name), range(1))[0].row()[0] for name in ("random", "p2c", "least_request")}
     assert 7.0 < found["random"] < 12.0
     assert found["p2c"] == pytest.approx(2.6141, rel=0.07)
@@ -135,7 +135,7 @@ def test_scenario_d_at_length(balancers: int) -> None:
 @pytest.mark.full
 @pytest.mark.timeout(900)
 def test_scenario_a_at_length() -> None:
-    scenario = Scenario(equal_servers(100), load=0.9, requests=200_000, warm_up=50_000)
+    scenario = FarmScenario(equal_servers(100), load=0.9, requests=200_000, warm_up=50_000)
     printed = {"random": 9.84, "p2c": 2.63, "least_request": 1.07}
     for name, mean in printed.items():
         assert summary(runs(scenario, policy(name), range(3))).mean.value == pytest.approx(mean, rel=0.04), name

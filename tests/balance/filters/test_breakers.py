@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from loggos.balance.filters.breakers import Breakers
-from loggos.balance.guards.breaker import Breaker, State
+from loggos.balance.guards.breaker import Breaker, BreakerState
 
 from .test_health import names, servers
 
@@ -25,7 +25,7 @@ def test_an_open_breaker_leaves_its_end_point_out_until_its_time() -> None:
     assert names(filter_.apply(servers(3), 1.0)) == ["s0", "s2"]
     assert filter_.changes_at_s() == 5.0
     assert names(filter_.apply(servers(3), 5.0)) == ["s0", "s1", "s2"]
-    assert filter_.state("s1") is State.HALF_OPEN
+    assert filter_.state("s1") is BreakerState.HALF_OPEN
     assert filter_.changes_at_s() == float("inf")
 
 
@@ -37,7 +37,7 @@ def test_half_open_takes_a_few_requests_and_no_more() -> None:
         assert names(filter_.apply(servers(3), 5.0)) == expected
     for _ in range(2):
         assert filter_.finished("s1", 5.1, 0.1, True)
-    assert filter_.state("s1") is State.CLOSED
+    assert filter_.state("s1") is BreakerState.CLOSED
     assert len(filter_.apply(servers(3), 5.1)) == 3
 
 

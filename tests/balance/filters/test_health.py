@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.balance.filters.filter import Chain, Filter
-from loggos.balance.filters.health import Health, Panic
+from loggos.balance.filters.filter import FilterChain, Filter
+from loggos.balance.filters.health import HealthFilter, PanicThreshold
 from loggos.balance.types import Endpoint
 from loggos.base.errors import ConfigError
 
@@ -44,19 +44,19 @@ class Timed(Filter):
 
 
 def test_everybody_is_well_until_marked_and_a_mark_is_news_once() -> None:
-    health = Health()
+    health = HealthFilter()
     health.update(servers(3), 0.0)
-    assert health.mark("s1", False)
-    assert not health.mark("s1", False)
+    assert health.set_health("s1", False)
+    assert not health.set_health("s1", False)
     assert names(health.apply(servers(3), 0.0)) == ["s0", "s2"]
-    assert health.mark("s1", True)
-    assert not health.mark("s2", True)
+    assert health.set_health("s1", True)
+    assert not health.set_health("s2", True)
     assert names(health.apply(servers(3), 0.0)) == ["s0", "s1", "s2"]
 
 
 def test_a_mark_goes_with_its_end_point() -> None:
-    health = Health()
-    health.mark("s1", False)
+    health = HealthFilter()
+    health.set_health("s1", False)
     health.update(servers(3), 0.0)
     assert len(health.apply(servers(3), 0.0)) == 2
     health.update(servers(1), 1.0)
@@ -66,11 +66,11 @@ def test_a_mark_goes_with_its_end_point() -> None:
 
 @given(count=st.integers(0, 12), ill=st.integers(0, 12), below=st.floats(0, 1))
 def test_panic_begins_below_the_share_and_not_at_it(count: int, ill: int, below: float) -> None:
-    health = Health()
-    panic = Panic([health], below=below)
+    health = HealthFilter()
+    panic = PanicThreshold([health], below=below)
     everyone = servers(count)
     for number in range(min(ill, count)):
-        health.mark(f"s{number}", False)
+        health.set_health(f"s{number}", False)
     well = everyone[min(ill, count) :]
     expected = everyone if len(well) < below * count else well
     assert panic.apply(everyone, 0.0) == expected
@@ -78,21 +78,21 @@ def test_panic_begins_below_the_share_and_not_at_it(count: int, ill: int, below:
 
 
 def test_half_well_is_no_panic_with_the_default() -> None:
-    health = Health()
-    panic = Panic([health])
+    health = HealthFilter()
+    panic = PanicThreshold([health])
     for number in (0, 1):
-        health.mark(f"s{number}", False)
+        health.set_health(f"s{number}", False)
     assert names(panic.apply(servers(4), 0.0)) == ["s2", "s3"]
-    health.mark("s2", False)
+    health.set_health("s2", False)
     assert len(panic.apply(servers(4), 0.0)) == 4
     with pytest.raises(ConfigError, match="below"):
-        Panic([health], below=1.5)
+        PanicThreshold([health], below=1.5)
 
 
 @pytest.mark.parametrize(("news", "expected"), [((True, False), True), ((False, True), True), ((False, False), False)])
 def test_a_chain_asks_everyone_and_tells_everyone(news: tuple[bool, bool], expected: bool) -> None:
     first, second = Timed(7.0, news[0]), Timed(5.0, news[1])
-    chain = Chain([first, second])
+    chain = FilterChain([first, second])
     assert names(chain.apply(servers(4), 0.0)) == ["s2", "s3"]
     assert chain.changes_at_s() == 5.0
     assert chain.started("s0", 0.0) == expected
@@ -101,5 +101,5 @@ def test_a_chain_asks_everyone_and_tells_everyone(news: tuple[bool, bool], expec
 
 
 def test_an_empty_chain_lets_everything_through_for_ever() -> None:
-    assert Chain([]).apply(servers(2), 0.0) == servers(2)
-    assert Chain([]).changes_at_s() == float("inf")
+    assert FilterChain([]).apply(servers(2), 0.0) == servers(2)
+    assert FilterChain([]).changes_at_s() == float("inf")

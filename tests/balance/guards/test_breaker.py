@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.balance.guards.breaker import Breaker, State
+from loggos.balance.guards.breaker import Breaker, BreakerState
 from loggos.base.errors import ConfigError
 
 LEGAL = {
-    (State.CLOSED, State.OPEN),
-    (State.OPEN, State.HALF_OPEN),
-    (State.HALF_OPEN, State.CLOSED),
-    (State.HALF_OPEN, State.OPEN),
+    (BreakerState.CLOSED, BreakerState.OPEN),
+    (BreakerState.OPEN, BreakerState.HALF_OPEN),
+    (BreakerState.HALF_OPEN, BreakerState.CLOSED),
+    (BreakerState.HALF_OPEN, BreakerState.OPEN),
 }
 
 
@@ -24,7 +24,7 @@ def send(breaker: Breaker, now_s: float, oks: list[bool]) -> None:
         breaker.finished(now_s, 0.0, ok)
 
 
-def state(breaker: Breaker) -> State:
+def state(breaker: Breaker) -> BreakerState:
     """Through a call: type checkers take an attribute that was compared for constant."""
     return breaker.state
 
@@ -33,27 +33,27 @@ def opened(**options: float) -> Breaker:
     """Open from 0 to 5."""
     breaker = Breaker(open_s=5.0, **options)  # type: ignore[arg-type]
     send(breaker, 0.0, [False] * 10)
-    assert state(breaker) is State.OPEN
+    assert state(breaker) is BreakerState.OPEN
     return breaker
 
 
 def test_it_opens_at_the_share_of_failures_and_not_before_enough_requests() -> None:
     breaker = Breaker(window=20, requests_min=10, share=0.5)
     send(breaker, 0.0, [False] * 9)
-    assert state(breaker) is State.CLOSED
+    assert state(breaker) is BreakerState.CLOSED
     send(breaker, 0.0, [False])
-    assert state(breaker) is State.OPEN
+    assert state(breaker) is BreakerState.OPEN
     mixed = Breaker(window=20, requests_min=10, share=0.5)
     send(mixed, 0.0, [True] * 11 + [False] * 9)
-    assert state(mixed) is State.CLOSED
+    assert state(mixed) is BreakerState.CLOSED
     send(mixed, 0.0, [False])  # the first success left the window: 10 of 20
-    assert state(mixed) is State.OPEN
+    assert state(mixed) is BreakerState.OPEN
 
 
 def test_failures_that_left_the_window_count_no_more() -> None:
     breaker = Breaker(window=20, requests_min=10, share=0.5)
     send(breaker, 0.0, [False] * 4 + [True] * 20 + [False] * 9)
-    assert state(breaker) is State.CLOSED
+    assert state(breaker) is BreakerState.CLOSED
 
 
 def test_open_refuses_until_its_time() -> None:
@@ -61,7 +61,7 @@ def test_open_refuses_until_its_time() -> None:
     assert not breaker.allows(4.999)
     assert breaker.opens_until_s == 5.0
     assert breaker.allows(5.0)
-    assert state(breaker) is State.HALF_OPEN
+    assert state(breaker) is BreakerState.HALF_OPEN
 
 
 def test_half_open_lets_a_few_through_and_closes_when_all_were_good() -> None:
@@ -70,11 +70,11 @@ def test_half_open_lets_a_few_through_and_closes_when_all_were_good() -> None:
         assert breaker.allows(5.0)
         assert breaker.started(5.0)
     assert not breaker.allows(5.0)
-    for expected in (State.HALF_OPEN, State.HALF_OPEN, State.CLOSED):
+    for expected in (BreakerState.HALF_OPEN, BreakerState.HALF_OPEN, BreakerState.CLOSED):
         breaker.finished(6.0, 1.0, True)
         assert state(breaker) is expected
     send(breaker, 6.0, [False] * 9)
-    assert state(breaker) is State.CLOSED  # it begins to count anew
+    assert state(breaker) is BreakerState.CLOSED  # it begins to count anew
 
 
 def test_one_bad_trial_opens_it_for_twice_as_long() -> None:
@@ -82,7 +82,7 @@ def test_one_bad_trial_opens_it_for_twice_as_long() -> None:
     now_s = 5.0
     for stays_s in (10.0, 15.0, 15.0):
         send(breaker, now_s, [True, False])
-        assert state(breaker) is State.OPEN
+        assert state(breaker) is BreakerState.OPEN
         assert breaker.opens_until_s == now_s + stays_s
         now_s += stays_s
     send(breaker, now_s, [True] * 3)
@@ -96,9 +96,9 @@ def test_answers_to_requests_from_before_are_no_trials() -> None:
     breaker.started(5.0)
     assert not breaker.finished(5.5, 5.6, False)
     assert not breaker.finished(5.5, 5.6, True)
-    assert state(breaker) is State.HALF_OPEN
+    assert state(breaker) is BreakerState.HALF_OPEN
     assert breaker.finished(6.0, 1.0, True)
-    assert state(breaker) is State.CLOSED
+    assert state(breaker) is BreakerState.CLOSED
 
 
 def test_a_trial_that_was_given_up_frees_its_place() -> None:
@@ -108,13 +108,13 @@ def test_a_trial_that_was_given_up_frees_its_place() -> None:
     assert not breaker.allows(5.1)
     assert breaker.finished(5.2, 0.2, None)
     assert breaker.allows(5.2)
-    assert state(breaker) is State.HALF_OPEN
+    assert state(breaker) is BreakerState.HALF_OPEN
 
 
 def test_what_was_given_up_is_no_failure() -> None:
     breaker = Breaker(requests_min=1, window=1)
     assert not breaker.finished(0.0, 0.1, None)
-    assert state(breaker) is State.CLOSED
+    assert state(breaker) is BreakerState.CLOSED
 
 
 @given(
@@ -132,7 +132,7 @@ def test_only_legal_transitions_and_never_more_trials_than_allowed(trials: int, 
         before = breaker.state
         if what == "ask":
             if breaker.allows(now_s):
-                assert state(breaker) is not State.OPEN
+                assert state(breaker) is not BreakerState.OPEN
                 breaker.started(now_s)
                 out.append(now_s)
         elif out:
@@ -140,9 +140,9 @@ def test_only_legal_transitions_and_never_more_trials_than_allowed(trials: int, 
             breaker.finished(now_s, now_s - sent_s, {"ok": True, "fail": False, "drop": None}[what])
         after = breaker.state
         assert before is after or (before, after) in LEGAL
-        if before is not after and after is State.HALF_OPEN:
+        if before is not after and after is BreakerState.HALF_OPEN:
             half_open_since_s = now_s
-        if after is State.HALF_OPEN:
+        if after is BreakerState.HALF_OPEN:
             assert sum(sent_s >= half_open_since_s for sent_s in out) <= trials
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.balance.guards.concurrency import AimdLimit, GradientLimit, Limit
+from loggos.balance.guards.concurrency import AimdLimit, GradientLimit, ConcurrencyLimit
 from loggos.base.errors import ConfigError
 
 
@@ -80,7 +80,7 @@ def test_latency_without_queues_is_measured_again_and_old_requests_do_not_count(
     assert limit.limit == 24  # 0.4 is normal now
 
 
-def served(limit: Limit, rounds: int) -> float:
+def served(limit: ConcurrencyLimit, rounds: int) -> float:
     """A server with room for 10 at 0.1 s each, kept as busy as allowed; the mean limit of the last half."""
     seen: list[int] = []
     now_s = 0.0
@@ -102,7 +102,7 @@ def test_limits_settle_near_the_knee_of_a_server_and_stay_there() -> None:
 
 @given(samples=st.lists(st.tuples(st.floats(0, 10), st.booleans(), st.integers(1, 60)), max_size=100), aimd=st.booleans())
 def test_limits_stay_in_their_bounds(samples: list[tuple[float, bool, int]], aimd: bool) -> None:
-    limit: Limit = AimdLimit(late_s=1.0, initial=5, least=2, most=30) if aimd else gradient(initial=5, most=30)
+    limit: ConcurrencyLimit = AimdLimit(late_s=1.0, initial=5, least=2, most=30) if aimd else gradient(initial=5, most=30)
     for number, (latency_s, ok, in_flight) in enumerate(samples):
         limit.finished(2.0 + number, latency_s, ok, in_flight)
         assert 2 <= limit.limit <= 30

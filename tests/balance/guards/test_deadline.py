@@ -14,15 +14,15 @@ def test_what_is_left() -> None:
     deadline = Deadline.after(10.0, 2.0)
     assert deadline.left_s(11.5) == 0.5
     assert deadline.left_s(13.0) == 0.0
-    assert not deadline.over(11.9)
-    assert deadline.over(12.0)
+    assert not deadline.is_expired(11.9)
+    assert deadline.is_expired(12.0)
 
 
 def test_what_cannot_finish_is_refused() -> None:
     deadline = Deadline.after(10.0, 2.0)
-    assert deadline.leaves(0.5, 11.5)
-    assert not deadline.leaves(0.6, 11.5)
-    assert not deadline.leaves(0.0, 12.0)
+    assert deadline.has_time_for(0.5, 11.5)
+    assert not deadline.has_time_for(0.6, 11.5)
+    assert not deadline.has_time_for(0.0, 12.0)
 
 
 def test_a_part_of_the_work_gets_no_longer_than_the_whole() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.balance.middleware.meter import LoadMeter, Ticket
+from loggos.balance.middleware.meter import LoadMeter, RequestTicket
 from loggos.balance.types import Report
 from loggos.base.limits import METER_LEVELS_MAX
 
@@ -16,7 +16,7 @@ def serve(meter: LoadMeter, at_s: float, latency_s: float, others: int = 0) -> N
     ticket = meter.started(at_s)
     meter.finished(ticket, at_s + latency_s)
     for other in ahead:
-        meter.finished(Ticket(METER_LEVELS_MAX, other.started_s), at_s + latency_s)
+        meter.finished(RequestTicket(METER_LEVELS_MAX, other.started_s), at_s + latency_s)
 
 
 def test_nothing_is_known_at_first() -> None:
@@ -77,7 +77,7 @@ def test_only_the_latest_samples_count() -> None:
 @given(st.lists(st.tuples(st.booleans(), st.floats(0, 0.1)), max_size=200))
 def test_in_flight_is_always_what_started_less_what_finished(steps: list[tuple[bool, float]]) -> None:
     meter, now_s = LoadMeter(), 0.0
-    tickets: list[Ticket] = []
+    tickets: list[RequestTicket] = []
     longest_s = 0.0
     for arrives, pause_s in steps:
         now_s += pause_s

@@ -193,7 +193,7 @@ def test_requests_to_who_left_raise_nobodys_bound() -> None:
     for expected in (1, 1, 2):  # at the most ceil(1.25 × 1 / 3) = 1, then 1, then 2
         name = chosen(policy, rest, b"hot")
         policy.started(name, 1.0)
-        assert policy._ledger[name].in_flight == expected  # type: ignore[attr-defined]
+        assert policy._loads[name].in_flight == expected  # type: ignore[attr-defined]
     policy.finished("s0", 2.0, 2.0, True)
     policy.update(among, 3.0)
     assert policy._in_flight == 42  # type: ignore[attr-defined]

@@ -57,7 +57,7 @@ def test_a_stuck_server_never_looks_fast() -> None:
 def test_it_is_the_oldest_request_that_counts() -> None:
     policy = made("peak_ewma", servers(1), tau_s=1.0)
     assert isinstance(policy, PeakEwma)
-    load = policy._ledger["s0"]
+    load = policy._loads["s0"]
     for sent_s in (0.0, 1.0, 2.0):
         policy.started("s0", sent_s)
     policy.finished("s0", 3.0, 2.0, True)  # the one sent at 1.0

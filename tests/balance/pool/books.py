@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from loggos.balance import Pool
 from loggos.balance.types import Endpoint, Policy, Report
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 
 T = TypeVar("T")
 
@@ -83,7 +83,7 @@ class Clock:
 
 def virtual(scenario: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Runs a scenario in virtual time: waiting costs nothing, and is exact."""
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         return world.run(scenario())
 
 

@@ -78,7 +78,7 @@ class Accounting(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from(NAMES), well=st.booleans())
     def a_check_answers(self, name: str, well: bool) -> None:
-        self.pool.core.checked(name, None if well else "refused", rise=1, fall=2)
+        self.pool.core.record_check(name, None if well else "refused", rise=1, fall=2)
 
     @rule()
     def close(self) -> None:

@@ -18,7 +18,7 @@ from loggos.balance.pool import (
     PoolClosedError,
     Verdict,
 )
-from loggos.balance.pool.calls import Call
+from loggos.balance.pool.calls import AsyncCall
 from loggos.balance.types import Endpoint, Report
 from loggos.base.errors import ConfigError
 from loggos.base.limits import CALL_BACKOFF_S
@@ -222,7 +222,7 @@ def test_of_two_answers_at_the_same_moment_one_is_discarded() -> None:
         async def discard(result: str) -> None:
             discarded.append(result)
 
-        result, lease = await Call(pool, send, CallPlan(idempotent=True, hedge_after_s=0.2), None, discard).run()
+        result, lease = await AsyncCall(pool, send, CallPlan(idempotent=True, hedge_after_s=0.2), None, discard).run()
         lease.close()
         assert sorted([result, *discarded]) == ["a", "b"]
         assert books.balanced and [status.succeeded for status in pool.status()] == [1, 1]

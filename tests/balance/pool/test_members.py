@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from loggos.balance import Pool
-from loggos.balance.pool.members import asked, checked, split_address
+from loggos.balance.pool.members import poll_source, parse_endpoints, split_address
 from loggos.balance.types import Endpoint
 from loggos.base.errors import ConfigError
 
@@ -22,11 +22,11 @@ def test_addresses(name: str, host: str, port: int) -> None:
 @pytest.mark.parametrize("name", ["", "a", "a:", ":1", "a:0", "a:65536", "a:x", "::1:80", "http://a:1", "a b:1", "a:-1", "a:١"])
 def test_what_is_no_address(name: str) -> None:
     with pytest.raises(ConfigError, match=r"host:port|\[address\]:port"):
-        checked([name])
+        parse_endpoints([name])
 
 
 def test_order_weights_and_names_are_kept() -> None:
-    mixed = checked(["a:1", Endpoint("any name", 2.5, "z1")])
+    mixed = parse_endpoints(["a:1", Endpoint("any name", 2.5, "z1")])
     assert mixed == [Endpoint("a:1"), Endpoint("any name", 2.5, "z1")]
 
 
@@ -55,7 +55,7 @@ def test_sources_of_every_kind() -> None:
             return ["c:3"]
 
     async def scenario() -> list[str]:
-        given = [await asked(coroutine_function), await asked(lambda: ["b:2"]), await asked(Object())]
+        given = [await poll_source(coroutine_function), await poll_source(lambda: ["b:2"]), await poll_source(Object())]
         return [endpoint.name for endpoints in given for endpoint in endpoints]
 
     assert asyncio.run(scenario()) == ["a:1", "b:2", "c:3"]

@@ -11,22 +11,22 @@ from loggos.balance import CallPlan, HttpCheck, HttpProbe, Pool, TcpCheck
 from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.middleware import HEADER, PROBE_PATH, parse_report
 from loggos.balance.pool import DeadlineExceededError, PoolError, Verdict
-from loggos.balance.pool.http1 import Answer, BadAnswerError, Getter
+from loggos.balance.pool.http1 import ResponseHead, BadResponseError, HttpGetter
 from loggos.balance.types import Endpoint, Report
 from loggos.base.errors import ConfigError
 from tests.balance.real.servers import HOST, Backend, free_port
 
 
-async def get(endpoint: Endpoint) -> Answer:
+async def get(endpoint: Endpoint) -> ResponseHead:
     """One GET on a connection of its own."""
-    getter = Getter("/")
+    getter = HttpGetter("/")
     try:
         return await getter.get(endpoint.name)
     finally:
         getter.close()
 
 
-def judge(answer: Answer) -> Verdict:
+def judge(answer: ResponseHead) -> Verdict:
     return Verdict(answer.status < 500, parse_report(answer.headers.get(HEADER)), answer.status == 503)
 
 
@@ -231,8 +231,8 @@ async def raw(answer: bytes) -> tuple[asyncio.Server, str]:
 def test_what_is_no_answer_is_an_error_and_never_a_hang(answer: bytes, said: str) -> None:
     async def scenario() -> None:
         server, address = await raw(answer)
-        with pytest.raises(BadAnswerError, match=said):
-            await Getter("/").get(address)
+        with pytest.raises(BadResponseError, match=said):
+            await HttpGetter("/").get(address)
         server.close()
 
     asyncio.run(asyncio.wait_for(scenario(), 60))
@@ -253,7 +253,7 @@ def test_a_kept_connection_that_ends_under_a_request_is_replaced() -> None:
     async def scenario() -> None:
         server = await asyncio.start_server(connected, HOST, 0)
         address = f"{HOST}:{server.sockets[0].getsockname()[1]}"
-        getter = Getter("/")
+        getter = HttpGetter("/")
         for _ in range(2):
             assert (await getter.get(address)).status == 200
         assert connections == 2
@@ -266,7 +266,7 @@ def test_a_kept_connection_that_ends_under_a_request_is_replaced() -> None:
 def test_an_answer_without_keep_alive_is_an_answer() -> None:
     async def scenario() -> None:
         server, address = await raw(b"HTTP/1.0 204 No Content\r\nX-A: b\r\n\r\n")
-        getter = Getter("/")
+        getter = HttpGetter("/")
         for _ in range(2):
             answer = await getter.get(address)
             assert (answer.status, answer.headers["x-a"]) == (204, "b")

@@ -24,7 +24,7 @@ class Stores(Cluster):
         finally:
             connection.close()
 
-    def is_whole(self):
+    def is_recovered(self):
         (status, nodes), (other, fsck) = self.ask(1, "GET", "/", "GETNODES"), self.ask(1, "GET", "/", "FSCK")
         if (status, other) != (200, 200):
             return False

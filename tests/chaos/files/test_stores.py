@@ -19,7 +19,7 @@ def content(number):
 
 def test_what_was_acknowledged_outlives_kills_of_each_node_of_all_and_rot(tmp_path):
     with Stores.running(tmp_path) as cluster:
-        eventually("all nodes store", cluster.is_whole)
+        eventually("all nodes store", cluster.is_recovered)
         done, stop = [], threading.Event()
 
         def write(node):
@@ -46,7 +46,7 @@ def test_what_was_acknowledged_outlives_kills_of_each_node_of_all_and_rot(tmp_pa
             for writer in writers:
                 writer.join()
         eventually("all is repaired", lambda: cluster.ask(1, "PUT", "/rots", "CREATE&overwrite=true", content(0))[0] == 201)
-        eventually("all is repaired", cluster.is_whole)
+        eventually("all is repaired", cluster.is_recovered)
         located = json.loads(cluster.ask(1, "GET", "/rots", "GET_BLOCK_LOCATIONS")[1])["LocatedBlocks"]["locatedBlocks"]
         rotten, lost = (cluster[2].data / "data" / "blocks" / str(each["block"]["blockId"]) for each in located[:2])
         good = rotten.read_bytes()
@@ -60,7 +60,7 @@ def test_what_was_acknowledged_outlives_kills_of_each_node_of_all_and_rot(tmp_pa
 
 def test_a_full_disk_refuses_uploads_whole_and_lets_files_be_deleted(tmp_path):
     with small_volume(tmp_path / "volume", 256), Stores.running(tmp_path / "volume", nodes=1) as cluster:
-        eventually("it stores", cluster.is_whole)
+        eventually("it stores", cluster.is_recovered)
         assert cluster.ask(1, "PUT", "/kept", "CREATE", bytes(100 << 20))[0] == 201
         status, said = cluster.ask(1, "PUT", "/more", "CREATE", bytes(150 << 20))
         refusal = json.loads(said)["RemoteException"]

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from loggos.client.errors import OutcomeUnknown
-from loggos.client.files.connections import Connections
+from loggos.client.files.connections import ConnectionPool
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.nodes import nearest_first
 from loggos.testing import start_cluster
@@ -34,7 +34,7 @@ def deafen(link):
 @pytest.mark.parametrize("hears_request", [False, True])
 def test_a_machine_that_is_gone_is_given_up_by_tcp_and_not_by_the_timeout(hears_request):
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as thread:
-        connections, origin = Connections(), f"http://127.0.0.1:{server.getsockname()[1]}"
+        connections, origin = ConnectionPool(), f"http://127.0.0.1:{server.getsockname()[1]}"
 
         def ask():
             with connections.exchange(origin, "GET", "/", None, 120) as reply:

@@ -5,7 +5,7 @@ import pytest
 from fsspec.implementations.local import LocalFileSystem
 
 import loggos
-from loggos.client.files.mirror import Mirror
+from loggos.client.files.mirror import DirectoryMirror
 from tests.jobs.kit import apart, outcome, text, words
 
 
@@ -34,7 +34,7 @@ def top(tmp_path):
 
 def test_a_mirror_stops(top):
     with pytest.raises(PermissionError):
-        Mirror(f"guarded://{top}/in", f"{top}/copy")
+        DirectoryMirror(f"guarded://{top}/in", f"{top}/copy")
 
 
 @pytest.mark.parametrize("pattern", ["", "/*/f", "/**/f"])
@@ -48,10 +48,10 @@ def test_a_job_stops_but_not_for_what_its_pattern_leaves_out(top, pattern):
 def test_links_to_folders_are_followed_but_nothing_is_deleted_behind_one(top):
     (top / "in/link").symlink_to(top / "elsewhere")
     (top / "copy/other").symlink_to(top / "elsewhere")
-    mirror = Mirror(f"{top}/in", f"{top}/copy")
+    mirror = DirectoryMirror(f"{top}/in", f"{top}/copy")
     assert (sorted(mirror.sizes), mirror.surplus) == (["link/f", "open/f", "shut/f"], ["f"])
     outcome(words, "out", "in/*/f")
     assert text("out") == "word\t3\n"
     (top / "in/loop").symlink_to(top / "in")
     with pytest.raises(OSError, match="that it lies in"):
-        Mirror(f"{top}/in", f"{top}/copy")
+        DirectoryMirror(f"{top}/in", f"{top}/copy")

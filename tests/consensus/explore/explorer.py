@@ -22,27 +22,27 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from loggos.app.simulation.counting import VoterLife, counting
+from loggos.app.simulation.counting import VoterIncarnation, vote_reporting_engine
 from loggos.base.ids import NO_BALLOT, Ballot, Incarnation, NodeId, Slot, ballot_node
-from loggos.consensus.core import Bounds
-from loggos.consensus.election import Campaign, Testimony
+from loggos.consensus.core import EngineLimits
+from loggos.consensus.election import Campaign, VoterPromise
 from loggos.consensus.engine import Paxos
-from loggos.consensus.leader import Leadership, Peer
+from loggos.consensus.leader import Leadership, PeerProgress
 from loggos.consensus.log import SlotLog
-from loggos.consensus.pace import DiskRace
-from loggos.consensus.reads import Round
+from loggos.consensus.pace import DiskLag
+from loggos.consensus.reads import ReadRound
 from loggos.consensus.types import (
     Accept,
     Accepted,
     Entry,
     HardState,
-    Kind,
+    EntryKind,
     Membership,
     Message,
     Prepare,
     Promise,
     Ready,
-    Restored,
+    RestoredState,
     Role,
     Voter,
 )
@@ -88,7 +88,7 @@ class Member_:
 
     __slots__ = ("disk", "engine", "key", "writes")
 
-    def __init__(self, engine: Paxos, disk: Restored, writes: tuple[Ready, ...]) -> None:
+    def __init__(self, engine: Paxos, disk: RestoredState, writes: tuple[Ready, ...]) -> None:
         self.engine, self.disk, self.writes = engine, disk, writes
         self.key = -1
 
@@ -102,7 +102,7 @@ class State(NamedTuple):
     taken: tuple[tuple[int, int, int, bytes], ...]  # (slot, origin, kind, payload) ever taken for chosen
 
 
-MUTABLE = frozenset({dict, list, deque, SlotLog, Campaign, Testimony, Leadership, DiskRace, Peer, Round})
+MUTABLE = frozenset({dict, list, deque, SlotLog, Campaign, VoterPromise, Leadership, DiskLag, PeerProgress, ReadRound})
 
 
 def clone(value: Any) -> Any:
@@ -160,7 +160,7 @@ def member_key(member: Member_, catching_up: bool) -> Any:
     )  # fmt: skip
 
 
-def holds(disk: Restored, slot: Slot, ballot: Ballot) -> bool:
+def holds(disk: RestoredState, slot: Slot, ballot: Ballot) -> bool:
     """Was the slot accepted here at the ballot or later?"""
     return any(entry.slot == slot and entry.ballot >= ballot for entry in disk.entries)
 
@@ -170,7 +170,7 @@ class Explorer:
 
     def __init__(self, instance: Instance) -> None:
         self.instance = instance
-        self.bounds = Bounds(window_slots=instance.slots)
+        self.bounds = EngineLimits(window_slots=instance.slots)
         self.packets: list[Packet] = []
         self.packet_ids: dict[Packet, int] = {}
         self.keys: dict[Any, int] = {}
@@ -180,7 +180,7 @@ class Explorer:
         self.sent: list[Packet] = []
         self.ballots: set[Ballot] = set()
         slots = instance.slots
-        self.engine = counting(type("Bounded", (instance.engine,), {"window_end": lambda self: slots}), self.check_counted)
+        self.engine = vote_reporting_engine(type("Bounded", (instance.engine,), {"window_end": lambda self: slots}), self.check_counted)
         self.before: State | None = None  # before the action that is being taken
         self.opened: Member_ | None = None  # the one that it changes
         self.broken: list[str] = []
@@ -212,14 +212,14 @@ class Explorer:
 
     def start(self) -> State:
         membership = Membership({NodeId(node): Voter(LIFE, Slot(0)) for node in self.instance.voters}, {})
-        disk = Restored(HardState(NO_BALLOT, Slot(0)), Slot(0), membership, (), LIFE)
+        disk = RestoredState(HardState(NO_BALLOT, Slot(0)), Slot(0), membership, (), LIFE)
         members = []
         for node in self.instance.voters:
             members.append(self.settle(Member_(self.boot(node, disk), disk, ()), eager=False))
         stands = tuple(self.instance.stands.get(node, 0) for node in self.instance.voters)
         return State(tuple(members), (), stands, self.instance.crashes, self.instance.proposals, ())
 
-    def boot(self, node: int, disk: Restored) -> Paxos:
+    def boot(self, node: int, disk: RestoredState) -> Paxos:
         engine: Paxos = self.engine(NodeId(node), disk, now_ms=0, random=lambda bound: 0, bounds=self.bounds)
         return engine
 
@@ -277,7 +277,7 @@ class Explorer:
         """As after a won pre-vote, which protects liveness only."""
         member = self.open(state.members[where])
         engine = member.engine
-        engine.abandon()
+        engine.abandon_ballot()
         engine.lose_leader()
         engine.role = Role.CANDIDATE
         campaign = engine.campaign = Campaign(engine.next_ballot())
@@ -288,7 +288,7 @@ class Explorer:
 
     def propose(self, state: State, where: int) -> State:
         member = self.open(state.members[where])
-        assert member.engine.propose(b"%d-%d" % (self.instance.voters[where], state.proposals), Kind.DATA)
+        assert member.engine.propose(b"%d-%d" % (self.instance.voters[where], state.proposals), EntryKind.DATA)
         return self.close(state._replace(proposals=state.proposals - 1), where, self.settle(member, self.is_safe(state, where)))
 
     def crash(self, state: State, where: int, kept: int) -> State:
@@ -326,7 +326,7 @@ class Explorer:
         ready, *rest = member.writes
         member.writes = tuple(rest)
         entries = {entry.slot: entry for entry in (*member.disk.entries, *ready.entries)}
-        member.disk = Restored(
+        member.disk = RestoredState(
             ready.hard_state or member.disk.hard_state, Slot(0), member.disk.membership, tuple(sorted(entries.values())), LIFE
         )
         return ready
@@ -390,7 +390,7 @@ class Explorer:
 
     # --- rules ---------------------------------------------------------------------------------------------------------------
 
-    def check_counted(self, engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterLife]) -> None:
+    def check_counted(self, engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterIncarnation]) -> None:
         """Called in the middle of an action. Once a slot is taken for chosen nothing can go wrong with it but agreement: who
         knows that may vote without storing anything."""
         assert self.before is not None and self.opened is not None

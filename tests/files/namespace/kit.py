@@ -4,36 +4,36 @@ from collections import Counter
 
 import msgspec
 
-from loggos.base.events import PartLive
+from loggos.base.events import RegistrationLive
 from loggos.base.ids import Stamps
 from loggos.files.blocks import extents
-from loggos.files.commands import Allocate, Batch, Caller, Commit, Creation, Join
+from loggos.files.commands import AllocateBlock, ChangeBatch, Caller, CommitBlock, CreateOptions, JoinStore
 from loggos.files.ids import ROOT
-from loggos.files.machine import PART, FilesMachine
-from loggos.files.namespace.records import File, Usage, prefix_of, usage
-from loggos.files.namespace.tree import Tree
+from loggos.files.machine import REGISTRATION, FilesStateMachine
+from loggos.files.namespace.records import File, QuotaUsage, prefix_of, usage
+from loggos.files.namespace.tree import InodeTree
 
 SUPER = Caller("root", is_super=True)
-NEW = Creation(0o644, 1, 4, overwrite=True)
-STAMPS = Stamps(1, 1, FilesMachine.LEVEL)
+NEW = CreateOptions(0o644, 1, 4, overwrite=True)
+STAMPS = Stamps(1, 1, FilesStateMachine.LEVEL)
 
 
-class TinyTree(Tree):
+class TinyTree(InodeTree):
     LEAF_ENTRIES = 4
 
 
-class Joined(FilesMachine):
+class Joined(FilesStateMachine):
     TREE = TinyTree
 
     def __init__(self):
         super().__init__()
-        self.hear(1, STAMPS, PartLive(1, PART, 1, 0))
-        self.do(Join("", "root"))
+        self.handle_event(1, STAMPS, RegistrationLive(1, REGISTRATION, 1, 0))
+        self.do(JoinStore("", "root"))
 
     def do(self, change):
         """What its rule gave, or the kind of its refusal, which must have changed nothing."""
         before, receipt = [list(table) for table in self.tables[1:]], self.receipts[1]
-        batch = Batch(1, receipt.epoch, receipt.done[1] + 1, (msgspec.Raw(change.encoded()),))
+        batch = ChangeBatch(1, receipt.epoch, receipt.done[1] + 1, (msgspec.Raw(change.encoded()),))
         assert self.apply(1, STAMPS, batch.encoded(), True).is_done
         if isinstance(result := self.receipts[1].results[0], int):
             return result
@@ -41,27 +41,27 @@ class Joined(FilesMachine):
         return result[0]
 
     def stored(self, lease, size):
-        block = self.do(Allocate(lease, 512, 1, (1,)))
-        self.do(Commit(block, size, (1,), True))
-        return extents.one(block, 0, size)
+        block = self.do(AllocateBlock(lease, 512, 1, (1,)))
+        self.do(CommitBlock(block, size, (1,), True))
+        return extents.pack(block, 0, size)
 
     def check(self):
         tree, uses = self.tree, Counter()
-        referred = Counter([ROOT, *tree.unreferred.keys(), *[each.key for each in self.snapshots.all]])
-        for folder in tree.folders:
+        referred = Counter([ROOT, *tree.deleted.keys(), *[each.key for each in self.snapshots.all]])
+        for folder in tree.directories:
             referred.update(folder.leaves)
             entries = [each for key in folder.leaves for each in tree.leaves[key].entries]
             assert entries == sorted(entries) and len(entries) == folder.children
             assert all(each in tree.leaf_of(folder, prefix_of(each)).entries for each in entries)
-            parts = Usage(folders=1), *[usage(tree.node_of(each)) for each in entries]
+            parts = QuotaUsage(folders=1), *[usage(tree.inode_of(each)) for each in entries]
             assert usage(folder) == tuple(map(sum, zip(*parts, strict=True)))
-        for node in [tree.node_of(each) for leaf in tree.leaves for each in leaf.entries]:
+        for node in [tree.inode_of(each) for leaf in tree.leaves for each in leaf.entries]:
             if isinstance(node, File):
                 assert node.length == extents.length(node.extents)
-                for block, _, size in extents.each(node.extents):
+                for block, _, size in extents.unpack(node.extents):
                     uses[block, node.replication] += size
             else:
                 referred[node.key] += 1
-        assert referred == {row.key: row.shares + 1 for row in (*tree.folders, *tree.leaves)}
+        assert referred == {row.key: row.shares + 1 for row in (*tree.directories, *tree.leaves)}
         assert uses == {(block.id, copies): size for block in self.blocks.all for copies, size in block.uses}
         assert all(block.uses or block.lease in self.leases.all for block in self.blocks.all)

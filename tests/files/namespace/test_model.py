@@ -7,13 +7,13 @@ import msgspec
 import pytest
 from hypothesis import strategies as st
 
-from loggos.base.events import PartFenced, PartLive
+from loggos.base.events import RegistrationFenced, RegistrationLive
 from loggos.files import commands as c
 from loggos.files.blocks import extents
-from loggos.files.errors import Kind
-from loggos.files.machine import PART, FilesMachine
+from loggos.files.errors import ErrorKind
+from loggos.files.machine import REGISTRATION, FilesStateMachine
 from loggos.files.namespace import paths, walks
-from loggos.files.namespace.diff import Diff
+from loggos.files.namespace.diff import SnapshotDiff
 from loggos.files.namespace.records import File, name_of, value_of
 from tests.base.machine_suite import CHECKS, it_holds_nothing_at_first
 from tests.files.namespace.kit import NEW, STAMPS, SUPER, Joined
@@ -44,11 +44,11 @@ class Run:
 
     def stored(self, lease, data):
         content = self.machine.stored(lease, len(data))
-        self.blocks[next(extents.each(content))[0]] = data
+        self.blocks[next(extents.unpack(content))[0]] = data
         return content
 
     def read(self, content):
-        return b"".join(self.blocks[block][at : at + size] for block, at, size in extents.each(content))
+        return b"".join(self.blocks[block][at : at + size] for block, at, size in extents.unpack(content))
 
     def drawn(self, pack):
         rng = self.rng
@@ -57,18 +57,18 @@ class Run:
         content, how = self.stored(pack, rng.randbytes(3)), rng.choice((NEW, None))
         top, name = rng.choice(("/", "/", old)), rng.choice("xy")
         changes = [
-            *[c.Write(SUPER, new, NEW, content), c.MakeFolders(SUPER, new), c.Rename(SUPER, old, new, c.Onto.OVERWRITE)] * 2,
-            c.Write(SUPER, old, how, content), c.Delete(SUPER, old, True), c.Truncate(SUPER, old, 2),
+            *[c.WriteFile(SUPER, new, NEW, content), c.MakeDirectories(SUPER, new), c.Rename(SUPER, old, new, c.RenameMode.OVERWRITE)] * 2,
+            c.WriteFile(SUPER, old, how, content), c.Delete(SUPER, old, True), c.Truncate(SUPER, old, 2),
             c.Concat(SUPER, old, (other,)), c.SetOwner(SUPER, old, name, ""), c.SetReplication(SUPER, old, 2),
             c.AllowSnapshots(SUPER, top), c.TakeSnapshot(SUPER, top, name), c.DropSnapshot(SUPER, top, name),
-            c.Begin(SUPER, rng.choice((old, new)), how),
+            c.BeginUpload(SUPER, rng.choice((old, new)), how),
         ]  # fmt: skip
         for path, thing in self.now.items():
-            changes += [c.Close(SUPER, path, thing.lease, None if thing.made else how, content)] if thing.lease else []
+            changes += [c.CompleteUpload(SUPER, path, thing.lease, None if thing.made else how, content)] if thing.lease else []
         for leaf in rng.sample(list(self.machine.tree.leaves), min(1, len(self.machine.tree.leaves))):
             if isinstance(file := value_of(leaf.entries[0]), File) and file.length:
                 copy = self.stored(pack, self.read(file.extents))
-                changes.append(c.Relocate(leaf.key, name_of(leaf.entries[0]), 0, file.extents, copy))
+                changes.append(c.RelocateExtents(leaf.key, name_of(leaf.entries[0]), 0, file.extents, copy))
         return rng.choice(changes)
 
     def make(self, path, data=None):
@@ -82,12 +82,12 @@ class Run:
     def follow_content(self, change, result):
         now, path = self.now, change.path
         match change:
-            case c.Write(creation=None) | c.Close(creation=None):
+            case c.WriteFile(creation=None) | c.CompleteUpload(creation=None):
                 self.amend(path, data=now[path].data + self.read(change.extents), lease=0, made=False)
-            case c.Write() | c.Close():
+            case c.WriteFile() | c.CompleteUpload():
                 now.pop(path, None)
                 self.make(path, self.read(change.extents))
-            case c.Begin():
+            case c.BeginUpload():
                 made = path not in now
                 self.make(path, b"")
                 self.amend(path, lease=result, made=made)
@@ -99,7 +99,7 @@ class Run:
     def follow_names(self, change):
         now, path = self.now, change.path
         match change:
-            case c.MakeFolders():
+            case c.MakeDirectories():
                 self.make(path)
             case c.Rename():
                 now.update({change.target + each[len(path) :]: now.pop(each) for each in within(now, path)})
@@ -114,17 +114,17 @@ class Run:
 
     def step(self):
         machine = self.machine
-        change = self.drawn(pack := machine.do(c.Reserve()))
-        if not isinstance(result := machine.do(change), Kind) and isinstance(change, c.Asked):
+        change = self.drawn(pack := machine.do(c.AcquireLease()))
+        if not isinstance(result := machine.do(change), ErrorKind) and isinstance(change, c.UserChange):
             self.follow_content(change, result)
             self.follow_names(change)
-        machine.do(c.Release(pack))
+        machine.do(c.ReleaseLease(pack))
         if self.rng.random() < 0.1:
-            machine.apply(1, STAMPS, c.Sweep().encoded(), True)
+            machine.apply(1, STAMPS, c.SweepDeleted().encoded(), True)
         if self.rng.random() < 0.03:
             epoch = machine.receipts[1].epoch
-            machine.hear(1, STAMPS, PartFenced(1, PART, epoch))
-            machine.hear(1, STAMPS, PartLive(1, PART, epoch + 1, 0))
+            machine.handle_event(1, STAMPS, RegistrationFenced(1, REGISTRATION, epoch))
+            machine.handle_event(1, STAMPS, RegistrationLive(1, REGISTRATION, epoch + 1, 0))
             self.now = {path: thing._replace(lease=0) for path, thing in self.now.items() if not thing.made}
 
     def check(self):
@@ -133,11 +133,11 @@ class Run:
         assert {each.path: each.id for each in machine.leases.all} == {at: one.lease for at, one in self.now.items() if one.lease}
         for (top, name), things in {("/", ""): self.now, **self.snapshots}.items():
             folder = machine.snapshots.find(SUPER, paths.child(top, f".snapshot/{name}") if name else top)
-            nodes = walks.below(machine.tree, top, folder)
+            nodes = walks.descendants(machine.tree, top, folder)
             found = {path: (self.read(node.extents) if isinstance(node, File) else None, node.owner) for path, node in nodes}
             assert found == {path: (thing.data, thing.owner) for path, thing in things.items()}
             if top == "/":
-                self.check_diff(Diff(machine.tree, folder, machine.tree.root), things)
+                self.check_diff(SnapshotDiff(machine.tree, folder, machine.tree.root), things)
 
     def check_diff(self, diff, things):
         list(diff.compare())
@@ -161,11 +161,11 @@ def test_the_tree_follows_the_model_and_leaks_nothing(seed):
     for change in [c.DropSnapshot(SUPER, *key) for key in run.snapshots] + [c.Delete(SUPER, path, True) for path in run.now]:
         machine.do(change)
     machine.tree.sweep()
-    assert list(map(len, (machine.tree.folders, machine.tree.leaves, machine.blocks.all, machine.leases.all))) == [1, 0, 0, 0]
+    assert list(map(len, (machine.tree.directories, machine.tree.leaves, machine.blocks.all, machine.leases.all))) == [1, 0, 0, 0]
 
 
 class TakingAll(Joined):
-    def is_due(self, batch):
+    def is_applicable(self, batch):
         return True
 
 
@@ -174,12 +174,12 @@ def test_tables(check):
     changes = [c.AllowSnapshots(SUPER, "/"), c.TakeSnapshot(SUPER, "/", "s"), c.DropSnapshot(SUPER, "/", "s")]
     for path in ("/a", "/a/b", "/c"):
         changes += [
-            c.MakeFolders(SUPER, path),
-            c.Begin(SUPER, path, NEW),
+            c.MakeDirectories(SUPER, path),
+            c.BeginUpload(SUPER, path, NEW),
             c.Delete(SUPER, path, True),
             c.Rename(SUPER, path, "/c"),
         ]
-    commands = [c.Sweep(), *[c.Batch(1, 1, 1, (msgspec.Raw(change.encoded()),)) for change in changes]]
+    commands = [c.SweepDeleted(), *[c.ChangeBatch(1, 1, 1, (msgspec.Raw(change.encoded()),)) for change in changes]]
     check(
-        FilesMachine if check is it_holds_nothing_at_first else TakingAll, st.sampled_from([each.encoded() for each in commands])
+        FilesStateMachine if check is it_holds_nothing_at_first else TakingAll, st.sampled_from([each.encoded() for each in commands])
     )

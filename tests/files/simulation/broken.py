@@ -2,18 +2,18 @@
 
 from msgspec.structs import replace
 
-from loggos.base.events import LockGone
+from loggos.base.events import LockReleased
 from loggos.files.blocks import extents
-from loggos.files.blocks.rules import Blocks
-from loggos.files.commands import Copied
+from loggos.files.blocks.rules import BlockManager
+from loggos.files.commands import ReplicaCopied
 from loggos.files.namespace import paths
-from loggos.files.namespace.contents import Contents
-from loggos.files.namespace.leases import Leases
-from loggos.files.namespace.records import prefix
-from loggos.files.store.pipeline import Pipeline, Pipelines
-from loggos.files.store.reader import Reader
-from loggos.files.store.shelf import Shelf
-from loggos.files.upkeep.keeper import Keeper
+from loggos.files.namespace.contents import FileOps
+from loggos.files.namespace.leases import LeaseManager
+from loggos.files.namespace.records import name_prefix
+from loggos.files.store.pipeline import WritePipeline, PipelineFactory
+from loggos.files.store.reader import BlockReader
+from loggos.files.store.shelf import BlockStore
+from loggos.files.upkeep.keeper import BlockReconciler
 from tests.files.simulation.kit import SmallFiles, SmallMachine, SmallService, SmallTree
 
 
@@ -23,7 +23,7 @@ class SerialNotRaised(SmallFiles):
     RULES = ("content", "shared", "node-stopped")
 
     class MACHINE(SmallMachine):
-        def is_due(self, batch):
+        def is_applicable(self, batch):
             return self.receipts[batch.node].epoch == batch.epoch
 
 
@@ -33,10 +33,10 @@ class StaleReplicaCounts(SmallFiles):
     RULES = ("replica",)
 
     class SERVICE(SmallService):
-        class PIPELINES(Pipelines):
-            class PIPELINE(Pipeline):
-                def lose(self, node):
-                    self.is_whole = bool(self.length)
+        class PIPELINES(PipelineFactory):
+            class PIPELINE(WritePipeline):
+                def drop_holder(self, node):
+                    self.is_intact = bool(self.length)
 
 
 class RecoveryDeletes(SmallFiles):
@@ -45,7 +45,7 @@ class RecoveryDeletes(SmallFiles):
     RULES = ("content",)
 
     class MACHINE(SmallMachine):
-        class LEASES(Leases):
+        class LEASES(LeaseManager):
             def abandon(self, lease, now_ms):
                 super().abandon(replace(lease, made_file=bool(lease.file)), now_ms)
 
@@ -54,12 +54,12 @@ class TruncatesUnderSnapshot(SmallFiles):
     RULES = ("snapshot",)
 
     class MACHINE(SmallMachine):
-        class CONTENTS(Contents):
-            def truncate(self, change, moment):
-                trail, file = self._writable(change.by, change.path, "TRUNCATE_FILE")
-                begin = prefix(paths.split(change.path)[-1])
-                cut = replace(file, extents=extents.between(file.extents, 0, change.length), length=change.length)
-                self._tree.exchange(self._tree.leaf_of(trail.folders[-1], begin), begin, cut)
+        class CONTENTS(FileOps):
+            def truncate(self, change, origin):
+                trail, file = self._resolve_writable(change.by, change.path, "TRUNCATE_FILE")
+                begin = name_prefix(paths.split(change.path)[-1])
+                cut = replace(file, extents=extents.subrange(file.extents, 0, change.length), length=change.length)
+                self._tree.replace_entry(self._tree.leaf_of(trail.directories[-1], begin), begin, cut)
                 return 1
 
 
@@ -70,18 +70,18 @@ class SnapshotSeesLaterBytes(SmallFiles):
 
     class MACHINE(SmallMachine):
         class TREE(SmallTree):
-            def put(self, trail, node, now_ms=None):
-                trail.is_shared = False
-                super().put(trail, node, now_ms)
+            def put(self, resolved, node, now_ms=None):
+                resolved.is_shared = False
+                super().put(resolved, node, now_ms)
 
 
 class ClosesWithoutFlush(SmallFiles):
     RULES = ("replica",)
 
     class SERVICE(SmallService):
-        class PIPELINES(Pipelines):
-            class PIPELINE(Pipeline):
-                async def flush(self, but=0):
+        class PIPELINES(PipelineFactory):
+            class PIPELINE(WritePipeline):
+                async def flush(self, in_flight_max=0):
                     await super().flush(4 if self.length else 0)
 
 
@@ -89,8 +89,8 @@ class AcknowledgesWithoutSync(SmallFiles):
     RULES = ("replica",)
 
     class SERVICE(SmallService):
-        class SHELF(Shelf):
-            async def durably(self, file, offset, chunks):
+        class BLOCK_STORE(BlockStore):
+            async def write_durably(self, file, offset, chunks):
                 await file.write(offset, chunks)
 
 
@@ -98,8 +98,8 @@ class OneCopyIsEnough(SmallFiles):
     RULES = ("copies",)
 
     class SERVICE(SmallService):
-        class PIPELINES(Pipelines):
-            def needed(self, replication):
+        class PIPELINES(PipelineFactory):
+            def min_replicas(self, replication):
                 return 1
 
 
@@ -107,34 +107,34 @@ class StaleWriter(SmallFiles):
     RULES = ("writer",)
 
     class MACHINE(SmallMachine):
-        def hear(self, index, stamps, event):
-            return not isinstance(event, LockGone) and super().hear(index, stamps, event)
+        def handle_event(self, index, stamps, event):
+            return not isinstance(event, LockReleased) and super().handle_event(index, stamps, event)
 
 
 class TwoWriters(SmallFiles):
     RULES = ("writer",)
 
     class MACHINE(SmallMachine):
-        class LEASES(Leases):
-            def refuse_held(self, file, path, action):
+        class LEASES(LeaseManager):
+            def check_not_leased(self, file, path, action):
                 pass
 
 
 class CountedBeforeItsChecksum(SmallFiles):
     RULES = ("replica",)
 
-    class KEEPER(Keeper):
+    class KEEPER(BlockReconciler):
         async def copy(self, block):
-            await self._files.sender.send(Copied(block.id))
-            await self._shelf.receive(block.id, self._files.reader.copy(block))
+            await self._files.sender.send(ReplicaCopied(block.id))
+            await self._block_store.receive(block.id, self._files.reader.read_for_copy(block))
 
 
 class ReadsUnverified(SmallFiles):
     RULES = ("content", "snapshot", "replica")
 
     class SERVICE(SmallService):
-        class READER(Reader):
-            def verified(self, block, first, count, stored):
+        class READER(BlockReader):
+            def verify(self, block, first, count, stored):
                 return [memoryview(stored)[at * block.piece : (at + 1) * block.piece - 4] or None for at in range(count)]
 
 
@@ -142,14 +142,14 @@ class ReadsWithoutBarrier(SmallFiles):
     RULES = ("content", "snapshot")
 
     class SERVICE(SmallService):
-        async def current(self):
+        async def read_barrier(self):
             pass
 
 
 class MissingAndHealthy(SmallFiles):
     RULES = ("healthy",)
 
-    class KEEPER(Keeper):
+    class KEEPER(BlockReconciler):
         def audit(self, block):
             pass
 
@@ -157,7 +157,7 @@ class MissingAndHealthy(SmallFiles):
 class DeletesWhatItHasNotHeardOf(SmallFiles):
     RULES = ("replica",)
 
-    class KEEPER(Keeper):
+    class KEEPER(BlockReconciler):
         def is_garbage(self, number):
             return number not in self._blocks or super().is_garbage(number)
 
@@ -168,9 +168,9 @@ class TrimsTooMany(SmallFiles):
     RULES = ("copies",)
 
     class MACHINE(SmallMachine):
-        class BLOCKS(Blocks):
-            def trim(self, change, moment):
-                super().trim(change, moment)
+        class BLOCKS(BlockManager):
+            def trim(self, change, origin):
+                super().trim(change, origin)
                 block = self.all[change.block]
                 self.all.put(replace(block, holders=block.holders[1:]))
                 return 0

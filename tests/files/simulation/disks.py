@@ -20,7 +20,7 @@ class Disks:
         if file is None or shelf_of(self._cluster.hosts[node - 1]).durable.get(str(block.id)) is None:
             return False
         is_synced = all(write.offset >= count * block.piece or write.old == write.new for write in file.unsynced)
-        return is_synced and all(pieces.verified(block.id, block.piece, 0, count, bytes(file.data)))
+        return is_synced and all(pieces.verify(block.id, block.piece, 0, count, bytes(file.data)))
 
     def in_use(self):
         machine = self._cluster.machine()

@@ -7,12 +7,12 @@ from urllib.parse import quote, urlencode
 
 import h11
 
-from loggos.app.filing import Files
-from loggos.files.machine import FilesMachine
-from loggos.files.namespace.tree import Tree
+from loggos.app.filing import FilesNodeService
+from loggos.files.machine import FilesStateMachine
+from loggos.files.namespace.tree import InodeTree
 from loggos.files.service import FileService
-from loggos.files.store.pieces import Sizes
-from loggos.files.upkeep.keeper import Keeper
+from loggos.files.store.pieces import IoSizes
+from loggos.files.upkeep.keeper import BlockReconciler
 from tests.sim.services.run import ServiceCluster
 
 PORT = 9870
@@ -20,31 +20,31 @@ BLOCK = 16 << 10
 SECTION = {"superuser": "root", "trusted": ["0.0.0.0/0"], "gone_after_s": 3, "repack_s": 5}
 
 
-class SmallTree(Tree):
+class SmallTree(InodeTree):
     LEAF_ENTRIES = 4
 
 
-class SmallMachine(FilesMachine):
+class SmallMachine(FilesStateMachine):
     TREE = SmallTree
 
 
 class SmallService(FileService):
-    SIZES = Sizes(piece=1024, pack_piece=512, packet=2048, stride=2048, long=2048, pack=16 << 10, waste=1024)
+    SIZES = IoSizes(piece=1024, pack_piece=512, packet=2048, stride=2048, streaming_threshold=2048, pack=16 << 10, waste=1024)
 
 
-class SmallFiles(Files):
+class SmallFiles(FilesNodeService):
     MACHINE = SmallMachine
     SERVICE = SmallService
-    KEEPER = Keeper
+    KEEPER = BlockReconciler
 
     @classmethod
-    def parts(cls, site):
-        files = cls.SERVICE(site, "root")
+    def parts(cls, context):
+        files = cls.SERVICE(context, "root")
         return files, cls.KEEPER(files)
 
 
 class FilesCluster(ServiceCluster):
-    section = {Files.NAME: SECTION}
+    section = {FilesNodeService.NAME: SECTION}
 
     def machine(self):
         """Of a node that has all of the log, if one has."""
@@ -52,7 +52,7 @@ class FilesCluster(ServiceCluster):
 
 
 def shelf_of(host):
-    return host.platter.directory("data/blocks")
+    return host.device.directory("data/blocks")
 
 
 class Answer(NamedTuple):

@@ -5,13 +5,13 @@ import random
 
 from msgspec.structs import replace
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.data import KIND
 from loggos.app.simulation.recorder import LogRecorder
 from loggos.files.blocks import extents
 from loggos.files.namespace import paths
-from loggos.node.members.machine import Place
-from loggos.sim.world import SimWorld
+from loggos.node.members.machine import Location
+from loggos.sim.world import SimEnvironment
 from tests.files.simulation.disks import Disks
 from tests.files.simulation.kit import SECTION, Client, FilesCluster, SmallFiles
 
@@ -38,8 +38,8 @@ class Play(Client):
         return self.host(node).children[KIND]
 
     def blocks(self, path):
-        file = self.machine.tree.walk(paths.split(path)).node
-        return [self.machine.blocks.all[number] for number, _, _ in extents.each(file.extents)]
+        file = self.machine.tree.resolve(paths.split(path)).node
+        return [self.machine.blocks.all[number] for number, _, _ in extents.unpack(file.extents)]
 
     async def until(self, condition, within_s=60):
         async with asyncio.timeout(within_s):
@@ -67,12 +67,12 @@ def story(nodes=3, racks="", **section):
     class Cluster(FilesCluster):
         def config(self, host):
             config = replace(super().config(host), services={"files": SECTION | section})
-            return replace(config, place=Place(rack=racks[config.id - 1 : config.id]))
+            return replace(config, place=Location(rack=racks[config.id - 1 : config.id]))
 
     def decorate(tell):
         def test():
-            with SimWorld(1) as world:
-                cluster = Cluster(world, nodes, Parts(services=(SmallFiles,)), LogRecorder(world.loop.time))
+            with SimEnvironment(1) as world:
+                cluster = Cluster(world, nodes, Components(services=(SmallFiles,)), LogRecorder(world.loop.time))
 
                 async def client(ports):
                     play = Play(ports, cluster)

@@ -22,8 +22,8 @@ async def wipe(run, host, for_s):
 
 
 async def slow_disk(run, host, for_s):
-    host.platter.faults.sync_s = 0.15
-    run.world.loop.call_later(for_s, setattr, host.platter.faults, "sync_s", 0.0, context=run.world.context)
+    host.device.faults.sync_s = 0.15
+    run.world.loop.call_later(for_s, setattr, host.device.faults, "sync_s", 0.0, context=run.world.context)
 
 
 async def depose(run, host, for_s):
@@ -53,7 +53,7 @@ class Run(ServiceRun):
         return [Violation(*each) for each in self.found.items()]
 
     def client(self, ports, name, patience_s):
-        draws = self.world.draws(name)
+        draws = self.world.rng(name)
         return Client(ports, self.cluster, lambda: draws.randint(1, self.NODES), patience_s)
 
     def begin(self):
@@ -100,7 +100,7 @@ class Run(ServiceRun):
 
     def _is_quiet(self):
         machine = self.cluster.machine()
-        return machine and all(store.takes for store in machine.blocks.stores) and not any(e.file for e in machine.leases.all)
+        return machine and all(store.accepts_replicas for store in machine.blocks.stores) and not any(e.file for e in machine.leases.all)
 
 
 @dataclass

@@ -5,10 +5,10 @@ from contextlib import closing
 from http.client import HTTPConnection
 from urllib.parse import urlencode, urlsplit
 
-from loggos.base.users import own_user
+from loggos.base.users import process_user
 from loggos.files.webhdfs.door import OPERATIONS
 
-SUPERUSER = own_user()
+SUPERUSER = process_user()
 METHODS = {op: method for method, op in OPERATIONS}
 
 

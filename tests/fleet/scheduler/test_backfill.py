@@ -7,14 +7,14 @@ from hypothesis import strategies as st
 
 from loggos.fleet.scheduler.events import Event, JobSubmitted, NodeJoined, TaskEnded
 from loggos.fleet.scheduler.plan import Placed
-from loggos.fleet.scheduler.scheduler import Policy, Scheduler
-from loggos.fleet.scheduler.values import Job, Node, Request
+from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
+from loggos.fleet.scheduler.values import Job, Node, ResourceRequest
 from tests.fleet.worlds import job, node
 
 batch_requests = st.one_of(
-    st.builds(lambda cpu: Request({"cpu": cpu}), st.integers(1, 8)),
-    st.builds(lambda milli: Request({"cpu": 1}, 1, milli), st.sampled_from((300, 500, 700))),
-    st.builds(lambda gpus: Request({"cpu": 1}, gpus), st.integers(1, 2)),
+    st.builds(lambda cpu: ResourceRequest({"cpu": cpu}), st.integers(1, 8)),
+    st.builds(lambda milli: ResourceRequest({"cpu": 1}, 1, milli), st.sampled_from((300, 500, 700))),
+    st.builds(lambda gpus: ResourceRequest({"cpu": 1}, gpus), st.integers(1, 2)),
 )
 
 
@@ -38,7 +38,7 @@ sizes_of_nodes = st.lists(st.tuples(st.integers(4, 8), st.integers(0, 2)), min_s
 @given(sizes_of_nodes, batches())
 def test_a_promise_is_kept(sizes: list[tuple[int, int]], wanted: list[tuple[Job, float, float]]) -> None:
     """Who holds a promise is promised nothing later afterwards, and starts by then."""
-    scheduler = Scheduler(Policy("best_fit"))
+    scheduler = Scheduler(SchedulingPolicy("best_fit"))
     scheduler.step([NodeJoined(Node(f"n{i}", {"cpu": cpu}, gpus)) for i, (cpu, gpus) in enumerate(sizes)], 0.0)
     takes = {one.name: seconds for one, _, seconds in wanted}
     coming = list(wanted)
@@ -68,7 +68,7 @@ def test_a_promise_is_kept(sizes: list[tuple[int, int]], wanted: list[tuple[Job,
 
 def test_the_short_and_the_narrow_go_ahead_the_long_and_wide_do_not() -> None:
     """A head of 8 waits until 10 s. What ends by then goes ahead, and so does what fits beside it; the rest waits."""
-    scheduler = Scheduler(Policy("first_fit"))
+    scheduler = Scheduler(SchedulingPolicy("first_fit"))
     new = [NodeJoined(node("a", 8)), NodeJoined(node("b", 3))]
     plan = scheduler.step([*new, JobSubmitted(job("running", 4, 0, runtime_s=10.0))], 0.0)
     wanted = [
@@ -90,7 +90,7 @@ def test_the_short_and_the_narrow_go_ahead_the_long_and_wide_do_not() -> None:
 
 def test_without_run_times_nothing_is_promised() -> None:
     """What has no end in sight cannot be waited for: whoever fits goes ahead."""
-    scheduler = Scheduler(Policy("first_fit"))
+    scheduler = Scheduler(SchedulingPolicy("first_fit"))
     wanted = [job("service", 4, 0), job("head", 8, 0), job("small", 4, 0)]
     plan = scheduler.step([NodeJoined(node("a", 8)), *map(JobSubmitted, wanted)], 0.0)
     assert [str(placed.task) for placed in plan.placed] == ["service/0", "small/0"] and plan.reserved is None

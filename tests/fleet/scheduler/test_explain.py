@@ -6,9 +6,9 @@ import pytest
 
 from loggos.base.errors import InputError
 from loggos.fleet.scheduler.events import Event, JobSubmitted, JobWithdrawn, NodeJoined, NodeLeft, TaskEnded
-from loggos.fleet.scheduler.plan import Failure
-from loggos.fleet.scheduler.scheduler import Policy, Scheduler
-from loggos.fleet.scheduler.values import Affinity, Constraint, Job, Match, Node, Request, Spread, TaskId
+from loggos.fleet.scheduler.plan import FilterFailure
+from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
+from loggos.fleet.scheduler.values import Affinity, Constraint, Job, Match, Node, ResourceRequest, Spread, TaskId
 from tests.fleet.worlds import job, node
 
 
@@ -21,9 +21,9 @@ def test_why_pending_counts_every_test() -> None:
     why = plan.pending[0].why
     assert why is not None and why == scheduler.why_pending("j")
     assert why.failures == (
-        Failure("cpu short", 2, 2, "b", 1),
-        Failure("taint gpu", 1, 1, "d"),
-        Failure("zone = x", 1, 1, "c"),
+        FilterFailure("cpu short", 2, 2, "b", 1),
+        FilterFailure("taint gpu", 1, 1, "d"),
+        FilterFailure("zone = x", 1, 1, "c"),
     )
     assert str(why) == (
         "none of 4 nodes has room for a task; cpu short: 2 nodes, b by the least: 1; taint gpu: 1 nodes; zone = x: 1 nodes."
@@ -33,13 +33,13 @@ def test_why_pending_counts_every_test() -> None:
 
 def test_why_pending_of_gpus() -> None:
     scheduler = Scheduler()
-    shared, whole = Request({}, 1, 600), Request({}, 2)
+    shared, whole = ResourceRequest({}, 1, 600), ResourceRequest({}, 2)
     new: list[Event] = [NodeJoined(Node("a", {}, 1)), NodeJoined(Node("b", {}, 2)), JobSubmitted(Job("s", shared, 3))]
     scheduler.step(new, 0.0)
     plan = scheduler.step([JobSubmitted(Job("more", shared)), JobSubmitted(Job("pair", whole))], 1.0)
     by_job = {pending.job: pending.why for pending in plan.pending}
-    assert by_job["more"] is not None and by_job["more"].failures == (Failure("gpu_milli of one device short", 2, 2, "a", 200),)
-    assert by_job["pair"] is not None and by_job["pair"].failures == (Failure("whole GPUs short", 2, 2, "a", 2),)
+    assert by_job["more"] is not None and by_job["more"].failures == (FilterFailure("gpu_milli of one device short", 2, 2, "a", 200),)
+    assert by_job["pair"] is not None and by_job["pair"].failures == (FilterFailure("whole GPUs short", 2, 2, "a", 2),)
 
 
 def test_why_pending_of_gangs_and_topology() -> None:
@@ -60,7 +60,7 @@ def test_why_pending_of_gangs_and_topology() -> None:
 
 
 def test_why_here() -> None:
-    scheduler = Scheduler(Policy("best_fit"))
+    scheduler = Scheduler(SchedulingPolicy("best_fit"))
     fleet = [NodeJoined(node("a", 8, 8)), NodeJoined(node("b", 4, 8)), NodeJoined(node("c", 6, 8))]
     plan = scheduler.step([*fleet, JobSubmitted(job("j", 2, 0))], 0.0)
     assert str(plan.placed[0]) == "j/0 starts at b: best_fit 1.25 (next: c 1.5; a 1.75)"

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import ConfigError, InputError
 from loggos.fleet.scheduler.events import JobSubmitted, NodeJoined, TaskEnded
-from loggos.fleet.scheduler.scheduler import Policy, Scheduler
-from loggos.fleet.scheduler.values import Job, Node, Queue, Request, TaskId
+from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
+from loggos.fleet.scheduler.values import Job, Node, Queue, ResourceRequest, TaskId
 from tests.fleet.worlds import job, node
 
 Demand = tuple[int, int]
@@ -27,7 +27,7 @@ demands = st.tuples(st.integers(0, 8), st.integers(0, 8)).filter(any)
 def allocate(wanted: Sequence[tuple[Demand, int]], capacity: Demand = CAPACITY, weights: Sequence[int] = ()) -> list[int]:
     """Tasks that each user gets of one big node, who asks for so many of such a demand."""
     queues = [Queue(f"q{i}", weights[i] if weights else 1) for i in range(len(wanted))]
-    scheduler = Scheduler(Policy("first_fit"), queues)
+    scheduler = Scheduler(SchedulingPolicy("first_fit"), queues)
     batch = [JobSubmitted(job(f"j{i}", *demand, count, queue=f"q{i}")) for i, (demand, count) in enumerate(wanted)]
     scheduler.step([NodeJoined(node("big", *capacity)), *batch], 0.0)
     return [len(scheduler.fleet.jobs[f"j{i}"].running) for i in range(len(wanted))]
@@ -39,12 +39,12 @@ def dominant(demand: Demand, tasks: int, capacity: Demand = CAPACITY) -> Fractio
 
 def test_the_example_of_the_paper() -> None:
     """9 CPUs and 18 GB; A asks for <1, 4>, B for <3, 1>: 3 tasks and 2, both with a dominant share of 2/3."""
-    scheduler = Scheduler(Policy("first_fit"), [Queue("A"), Queue("B")])
+    scheduler = Scheduler(SchedulingPolicy("first_fit"), [Queue("A"), Queue("B")])
     wanted = [JobSubmitted(job("a", 1, 4, 100, queue="A")), JobSubmitted(job("b", 3, 1, 100, queue="B"))]
     plan = scheduler.step([NodeJoined(node("n", 9, 18)), *wanted], 0.0)
     assert [placed.task.job for placed in plan.placed] == ["a", "b", "a", "b", "a"]
     shares, capacity = scheduler.fleet.queues.shares, scheduler.fleet.queues.capacity
-    assert [shares[name].dominant(capacity) for name in "AB"] == [2 / 3, 2 / 3]
+    assert [shares[name].dominant_share(capacity) for name in "AB"] == [2 / 3, 2 / 3]
 
 
 def test_one_resource_is_max_min() -> None:
@@ -101,7 +101,7 @@ def test_lying_does_not_pay(wanted: list[Demand], more: Demand) -> None:
 def test_a_tree_of_queues() -> None:
     """Halves for the parents first, then their children share: 12, and 6 with 6."""
     queues = [Queue("x"), Queue("y"), Queue("y1", parent="y"), Queue("y2", parent="y")]
-    scheduler = Scheduler(Policy("first_fit"), queues)
+    scheduler = Scheduler(SchedulingPolicy("first_fit"), queues)
     wanted = [JobSubmitted(job(name, 1, 0, 100, queue=name)) for name in ("x", "y1", "y2")]
     scheduler.step([NodeJoined(node("n", 24, 1)), *wanted], 0.0)
     assert [len(scheduler.fleet.jobs[name].running) for name in ("x", "y1", "y2")] == [12, 6, 6]
@@ -109,7 +109,7 @@ def test_a_tree_of_queues() -> None:
 
 def test_a_guarantee_goes_first_and_a_limit_is_never_passed() -> None:
     queues = [Queue("a", limit={"cpu": 3}), Queue("b", guaranteed={"cpu": 6}), Queue("c")]
-    scheduler = Scheduler(Policy("first_fit"), queues)
+    scheduler = Scheduler(SchedulingPolicy("first_fit"), queues)
     wanted = [JobSubmitted(job(f"j{name}", 1, 0, 100, queue=name)) for name in "abc"]
     plan = scheduler.step([NodeJoined(node("n", 12, 1)), *wanted], 0.0)
     assert [placed.task.job for placed in plan.placed][:6] == ["jb"] * 6
@@ -119,7 +119,7 @@ def test_a_guarantee_goes_first_and_a_limit_is_never_passed() -> None:
 
 
 def test_a_guarantee_is_not_preempted_by_others() -> None:
-    scheduler = Scheduler(Policy("first_fit"), [Queue("a", guaranteed={"cpu": 2}), Queue("b")])
+    scheduler = Scheduler(SchedulingPolicy("first_fit"), [Queue("a", guaranteed={"cpu": 2}), Queue("b")])
     low = JobSubmitted(job("low", 1, 0, 4, queue="a"))
     scheduler.step([NodeJoined(node("n", 4, 1)), low], 0.0)
     plan = scheduler.step([JobSubmitted(job("high", 1, 0, 4, queue="b", priority=9))], 1.0)
@@ -127,7 +127,7 @@ def test_a_guarantee_is_not_preempted_by_others() -> None:
 
 
 def test_who_got_less_is_served_when_something_ends() -> None:
-    scheduler = Scheduler(Policy("first_fit"), [Queue("a"), Queue("b")])
+    scheduler = Scheduler(SchedulingPolicy("first_fit"), [Queue("a"), Queue("b")])
     scheduler.step([NodeJoined(node("n", 4, 1)), JobSubmitted(job("ja", 1, 0, 9, queue="a"))], 0.0)
     plan = scheduler.step([JobSubmitted(job("jb", 1, 0, 9, queue="b")), TaskEnded(TaskId("ja", 0))], 1.0)
     assert [placed.task.job for placed in plan.placed] == ["jb"]
@@ -155,7 +155,7 @@ def test_bad_queues_of_jobs() -> None:
 
 def test_gpus_count_as_one_resource() -> None:
     """Tasks that take an eighth of the GPUs against tasks that take a twentieth of the CPUs: 6/8 and 14/20."""
-    scheduler = Scheduler(Policy("first_fit"), [Queue("a"), Queue("b")])
-    gpu = Job("g", Request({"cpu": 1}, 1, 500), 100, "a")
+    scheduler = Scheduler(SchedulingPolicy("first_fit"), [Queue("a"), Queue("b")])
+    gpu = Job("g", ResourceRequest({"cpu": 1}, 1, 500), 100, "a")
     scheduler.step([NodeJoined(Node("n", {"cpu": 20}, 4)), JobSubmitted(gpu), JobSubmitted(job("c", 1, 0, 100, queue="b"))], 0.0)
     assert [len(scheduler.fleet.jobs[name].running) for name in ("g", "c")] == [6, 14]

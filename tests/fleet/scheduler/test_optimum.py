@@ -9,8 +9,8 @@ import pytest
 
 from loggos.fleet.scheduler import scores
 from loggos.fleet.scheduler.events import JobSubmitted, NodeJoined
-from loggos.fleet.scheduler.scheduler import Policy, Scheduler
-from loggos.fleet.scheduler.values import DEVICE_MILLI, GPU, Job, Node, Request
+from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
+from loggos.fleet.scheduler.values import DEVICE_MILLI, GPU, Job, Node, ResourceRequest
 
 SHARES = (200, 300, 500, 700)
 
@@ -23,11 +23,11 @@ def instance(seed: int) -> tuple[list[Node], list[Job]]:
     for number in range(18):
         kind = dice.randrange(4)
         if kind == 0:
-            request = Request({"cpu": dice.randrange(1, 5)}, dice.choice((1, 1, 2)))
+            request = ResourceRequest({"cpu": dice.randrange(1, 5)}, dice.choice((1, 1, 2)))
         elif kind == 1:
-            request = Request({"cpu": dice.randrange(1, 4)})
+            request = ResourceRequest({"cpu": dice.randrange(1, 4)})
         else:
-            request = Request({"cpu": dice.randrange(1, 5)}, 1, dice.choice(SHARES))
+            request = ResourceRequest({"cpu": dice.randrange(1, 5)}, 1, dice.choice(SHARES))
         wanted.append(Job(f"j{number}", request))
     return fleet, wanted
 
@@ -65,7 +65,7 @@ def optimum(fleet: list[Node], wanted: list[Job]) -> int:
 
 
 def packed(score: str, fleet: list[Node], wanted: list[Job]) -> int:
-    scheduler = Scheduler(Policy(score, explain=False, workload=tuple(wanted)))
+    scheduler = Scheduler(SchedulingPolicy(score, explain=False, workload=tuple(wanted)))
     plan = scheduler.step([*map(NodeJoined, fleet), *map(JobSubmitted, wanted)], 0.0)
     return sum(gpu_of(wanted[int(placed.task.job[1:])]) for placed in plan.placed)
 

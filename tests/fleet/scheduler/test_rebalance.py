@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from loggos.fleet.scheduler import scores
 from loggos.fleet.scheduler.events import Event, JobSubmitted, JobWithdrawn, NodeJoined, NodeOpened
-from loggos.fleet.scheduler.scheduler import Policy, Scheduler
+from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
 from tests.fleet.worlds import Ledger, job, jobs, node, nodes
 
 POTENTIALS = ("spread", "fgd", "fill", "fgd_fill")
@@ -16,14 +16,14 @@ POTENTIALS = ("spread", "fgd", "fill", "fgd_fill")
 def level(scheduler: Scheduler) -> float:
     score = scheduler.score
     assert isinstance(score, scores.Potential)
-    return sum(score.potential(bin_, bin_.free) for bin_ in scheduler.fleet.present())
+    return sum(score.potential(bin_, bin_.free) for bin_ in scheduler.fleet.nodes())
 
 
 @given(st.data(), st.sampled_from(POTENTIALS))
 def test_moves_pay_keep_to_the_budget_and_end(data: st.DataObject, score: str) -> None:
     new = data.draw(st.lists(nodes, min_size=2, max_size=5, unique_by=lambda place: place.name))
     wanted = data.draw(st.lists(jobs(), min_size=3, max_size=8, unique_by=lambda one: one.name))
-    scheduler, ledger = Scheduler(Policy(score, workload=tuple(wanted))), Ledger()
+    scheduler, ledger = Scheduler(SchedulingPolicy(score, workload=tuple(wanted))), Ledger()
     batch: list[Event] = [*map(NodeJoined, new), *map(JobSubmitted, wanted)]
     plan = scheduler.step(batch, 0.0)
     names = [one.name for one in wanted]
@@ -60,7 +60,7 @@ def one_round(scheduler: Scheduler, ledger: Ledger) -> int:
 
 
 def test_a_new_node_takes_its_share() -> None:
-    scheduler = Scheduler(Policy("worst_fit"))
+    scheduler = Scheduler(SchedulingPolicy("worst_fit"))
     scheduler.step([NodeJoined(node("a")), JobSubmitted(job("j", 1, 1, 8))], 0.0)
     scheduler.step([NodeJoined(node("b"))], 1.0)
     while scheduler.rebalance(2.0, 2).moved:
@@ -69,7 +69,7 @@ def test_a_new_node_takes_its_share() -> None:
 
 
 def test_a_closed_node_is_emptied_a_few_at_a_time() -> None:
-    scheduler = Scheduler(Policy("first_fit"))
+    scheduler = Scheduler(SchedulingPolicy("first_fit"))
     wanted = [job("j", 1, 1, 4, disruptions=1), job("kept", 1, 1, disruptions=0)]
     scheduler.step([NodeJoined(node("a")), NodeJoined(node("b")), *map(JobSubmitted, wanted)], 0.0)
     scheduler.step([NodeOpened("a", False)], 1.0)

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from loggos.fleet.scheduler import events, scores
 from loggos.fleet.scheduler.plan import Evicted
-from loggos.fleet.scheduler.scheduler import Policy, Scheduler
+from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
 from loggos.fleet.scheduler.values import Placement, Queue, TaskId
 from tests.fleet.worlds import Ledger, jobs, nodes
 
@@ -68,7 +68,7 @@ def an_event(data: st.DataObject, ledger: Ledger, kind: str | None = None) -> ev
 
 def placements(scheduler: Scheduler) -> dict[TaskId, Placement]:
     return {
-        TaskId(name, number): Placement(running.bin.node.name, running.devices)
+        TaskId(name, number): Placement(running.node_state.node.name, running.devices)
         for name, state in scheduler.fleet.jobs.items()
         for number, running in state.running.items()
     }
@@ -77,13 +77,13 @@ def placements(scheduler: Scheduler) -> dict[TaskId, Placement]:
 @given(st.data(), st.sampled_from(scores.NAMES))
 def test_no_plan_breaks_a_rule(data: st.DataObject, score: str) -> None:
     """Capacity in every prefix, gangs, constraints, topology, limits, and who may evict whom."""
-    drive(data, Scheduler(Policy(score), QUEUES), Ledger(QUEUES), 8)
+    drive(data, Scheduler(SchedulingPolicy(score), QUEUES), Ledger(QUEUES), 8)
 
 
 @given(st.data(), st.sampled_from(scores.NAMES))
 def test_the_same_events_give_the_same_plans(data: st.DataObject, score: str) -> None:
-    first = Scheduler(Policy(score), QUEUES)
-    again = Scheduler(Policy(score), QUEUES)
+    first = Scheduler(SchedulingPolicy(score), QUEUES)
+    again = Scheduler(SchedulingPolicy(score), QUEUES)
     ledger = Ledger(QUEUES)
     for now in range(6):
         batch = []
@@ -103,7 +103,7 @@ def test_the_same_events_give_the_same_plans(data: st.DataObject, score: str) ->
 @given(st.data())
 def test_evictions_keep_to_the_budgets(data: st.DataObject) -> None:
     """Of no job are more tasks down than it allows, and no round evicts more than the policy does."""
-    scheduler, ledger = Scheduler(Policy(evictions_max=2), QUEUES), Ledger(QUEUES)
+    scheduler, ledger = Scheduler(SchedulingPolicy(evictions_max=2), QUEUES), Ledger(QUEUES)
     for plan in drive(data, scheduler, ledger, 8):
         evicted = [d for d in getattr(plan, "decisions", ()) if isinstance(d, Evicted)]
         assert len(evicted) <= 2

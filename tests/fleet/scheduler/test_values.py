@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, Queue, Request, Spread
+from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, Queue, ResourceRequest, Spread
 
 
 @pytest.mark.parametrize(
@@ -30,16 +30,16 @@ def test_constraints(test: Match, values: tuple[str, ...], holding: list[str | N
 @pytest.mark.parametrize(
     ("make", "words"),
     [
-        (lambda: Request({"cpu": -1}), "-1 of cpu"),
-        (lambda: Request({"gpu_milli": 5}), "GPUs are counted by device"),
-        (lambda: Request({}, 2, 500), "only one device is shared"),
-        (lambda: Request({}, 1, 0), "1 GPUs of 0 milli"),
+        (lambda: ResourceRequest({"cpu": -1}), "-1 of cpu"),
+        (lambda: ResourceRequest({"gpu_milli": 5}), "GPUs are counted by device"),
+        (lambda: ResourceRequest({}, 2, 500), "only one device is shared"),
+        (lambda: ResourceRequest({}, 1, 0), "1 GPUs of 0 milli"),
         (lambda: Node("n", {"cpu": -1}), "node n: -1 of cpu"),
         (lambda: Node("n", {}, 65), "node n: 65 GPUs; 0 to 64"),
-        (lambda: Job("j", Request(), 0), "job j: 0 tasks"),
-        (lambda: Job("j", Request(), 2, gang=3), "job j: a gang of 3 among 2"),
-        (lambda: Job("j", Request(), runtime_s=0.0), "job j: a run time of 0.0 s"),
-        (lambda: Job("j", Request(), disruptions=-1), "job j: -1 disruptions"),
+        (lambda: Job("j", ResourceRequest(), 0), "job j: 0 tasks"),
+        (lambda: Job("j", ResourceRequest(), 2, gang=3), "job j: a gang of 3 among 2"),
+        (lambda: Job("j", ResourceRequest(), runtime_s=0.0), "job j: a run time of 0.0 s"),
+        (lambda: Job("j", ResourceRequest(), disruptions=-1), "job j: -1 disruptions"),
         (lambda: Queue("q", 0), "queue q: weight 0"),
         (lambda: Queue("q", limit={"cpu": -1}), "queue q: -1 of cpu"),
         (lambda: Queue("q", guaranteed={"cpu": 2}, limit={"cpu": 1}), "queue q: 2 of cpu guaranteed, but limited to 1"),

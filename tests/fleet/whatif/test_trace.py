@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, Request
+from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, ResourceRequest
 from loggos.fleet.whatif.trace import Pod, read_trace
 from tests.fleet.whatif.worlds import NODES, PODS, write_trace
 
@@ -18,7 +18,7 @@ def test_a_trace(tmp_path: Path) -> None:
     assert [node.gpus for node in trace.nodes] == [0, 2, 2]
     assert trace.nodes[1] == Node("n1", {"cpu_milli": 8000, "memory_mib": 16000}, 2, {"model": "V100"})
     models = (Constraint("model", Match.ONE_OF, ("V100", "A10")),)
-    request = Request({"cpu_milli": 2000, "memory_mib": 1000}, 1, 500)
+    request = ResourceRequest({"cpu_milli": 2000, "memory_mib": 1000}, 1, 500)
     assert trace.pods[1] == Pod(Job("p1", request, constraints=models, runtime_s=20.0), 10.0, 20.0)
     assert trace.pods[3].runtime_s is None and trace.pods[3].job.request.gpus == 0
     assert trace.pods[4].runtime_s == 5.0, "from when it was scheduled"

@@ -8,18 +8,18 @@ from typing import Any
 import pytest
 
 from loggos.base.ids import NodeId
-from loggos.base.limits import PART_LEASE_MS
-from loggos.base.machine import Outcomes
-from loggos.base.ports import World
-from loggos.node.members.judge import Judge
-from loggos.node.members.machine import MEMBERS, Address, MembersMachine, Part, State, Why
-from loggos.node.members.registration import Registration
+from loggos.base.limits import REGISTRATION_LEASE_MS
+from loggos.base.machine import TableOutcomeCodec
+from loggos.base.ports import Environment
+from loggos.node.members.judge import FailureDetector
+from loggos.node.members.machine import MEMBERS, Address, MembersStateMachine, Registration, RegistrationState, FenceReason
+from loggos.node.members.registration import RegistrationManager
 from loggos.node.remote.client import RemoteLog
-from loggos.node.remote.mirror import Followed, MachineMirror
+from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from loggos.node.remote.server import LogServer
 from tests.node.kit import Cell, CellNode, Ledger, in_simulation, until
 
-LEASE_S = PART_LEASE_MS / 1000
+LEASE_S = REGISTRATION_LEASE_MS / 1000
 AT = (Address("trial", "somewhere:1"),)
 
 
@@ -28,18 +28,18 @@ class Parted:
 
     def __init__(self, cell: Cell) -> None:
         self.cell = cell
-        self.judges: dict[int, Judge] = {}
-        self.registrations: dict[int, Registration] = {}
+        self.judges: dict[int, FailureDetector] = {}
+        self.registrations: dict[int, RegistrationManager] = {}
         self.confirmed: dict[int, float] = {}  # when each was last sure of itself
-        cell.machines = lambda number: [Ledger(), MembersMachine()]
+        cell.machines = lambda number: [Ledger(), MembersStateMachine()]
         cell.attach = self.attach
 
     def attach(self, node: CellNode) -> None:
         assert node.world is not None
         machine = node.machines[1]
-        self.judges[node.number] = Judge(node.world, node.replica, machine, NodeId(node.number))
+        self.judges[node.number] = FailureDetector(node.world, node.replica, machine, NodeId(node.number))
         log = lambda event, **fields: node.log.append((event, fields))
-        node.server = LogServer(node.world, node.replica, [MEMBERS], {MEMBERS: Outcomes()}, cell="kit", log=log)
+        node.server = LogServer(node.world, node.replica, [MEMBERS], {MEMBERS: TableOutcomeCodec()}, cluster="kit", log=log)
 
     async def start(self) -> None:
         self.cell.start()
@@ -50,7 +50,7 @@ class Parted:
     async def start_part(self, number: int, life: int) -> None:
         world: Any = self.cell.nodes[number].world
 
-        async def program(world: World, given: bytes) -> None:
+        async def program(world: Environment, given: bytes) -> None:
             await self.live(world, number, life)
 
         async def start() -> None:
@@ -58,19 +58,19 @@ class Parted:
 
         await self.cell.site.on(number, start)
 
-    async def live(self, world: World, number: int, life: int) -> None:
-        machine = MembersMachine()
+    async def live(self, world: Environment, number: int, life: int) -> None:
+        machine = MembersStateMachine()
         log = RemoteLog(
             world,
             "log.sock",
-            {MEMBERS: Followed(Outcomes(), MachineMirror(machine))},
-            cell="kit",
+            {MEMBERS: FollowedMachine(TableOutcomeCodec(), StateMachineMirror(machine))},
+            cluster="kit",
             node=NodeId(number),
             name="data",
             log=lambda event, **fields: None,
             fatal=self.cell.nodes[number].fatal.append,
         )
-        self.registrations[number] = registration = Registration(world, log, machine, NodeId(number), "data", life)
+        self.registrations[number] = registration = RegistrationManager(world, log, machine, NodeId(number), "data", life)
         await log.start()
         registration.serve(AT)
         while True:
@@ -82,17 +82,17 @@ class Parted:
         site: Any = self.cell.site
         return site.hosts[number].children["data"]
 
-    def part(self, number: int) -> Part:
+    def part(self, number: int) -> Registration:
         """As the leader's machine has it."""
         assert self.cell.leader is not None
-        machine: MembersMachine = self.cell.leader.machines[1]
-        return machine.parts[number, "data"]
+        machine: MembersStateMachine = self.cell.leader.machines[1]
+        return machine.registrations[number, "data"]
 
-    async def until_live(self, number: int) -> Part:
+    async def until_live(self, number: int) -> Registration:
         def is_live() -> bool:
             leader = self.cell.leader
             part = leader.machines[1].parts.get((number, "data")) if leader is not None else None
-            return part is not None and part.state is State.LIVE and self.registrations[number].epoch == part.epoch
+            return part is not None and part.state is RegistrationState.LIVE and self.registrations[number].epoch == part.epoch
 
         await until(is_live)
         return self.part(number)
@@ -106,7 +106,7 @@ def test_parts_register_serve_and_go_on_over_an_election() -> None:
         assert len({part.epoch for part in parts}) == 3 and all(part.addresses == AT for part in parts)
         await until(lambda: all(registration.is_confirmed() for registration in parted.registrations.values()))
         await cell.site.on(1, parted.registrations[1].drain)
-        await until(lambda: parted.part(1).state is State.DRAINING)
+        await until(lambda: parted.part(1).state is RegistrationState.DRAINING)
         parts[0] = parted.part(1)
         leader = cell.leader
         assert leader is not None
@@ -115,7 +115,7 @@ def test_parts_register_serve_and_go_on_over_an_election() -> None:
         await asyncio.sleep(3 * LEASE_S)
         assert [parted.part(number) for number in others] == [part for part in parts if part.node in others]
         assert all(parted.registrations[number].is_confirmed() for number in others)
-        assert parted.part(leader.number).why is Why.SILENT, "its node is gone, and nobody else knows what became of it"
+        assert parted.part(leader.number).why is FenceReason.SILENT, "its node is gone, and nobody else knows what became of it"
 
     in_simulation(scenario)
 
@@ -134,17 +134,17 @@ def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with
         if what == "hangs":
             child.pause()
         else:
-            site.world.network.cut(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
-            site.world.network.cut(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
-        await until(lambda: parted.part(number).state is State.FENCED)
-        assert parted.part(number).why is Why.SILENT
+            site.env.network.cut(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
+            site.env.network.cut(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
+        await until(lambda: parted.part(number).state is RegistrationState.FENCED)
+        assert parted.part(number).why is FenceReason.SILENT
         assert LEASE_S * 0.9 <= loop.time() - lost_at <= LEASE_S + 0.5
         assert parted.confirmed[number] <= lost_at + LEASE_S * 2 / 3 + 0.02
         if what == "hangs":
             child.resume()
         else:
-            site.world.network.mend(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
-            site.world.network.mend(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
+            site.env.network.mend(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
+            site.env.network.mend(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
         after = await parted.until_live(number)
         assert after.epoch > before.epoch and after.life == before.life
 
@@ -166,8 +166,8 @@ def test_a_leader_that_others_have_replaced_confirms_nothing() -> None:
         await asyncio.sleep(0.7 * LEASE_S)
         others = [node for node in cell.nodes.values() if node.number != number]
         for other in others:
-            site.world.network.cut(f"n{number}", f"n{other.number}")  # type: ignore[attr-defined]
-            site.world.network.cut(f"n{other.number}", f"n{number}")  # type: ignore[attr-defined]
+            site.env.network.cut(f"n{number}", f"n{other.number}")  # type: ignore[attr-defined]
+            site.env.network.cut(f"n{other.number}", f"n{number}")  # type: ignore[attr-defined]
         host.resume()
         await until(lambda: any(node.machines[1].parts[number, "data"].is_fenced for node in others))
         assert parted.confirmed[number] < asyncio.get_running_loop().time() - 1, "it has stopped before"
@@ -182,9 +182,9 @@ def test_a_part_whose_process_has_ended_is_fenced_at_once() -> None:
         await parted.until_live(2)
         began = asyncio.get_running_loop().time()
         parted.child(2).kill()
-        await cell.site.on(2, lambda: parted.judges[2].ended("data", 1))
-        await until(lambda: parted.part(2).state is State.FENCED)
-        assert parted.part(2).why is Why.ENDED and asyncio.get_running_loop().time() - began < 0.5
+        await cell.site.on(2, lambda: parted.judges[2].process_exited("data", 1))
+        await until(lambda: parted.part(2).state is RegistrationState.FENCED)
+        assert parted.part(2).why is FenceReason.ENDED and asyncio.get_running_loop().time() - began < 0.5
         await parted.start_part(2, life=2)
         assert (await parted.until_live(2)).life == 2
 

@@ -6,9 +6,9 @@ import asyncio
 from typing import Any
 
 from loggos.base.limits import PROCESS_RESTART_MS_MAX, PROCESS_RESTART_MS_MIN, PROCESS_STEADY_MS
-from loggos.base.ports import World
-from loggos.node.members.supervisor import Supervisor
-from loggos.sim.world import SimWorld
+from loggos.base.ports import Environment
+from loggos.node.members.supervisor import ProcessSupervisor
+from loggos.sim.world import SimEnvironment
 from tests.node.kit import until
 
 
@@ -25,7 +25,7 @@ class Ends:
         self.ended_lives.append(life)
 
 
-async def lives_as_told(world: World, given: bytes) -> None:
+async def lives_as_told(world: Environment, given: bytes) -> None:
     await asyncio.sleep(float(given))
 
 
@@ -39,7 +39,7 @@ def test_a_process_that_ends_is_started_again_later_each_time_until_one_has_run_
         given.append(life)
         return lives_s[len(given) - 1].encode()
 
-    async def node(world: World) -> None:
+    async def node(world: Environment) -> None:
         crash_looping: list[bool] = []  # at each start
 
         def start(life: int) -> bytes:
@@ -47,7 +47,7 @@ def test_a_process_that_ends_is_started_again_later_each_time_until_one_has_run_
             return tell(life)
 
         log = lambda event, **fields: logged.append({"event": event, **fields})
-        supervisor = Supervisor(world, judge, "data", lives_as_told, start, log)  # type: ignore[arg-type]
+        supervisor = ProcessSupervisor(world, judge, "data", lives_as_told, start, log)  # type: ignore[arg-type]
         running = world.spawner.spawn(supervisor.run(), "supervisor")
         await until(lambda: len(given) == len(lives_s), 1_000)
         status = supervisor.status()
@@ -64,7 +64,7 @@ def test_a_process_that_ends_is_started_again_later_each_time_until_one_has_run_
         world.host("one").start(node)
         await done.wait()
 
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         done = asyncio.Event()
         world.run(scenario(), limit_s=1_000)
         assert not world.failures

@@ -8,15 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
-from loggos.planner.advise.advice import Advice, Verdict, advise
+from loggos.planner.advise.advice import Advice, ServiceVerdict, advise
 from loggos.planner.advise.needs import USES, Needs, parse
-from loggos.planner.advise.questions import QUESTIONS, needs_of, value
-from loggos.planner.advise.rules import RULES, WANTED_BY
+from loggos.planner.advise.questions import QUESTIONS, needs_from_answers, parse_answer
+from loggos.planner.advise.rules import RULES, USES_BY_SERVICE
 from loggos.planner.advise.sample import SAMPLE_NEEDS, sample_needs
 from loggos.planner.advise.services import SERVICES
 
 
-def verdict(advice: Advice, name: str) -> Verdict:
+def verdict(advice: Advice, name: str) -> ServiceVerdict:
     return next(verdict for verdict in advice.verdicts if verdict.service.name == name)
 
 
@@ -86,8 +86,8 @@ def test_eventual_consistency_is_told_of_the_cheaper_way() -> None:
 
 def test_every_service_and_use_is_covered_by_rules() -> None:
     names = [service.name for service in SERVICES]
-    assert sorted(WANTED_BY) == sorted(names)
-    assert sorted({use for uses in WANTED_BY.values() for use in uses}) == sorted(USES)
+    assert sorted(USES_BY_SERVICE) == sorted(names)
+    assert sorted({use for uses in USES_BY_SERVICE.values() for use in uses}) == sorted(USES)
     assert all(rule.service in names for rule in RULES)
     for name in names:
         assert any(rule.service == name and rule.kind == "why" for rule in RULES)
@@ -148,8 +148,8 @@ def test_answers_make_the_same_needs_as_a_file() -> None:
     needs = parse(SAMPLE_NEEDS)
     data = msgspec.to_builtins(needs)
     said = {q.key: ", ".join(data[q.key]) if isinstance(data[q.key], list) else str(data[q.key]) for q in QUESTIONS}
-    assert needs_of(said) == msgspec.structs.replace(needs, rtt_ms={})
-    assert needs_of({}) == Needs(uses=["locks"])
+    assert needs_from_answers(said) == msgspec.structs.replace(needs, rtt_ms={})
+    assert needs_from_answers({}) == Needs(uses=["locks"])
 
 
 @pytest.mark.parametrize(
@@ -165,4 +165,4 @@ def test_answers_make_the_same_needs_as_a_file() -> None:
 def test_answers_that_make_no_sense(key: str, said: str, message: str) -> None:
     question = next(question for question in QUESTIONS if question.key == key)
     with pytest.raises(InputError, match=message):
-        value(question, said)
+        parse_answer(question, said)

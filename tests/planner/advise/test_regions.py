@@ -11,16 +11,16 @@ from hypothesis import strategies as st
 
 from loggos.planner.advise.needs import Needs
 from loggos.planner.advise.regions import (
-    Layout,
+    VoterLayout,
     commit_ms,
-    examine,
-    good,
-    in_zones,
-    layouts,
-    spread,
-    survived,
-    up_share,
-    worth_showing,
+    evaluate_layout,
+    meets_needs,
+    split_over_zones,
+    ranked_layouts,
+    voter_splits,
+    largest_loss_survived,
+    majority_availability,
+    select_alternatives,
 )
 
 
@@ -44,25 +44,25 @@ def test_a_write_waits_for_the_nearest_majority() -> None:
 
 
 def test_the_recommended_layout_survives_a_region_at_the_least_latency() -> None:
-    best = layouts(THREE)[0]
+    best = ranked_layouts(THREE)[0]
     assert (best.voters, best.leader, best.write_home_ms, best.write_far_ms) == ((1, 1, 1), "a", 40, 135)
-    assert best.survives == "region" and good(THREE, best)
+    assert best.survives == "region" and meets_needs(THREE, best)
 
 
 def test_home_elsewhere_puts_the_leader_there() -> None:
-    best = layouts(needing(regions=["a", "b", "c"], rtt_ms=THREE.rtt_ms, survive="region", home="b"))[0]
+    best = ranked_layouts(needing(regions=["a", "b", "c"], rtt_ms=THREE.rtt_ms, survive="region", home="b"))[0]
     assert (best.leader, best.write_home_ms) == ("b", 40)
 
 
 def test_without_survival_of_a_region_the_voters_stay_together() -> None:
-    best = layouts(needing(regions=["a", "b", "c"], zones=3, rtt_ms=THREE.rtt_ms, survive="zone"))[0]
+    best = ranked_layouts(needing(regions=["a", "b", "c"], zones=3, rtt_ms=THREE.rtt_ms, survive="zone"))[0]
     assert (best.voters, best.write_home_ms) == ((3, 0, 0), 1.0)
 
 
 def test_two_regions_survive_no_region() -> None:
     needs = needing(regions=["a", "b"], survive="region")
-    assert all(survived(needs, layout.voters) != "region" for layout in layouts(needs))
-    assert not good(needs, layouts(needs)[0])
+    assert all(largest_loss_survived(needs, layout.voters) != "region" for layout in ranked_layouts(needs))
+    assert not meets_needs(needs, ranked_layouts(needs)[0])
 
 
 @given(st.integers(1, 3), st.integers(1, 3), st.data())
@@ -71,11 +71,11 @@ def test_what_is_survived_by_losing_it(regions: int, zones: int, data: st.DataOb
     voters = tuple(data.draw(st.lists(st.integers(0, 3), min_size=regions, max_size=regions).filter(any)))
     majority = sum(voters) // 2 + 1
     by_region = regions > 1 and all(sum(voters) - count >= majority for count in voters)
-    each = [size for count in voters for size in in_zones(count, zones)]
+    each = [size for count in voters for size in split_over_zones(count, zones)]
     by_zone = len(each) > 1 and all(sum(voters) - size >= majority for size in each)
     by_node = sum(voters) - 1 >= majority
     expected = "region" if by_region else "zone" if by_zone else "node" if by_node else "nothing"
-    assert survived(needs, voters) == expected
+    assert largest_loss_survived(needs, voters) == expected
 
 
 def test_availability_by_brute_force() -> None:
@@ -87,14 +87,14 @@ def test_availability_by_brute_force() -> None:
             chance *= share if state else 1 - share
         reached = (up[4] + up[5]) * up[0] * up[2] + up[6] * up[1] * up[3]
         whole += chance * (reached >= 2)
-    assert up_share(needs, (2, 1)) == pytest.approx(whole, abs=1e-12)
+    assert majority_availability(needs, (2, 1)) == pytest.approx(whole, abs=1e-12)
 
 
 @given(st.integers(1, 7), st.integers(1, 4))
 def test_every_spread_once(total: int, places: int) -> None:
     from math import comb
 
-    found = list(spread(total, places))
+    found = list(voter_splits(total, places))
     assert len(found) == len(dict.fromkeys(found)) == comb(total + places - 1, places - 1)
     assert all(sum(voters) == total for voters in found)
 
@@ -104,20 +104,20 @@ def test_more_survival_is_never_quicker(survive: str, zones: int, regions: int) 
     names = ["a", "b", "c"][:regions]
     wanted = needing(regions=names, zones=zones, survive=survive, availability=0.9)
     free = needing(regions=names, zones=zones, survive="nothing", availability=0.9)
-    best = layouts(wanted)[0]
-    if good(wanted, best):
-        assert best.write_home_ms >= layouts(free)[0].write_home_ms
+    best = ranked_layouts(wanted)[0]
+    if meets_needs(wanted, best):
+        assert best.write_home_ms >= ranked_layouts(free)[0].write_home_ms
 
 
 def test_what_is_shown_begins_with_the_best_and_holds_a_tradeoff() -> None:
-    shown = worth_showing(THREE, layouts(THREE))
-    assert shown[0] == layouts(THREE)[0]
+    shown = select_alternatives(THREE, ranked_layouts(THREE))
+    assert shown[0] == ranked_layouts(THREE)[0]
     assert any(layout.write_home_ms < shown[0].write_home_ms for layout in shown)
     assert len(dict.fromkeys(shown)) == len(shown) <= 4
 
 
 def test_words() -> None:
-    layout = examine(THREE, (1, 1, 1), "a", 0.9)
-    assert isinstance(layout, Layout)
-    assert layout.words(THREE.regions) == "3 voters: 1 in a, 1 in b, 1 in c; the leader in a"
-    assert examine(ROOMS, (1,), "a", 0.9).words(["a"]) == "1 voter: 1 in a; the leader in a"
+    layout = evaluate_layout(THREE, (1, 1, 1), "a", 0.9)
+    assert isinstance(layout, VoterLayout)
+    assert layout.describe(THREE.regions) == "3 voters: 1 in a, 1 in b, 1 in c; the leader in a"
+    assert evaluate_layout(ROOMS, (1,), "a", 0.9).describe(["a"]) == "1 voter: 1 in a; the leader in a"

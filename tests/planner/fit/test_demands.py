@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.planner.fit.demands import Demands, fit_demands
+from loggos.planner.fit.demands import ServiceDemands, fit_demands
 from loggos.planner.types import Floats
 
 TRUTH = {"read": 0.002, "write": 0.010}
@@ -19,7 +19,7 @@ def measured(seed: int, spread: float = 0.005, intervals: int = 40, background: 
     return rates, np.clip(busy / 4, 0, 1)
 
 
-def found(seed: int) -> Demands:
+def found(seed: int) -> ServiceDemands:
     return fit_demands(*measured(seed), servers=4)
 
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from loggos.base.errors import InputError
 from loggos.planner.fit import models
 from loggos.planner.fit.fit import Fit, fit, held_back_error, usl_peak
-from loggos.planner.fit.models import AMDAHL, LINEAR, POWER, USL, Model
+from loggos.planner.fit.models import AMDAHL, LINEAR, POWER, USL, CurveModel
 from loggos.planner.fit.points import Points, points
 from loggos.planner.maths import queues
 from loggos.planner.types import Floats
@@ -20,7 +20,7 @@ from loggos.planner.types import Floats
 LOADS = np.array([1, 2, 4, 8, 12, 16, 24, 32, 48, 64, 96, 128], dtype=np.float64)
 
 
-def noisy(model: Model, truth: list[float], loads: Floats, spread: float, seed: int, relative: bool = True) -> Points:
+def noisy(model: CurveModel, truth: list[float], loads: Floats, spread: float, seed: int, relative: bool = True) -> Points:
     chance = np.random.default_rng(seed)
     exact = model.curve(loads, np.array(truth))
     noise = chance.normal(0, spread, loads.size)
@@ -36,7 +36,7 @@ def test_exact_points_of_the_scalability_law_give_it_back(alpha: float, beta: fl
     assert fitted.r_squared == pytest.approx(1)
 
 
-CASES: list[tuple[Model, list[float], Floats, float]] = [
+CASES: list[tuple[CurveModel, list[float], Floats, float]] = [
     (USL, [0.03, 2e-4, 100.0], LOADS, 30.0),
     (AMDAHL, [0.03, 100.0], LOADS, 30.0),
     (LINEAR, [5.0, 2.0], LOADS, 8.0),
@@ -48,7 +48,7 @@ CASES: list[tuple[Model, list[float], Floats, float]] = [
 
 
 @pytest.mark.parametrize(("model", "truth", "loads", "spread"), CASES, ids=lambda case: getattr(case, "name", ""))
-def test_intervals_hold_the_truth_as_often_as_they_say(model: Model, truth: list[float], loads: Floats, spread: float) -> None:
+def test_intervals_hold_the_truth_as_often_as_they_say(model: CurveModel, truth: list[float], loads: Floats, spread: float) -> None:
     """Of 40 experiments, 95 % intervals (parameters, one more measurement) hold 38 on average, 33 or fewer 3 times in 1,000."""
     runs = 40
     held = np.zeros(len(truth) + 1)
@@ -65,10 +65,10 @@ def test_intervals_hold_the_truth_as_often_as_they_say(model: Model, truth: list
 @pytest.mark.parametrize(
     ("truth", "parameters"), [(USL, [0.03, 4e-4, 100.0]), (AMDAHL, [0.05, 100.0]), (LINEAR, [60.0, 9.0]), (POWER, [30.0, 0.5])]
 )
-def test_the_model_that_made_the_points_is_chosen(truth: Model, parameters: list[float]) -> None:
+def test_the_model_that_made_the_points_is_chosen(truth: CurveModel, parameters: list[float]) -> None:
     fitted = fit([LINEAR, POWER, AMDAHL, USL], noisy(truth, parameters, LOADS, 0.005, 4))
     assert fitted.model is truth, fitted.words
-    assert fitted.words.startswith(f"{truth.name} is {truth.words}. It was fitted to 12 points; when some were held back")
+    assert fitted.words.startswith(f"{truth.name} is {truth.description}. It was fitted to 12 points; when some were held back")
     assert [rival.held_back_error for rival in fitted.rivals] == sorted(rival.held_back_error for rival in fitted.rivals)
     assert fitted.held_back_error <= min(rival.held_back_error for rival in fitted.rivals) * 1.01
 

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.planner.fit.points import Points, of_series, points, rate
+from loggos.planner.fit.points import Points, points_from_series, points, rate
 from loggos.planner.types import Series
 
 
@@ -38,11 +38,11 @@ def test_messages_name_the_source() -> None:
 
 
 def test_series_are_joined_at_the_times_they_share() -> None:
-    joined = of_series(series([1, 2, 3], [0, 60, 120]), series([20, 30, 40], [60, 120, 180]))
+    joined = points_from_series(series([1, 2, 3], [0, 60, 120]), series([20, 30, 40], [60, 120, 180]))
     assert joined.load.tolist() == [2, 3] and joined.value.tolist() == [20, 30]
     assert joined.ordered and joined.source == "load.csv"
     with pytest.raises(InputError, match=r"load\.csv and x\.csv: .* have no time in common: sample both at the same times"):
-        of_series(series([1, 2], [0, 60]), series([1, 2], [30, 90], "x.csv"))
+        points_from_series(series([1, 2], [0, 60]), series([1, 2], [30, 90], "x.csv"))
 
 
 def test_a_counter_becomes_a_rate() -> None:

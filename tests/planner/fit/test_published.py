@@ -11,7 +11,7 @@ from loggos.base.errors import InputError
 from loggos.planner.fit.fit import Fit, fit, usl_peak
 from loggos.planner.fit.models import AMDAHL, LINEAR, POWER, USL
 from loggos.planner.fit.points import Points, points
-from loggos.planner.fit.regress import margin
+from loggos.planner.fit.regress import t_multiplier
 from loggos.planner.maths import usl
 from tests.planner.maths.test_published import assert_printed, printed
 
@@ -20,7 +20,7 @@ RAYTRACER = points([1, 4, 8, 12, 16, 20, 24, 28, 32, 48, 64], [20, 78, 130, 170,
 
 
 def first(number: int, measured: Points = RAYTRACER) -> Points:
-    return measured.only(range(number))
+    return measured.subset(range(number))
 
 
 def values(fitted: Fit) -> tuple[float, float, float]:
@@ -57,7 +57,7 @@ def test_raytracer_intervals() -> None:
     leave 3: ours at 95 % are wider, ± 3.182."""
     fitted = fit(USL, first(6))
     assert_printed(list(values(fitted)), "0.02444 0.00163 20.856")
-    theirs = margin(0.90, 5)
+    theirs = t_multiplier(0.90, 5)
     ends = [
         estimate.value + side * theirs * fitted.standard_errors[name]
         for name, estimate in fitted.parameters.items()

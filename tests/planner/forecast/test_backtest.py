@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.limits import FORECAST_ORIGINS_MAX
-from loggos.planner.forecast.backtest import backtest, origins_of
-from loggos.planner.forecast.history import History, history_of
-from loggos.planner.forecast.models import NAIVE, Fitted, Generator, Training
-from loggos.planner.observe.findings import Ledger
+from loggos.planner.forecast.backtest import backtest, rolling_origins
+from loggos.planner.forecast.history import History, prepare_history
+from loggos.planner.forecast.models import NAIVE, FittedModel, Generator, TrainingData
+from loggos.planner.observe.findings import FindingLog
 from loggos.planner.types import Floats
 from tests.planner.forecast.loads import hourly, series
 
@@ -34,12 +34,12 @@ class Flat:
 
 
 def noise(seed: int, size: int = 600) -> History:
-    return history_of(series(np.random.default_rng(seed).normal(100.0, 5.0, size)), Ledger())
+    return prepare_history(series(np.random.default_rng(seed).normal(100.0, 5.0, size)), FindingLog())
 
 
 @given(st.integers(12, 20_000), st.integers(1, 2_016), st.integers(1, 20_000))
 def test_origins_leave_room_on_both_sides(size: int, season: int, steps: int) -> None:
-    origins, stretch = origins_of(size, season, steps)
+    origins, stretch = rolling_origins(size, season, steps)
     assert len(origins) <= FORECAST_ORIGINS_MAX and list(origins) == sorted(set(origins))
     for origin in origins:
         assert (
@@ -54,13 +54,13 @@ def test_a_model_sees_what_came_before_and_nothing_else() -> None:
     history = noise(1)
     seen: list[Floats] = []
 
-    def spy(training: Training) -> Fitted:
+    def spy(training: TrainingData) -> FittedModel:
         seen.append(training.raw)
         return Flat(100.0, 5.0)
 
     tested = backtest(history, (), 50, np.random.default_rng(1), [("spy", spy)])
-    origins, stretch = origins_of(600, 1, 50)
-    assert [len(window) for window in seen] == list(origins) and stretch == tested.stretch_steps == 50
+    origins, stretch = rolling_origins(600, 1, 50)
+    assert [len(window) for window in seen] == list(origins) and stretch == tested.test_steps == 50
     assert all(np.array_equal(window, history.values[: len(window)]) for window in seen)
 
 
@@ -97,14 +97,14 @@ def test_models_that_cannot_be_fitted_or_explode_are_left_out() -> None:
 
 
 def test_mase_of_naive_one_season_ahead_is_about_one() -> None:
-    history = history_of(series(hourly(7, 2_016, noise=0.05)), Ledger())
+    history = prepare_history(series(hourly(7, 2_016, noise=0.05)), FindingLog())
     score = backtest(history, (24, 168), 168, np.random.default_rng(1), []).score(NAIVE)
     assert score is not None and score.mase == pytest.approx(1.0, abs=0.05)
 
 
 def test_values_that_were_filled_in_are_not_judged_on() -> None:
     values = np.random.default_rng(8).normal(100.0, 5.0, 600)
-    history = history_of(series(values), Ledger())
+    history = prepare_history(series(values), FindingLog())
     spoiled, measured = values.copy(), np.ones(600, dtype=bool)
     spoiled[400:440], measured[400:440] = 1e6, False
     models = [("flat", lambda training: Flat(100.0, 5.0))]
@@ -114,6 +114,6 @@ def test_values_that_were_filled_in_are_not_judged_on() -> None:
 
 
 def test_too_short_to_test_is_naive_untested() -> None:
-    history = history_of(series(np.r_[np.arange(12.0), 3.0]), Ledger())
+    history = prepare_history(series(np.r_[np.arange(12.0), 3.0]), FindingLog())
     tested = backtest(history, (6,), 5, np.random.default_rng(1))
-    assert tested.chosen == NAIVE and tested.scores == () and tested.stretch_steps == 0
+    assert tested.chosen == NAIVE and tested.scores == () and tested.test_steps == 0

@@ -10,10 +10,10 @@ import pytest
 
 from loggos.base.errors import InputError
 from loggos.planner.forecast.bounds import upper_bound
-from loggos.planner.forecast.calibration import MEASURED, add_drift, raise_records
+from loggos.planner.forecast.calibration import MEASURED_COVERAGE, add_drift, raise_record_peaks
 from loggos.planner.forecast.forecast import forecast
 from loggos.planner.forecast.year import YEAR_S
-from loggos.planner.observe.findings import Kind, Ledger, Severity
+from loggos.planner.observe.findings import FindingKind, FindingLog, Severity
 from loggos.planner.types import Floats, Series
 from tests.planner.forecast.loads import DAY_S, series
 
@@ -66,7 +66,7 @@ def test_calendar_months_are_regular_steps() -> None:
     months = np.arange("2015-01", "2023-01", dtype="datetime64[M]").astype("datetime64[s]").astype(np.float64)
     load = np.where(np.arange(96) % 12 == 6, 150.0, 100.0) * np.random.default_rng(1).normal(1, 0.02, 96)
     made = forecast(Series("load", "", months, load), YEAR_S, seed=1, paths=100)
-    assert made.median.values.argmax() == 6 and Kind.IRREGULAR not in {finding.kind for finding in made.findings}
+    assert made.median.values.argmax() == 6 and FindingKind.IRREGULAR not in {finding.kind for finding in made.findings}
 
 
 @pytest.mark.parametrize(
@@ -85,14 +85,14 @@ def test_calendar_months_are_regular_steps() -> None:
     ],
 )
 def test_the_bound_follows_from_the_unit_or_the_name(name: str, unit: str, source: str, highest: float, bound: float) -> None:
-    assert upper_bound(Series(name, unit, np.arange(2.0), np.array([0.0, highest]), {}, source), None, Ledger()) == bound
+    assert upper_bound(Series(name, unit, np.arange(2.0), np.array([0.0, highest]), {}, source), None, FindingLog()) == bound
 
 
 def test_a_percentage_stays_within_100_unless_the_bound_is_lifted() -> None:
     cpu = replace(series(np.linspace(20, 95, 100) + np.random.default_rng(1).normal(0, 1, 100), DAY_S), unit="%")
     made = forecast(cpu, 50 * DAY_S, seed=1, paths=100)
     assert made.paths.max() == made.median.values.max() == 100
-    assert Kind.SATURATED in {finding.kind for finding in made.findings}
+    assert FindingKind.SATURATED in {finding.kind for finding in made.findings}
     assert forecast(cpu, 50 * DAY_S, seed=1, paths=100, maximum=math.inf).peak.hold.value > 120
     with pytest.raises(InputError, match="upper bound 50 is below"):
         forecast(cpu, 50 * DAY_S, seed=1, maximum=50)
@@ -112,7 +112,7 @@ def test_records_of_a_heavy_tail_are_held_far_more_often_than_by_resampling() ->
         history, peak = load[: 30 * 24], load[30 * 24 :].max()
         futures = history.reshape(30, 24)[rng.integers(0, 30, (100, 10))].reshape(100, -1)
         resampled += peak <= np.quantile(futures.max(axis=1), 0.95)
-        raise_records(futures, history, 24)
+        raise_record_peaks(futures, history, 24)
         held += peak <= np.quantile(futures.max(axis=1), 0.95)
     assert resampled < 0.75 * 200 and held >= 0.85 * 200
 
@@ -127,7 +127,7 @@ def test_drift_widens_the_paths_with_time_and_keeps_their_median() -> None:
 def test_only_a_measured_confidence_is_printed() -> None:
     load = series(with_yearly_peak(100, 20), DAY_S)
     usual = forecast(load, 10 * DAY_S, seed=1, paths=100).summary()
-    assert f"{MEASURED.held:.0%} of {MEASURED.cuts} test forecasts" in usual and "for 95%" not in usual
+    assert f"{MEASURED_COVERAGE.held:.0%} of {MEASURED_COVERAGE.cuts} test forecasts" in usual and "for 95%" not in usual
     other = forecast(load, 10 * DAY_S, seed=1, paths=100, percentile=0.99).summary()
     assert "not measured" in other and "%" not in other
     forced = forecast(load, 300 * DAY_S, seed=1, paths=100, force=True)

@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.planner.forecast.forecast import Event, Forecast, forecast, peak_of
+from loggos.planner.forecast.forecast import GrowthEvent, Forecast, forecast, estimate_peak
 from loggos.planner.forecast.models import NAIVE
-from loggos.planner.observe.findings import Kind
+from loggos.planner.observe.findings import FindingKind
 from loggos.planner.types import Estimate, Floats
 from tests.planner.forecast.loads import DAY_S, HOUR_S, START_S, WEEK_S, hourly, series
 
@@ -23,7 +23,7 @@ def ahead_of(values: Floats, hours: int = AHEAD, **options: object) -> Forecast:
     return forecast(series(values), hours * HOUR_S, seed=1, paths=300, **options)  # type: ignore[arg-type]
 
 
-def kinds(made: Forecast) -> set[Kind]:
+def kinds(made: Forecast) -> set[FindingKind]:
     return {finding.kind for finding in made.findings}
 
 
@@ -54,7 +54,7 @@ def test_trends_are_followed_better_than_naive_and_covered(name: str) -> None:
             low, high = made.intervals[level]
             found.append(float(((came >= low.values) & (came <= high.values)).mean()))
         if name == "shift":
-            [shift] = [finding for finding in made.findings if finding.kind is Kind.LEVEL_SHIFT]
+            [shift] = [finding for finding in made.findings if finding.kind is FindingKind.LEVEL_SHIFT]
             assert "events" in shift.advice
     assert error < 0.9 * naive_error
     assert 0.70 <= float(np.mean(covered[0])) <= 0.92 and 0.90 <= float(np.mean(covered[1])) <= 0.998
@@ -141,17 +141,17 @@ def test_the_interval_of_the_peak_covers_the_true_percentile() -> None:
     hits = 0
     for seed in range(200):
         paths = np.random.default_rng(seed).random((400, 2))
-        found = peak_of(paths, np.array([1.0, 2.0]), 0.9)
+        found = estimate_peak(paths, np.array([1.0, 2.0]), 0.9)
         hits += found.hold.low <= math.sqrt(0.9) <= found.hold.high
     assert 0.91 <= hits / 200 <= 0.99
 
 
 def test_when_capacity_runs_out(trend: Forecast) -> None:
-    chance = trend.exceeded(trend.peak.hold.value)
+    chance = trend.exceedance_probability(trend.peak.hold.value)
     assert np.all(np.diff(chance.values) >= 0) and chance.values[-1] == pytest.approx(0.05, abs=0.01)
-    assert trend.runs_out_s(float(trend.paths.max())) is None
-    assert trend.runs_out_s(0.0) == trend.median.times_s[0]
-    early, late = trend.runs_out_s(1_250.0, 0.05), trend.runs_out_s(1_250.0, 0.5)
+    assert trend.exhaustion_time_s(float(trend.paths.max())) is None
+    assert trend.exhaustion_time_s(0.0) == trend.median.times_s[0]
+    early, late = trend.exhaustion_time_s(1_250.0, 0.05), trend.exhaustion_time_s(1_250.0, 0.5)
     assert early is not None and (late is None or early <= late)
 
 
@@ -160,21 +160,21 @@ def test_when_capacity_runs_out(trend: Forecast) -> None:
 
 def test_an_event_multiplies_what_comes_after_it(trend: Forecast) -> None:
     at = START_S + (HISTORY + 48) * HOUR_S
-    made = ahead_of(hourly(1, HISTORY, trend=1.0), events=[Event("launch", at, 1.5)])
+    made = ahead_of(hourly(1, HISTORY, trend=1.0), events=[GrowthEvent("launch", at, 1.5)])
     assert np.array_equal(made.median.values[:48], trend.median.values[:48])
     assert made.median.values[48:] == pytest.approx(1.5 * trend.median.values[48:])
     assert made.paths[:, 48:] == pytest.approx(1.5 * trend.paths[:, 48:])
-    [note] = [finding for finding in made.findings if finding.kind is Kind.EVENT]
+    [note] = [finding for finding in made.findings if finding.kind is FindingKind.EVENT]
     assert "launch" in note.what and note.where == "2024-01-11T00:00:00Z"
 
 
 def test_events_may_ramp_end_and_be_uncertain(trend: Forecast) -> None:
     begin = START_S + HISTORY * HOUR_S
     values = hourly(1, HISTORY, trend=1.0)
-    ramp = ahead_of(values, events=[Event("ramp", begin, 2.0, ramp_s=100 * HOUR_S, until_s=begin + 120 * HOUR_S)])
+    ramp = ahead_of(values, events=[GrowthEvent("ramp", begin, 2.0, ramp_s=100 * HOUR_S, until_s=begin + 120 * HOUR_S)])
     share = ramp.median.values / trend.median.values
     assert share[[0, 50, 100, 119, 120]] == pytest.approx([1.0, 1.5, 2.0, 2.0, 1.0])
-    unsure = ahead_of(values, events=[Event("unsure", begin, Estimate(2.0, 1.0, 4.0))])
+    unsure = ahead_of(values, events=[GrowthEvent("unsure", begin, Estimate(2.0, 1.0, 4.0))])
     factor = unsure.paths[:, 30] / trend.paths[:, 30]
     assert np.quantile(factor, [0.025, 0.975]) == pytest.approx([1.0, 4.0], rel=0.25)
 
@@ -183,14 +183,14 @@ def test_events_that_cannot_be_are_refused() -> None:
     values = hourly(1, HISTORY)
     end = START_S + HISTORY * HOUR_S
     for event, says in [
-        (Event("past", START_S, 2.0), "is not after the history.*in the history already"),
-        (Event("zero", end, 0.0), "a factor of 0.0; it must be more than 0"),
-        (Event("odd", end, Estimate(5.0, 1.0, 2.0)), "outside its own interval"),
-        (Event("short", end, 2.0, until_s=end - 1), "before it begins"),
+        (GrowthEvent("past", START_S, 2.0), "is not after the history.*in the history already"),
+        (GrowthEvent("zero", end, 0.0), "a factor of 0.0; it must be more than 0"),
+        (GrowthEvent("odd", end, Estimate(5.0, 1.0, 2.0)), "outside its own interval"),
+        (GrowthEvent("short", end, 2.0, until_s=end - 1), "before it begins"),
     ]:
         with pytest.raises(InputError, match=says):
             ahead_of(values, events=[event])
-    late = ahead_of(values, events=[Event("late", end + 1e9, 2.0)])
+    late = ahead_of(values, events=[GrowthEvent("late", end + 1e9, 2.0)])
     assert any("after the horizon" in finding.what for finding in late.findings)
 
 
@@ -226,25 +226,25 @@ def test_impossible_wishes_are_refused(options: dict[str, object], says: str) ->
 
 def test_far_horizons_are_forced_and_said() -> None:
     made = ahead_of(hourly(1, 200), 500, force=True)
-    assert any(f.kind is Kind.HORIZON and "by force" in f.what for f in made.findings) and len(made.median.values) == 500
+    assert any(f.kind is FindingKind.HORIZON and "by force" in f.what for f in made.findings) and len(made.median.values) == 500
 
 
 def test_a_short_history_is_naive_untested_and_says_so() -> None:
     made = ahead_of(np.r_[np.arange(13.0), 3.0], 3, seasons=[6 * HOUR_S])
     assert made.model == NAIVE and made.scores == () and made.tested_s == 0
-    assert any(f.kind is Kind.MODEL and "too short to test" in f.what for f in made.findings)
+    assert any(f.kind is FindingKind.MODEL and "too short to test" in f.what for f in made.findings)
 
 
 def test_a_horizon_beyond_what_was_tested_is_said() -> None:
     made = ahead_of(hourly(6, 28 * 24), 28 * 24)
-    assert Kind.HORIZON in kinds(made) and made.tested_s < 28 * 24 * HOUR_S
+    assert FindingKind.HORIZON in kinds(made) and made.tested_s < 28 * 24 * HOUR_S
 
 
 def test_outliers_are_said_and_loads_never_go_below_zero() -> None:
     values = np.maximum(hourly(7, HISTORY, noise=0.3, days=0.8) - 600.0, 0.0)
     values[500] = 20_000.0
     made = ahead_of(values)
-    assert Kind.OUTLIER in kinds(made) and made.paths.min() >= 0.0 and made.median.values.min() >= 0.0
+    assert FindingKind.OUTLIER in kinds(made) and made.paths.min() >= 0.0 and made.median.values.min() >= 0.0
     below = ahead_of(hourly(7, HISTORY) - 1_000.0, allow_negative=True)
     assert below.paths.min() < 0.0
 
@@ -253,4 +253,4 @@ def test_holes_up_to_a_fifth_are_bridged_and_said() -> None:
     values = hourly(8, HISTORY, trend=1.0)
     values[np.random.default_rng(1).random(HISTORY) < 0.1] = np.nan
     made = ahead_of(values)
-    assert Kind.FILLED in kinds(made) and made.beats_naive
+    assert FindingKind.FILLED in kinds(made) and made.beats_naive

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
-from loggos.planner.forecast.history import history_of
-from loggos.planner.observe.findings import Kind, Ledger
+from loggos.planner.forecast.history import prepare_history
+from loggos.planner.observe.findings import FindingKind, FindingLog
 from loggos.planner.types import Floats, Series
 from tests.planner.forecast.loads import HOUR_S, START_S, hourly, series
 
@@ -36,34 +36,34 @@ def at(times: list[float] | Floats, values: list[float] | Floats) -> Series:
 )
 def test_what_cannot_be_used_says_why_and_what_to_do(bad: Series, says: str) -> None:
     with pytest.raises(InputError, match=says):
-        history_of(bad, Ledger())
+        prepare_history(bad, FindingLog())
 
 
 def test_negative_values_may_be_allowed() -> None:
-    assert history_of(series(np.arange(-20.0, 20.0)), Ledger(), allow_negative=True).values[0] == -20.0
+    assert prepare_history(series(np.arange(-20.0, 20.0)), FindingLog(), allow_negative=True).values[0] == -20.0
 
 
 def test_jitter_is_no_unevenness() -> None:
     jitter = np.random.default_rng(1).uniform(-0.1, 0.1, 400) * 60.0
-    history = history_of(at(START_S + 60.003 * np.arange(400) + jitter, np.arange(400.0)), Ledger())
+    history = prepare_history(at(START_S + 60.003 * np.arange(400) + jitter, np.arange(400.0)), FindingLog())
     assert history.step_s == pytest.approx(60.003, rel=1e-3) and history.values.tolist() == list(range(400))
 
 
 def test_a_year_of_minutes_becomes_hours_that_keep_their_peaks() -> None:
     minutes = np.repeat(hourly(1, 8_760), 60)
     minutes[30::60] *= 1.5
-    ledger = Ledger()
-    history = history_of(series(minutes, 60.0), ledger)
+    ledger = FindingLog()
+    history = prepare_history(series(minutes, 60.0), ledger)
     assert history.step_s == HOUR_S and history.highest and history.start_s == START_S
     assert np.allclose(history.values, minutes.reshape(-1, 60).max(axis=1))
     [said] = ledger.findings()
-    assert said.kind is Kind.RESAMPLED and "the highest of each 1 h" in said.what and "the mean is 49% higher" in said.advice
+    assert said.kind is FindingKind.RESAMPLED and "the highest of each 1 h" in said.what and "the mean is 49% higher" in said.advice
 
 
 def test_60_days_of_minutes_become_steps_that_show_weeks() -> None:
     minutes = np.repeat(hourly(1, 1_440), 60)
-    assert history_of(series(minutes, 60.0), Ledger()).step_s == 300.0
-    assert history_of(series(minutes[:20_160], 60.0), Ledger()).step_s == 60.0
+    assert prepare_history(series(minutes, 60.0), FindingLog()).step_s == 300.0
+    assert prepare_history(series(minutes[:20_160], 60.0), FindingLog()).step_s == 60.0
 
 
 def test_an_uneven_series_is_brought_to_its_usual_step() -> None:
@@ -71,41 +71,41 @@ def test_an_uneven_series_is_brought_to_its_usual_step() -> None:
     rng = np.random.default_rng(1)
     times = START_S + 7_200.0 * (np.arange(336) + rng.uniform(0.0, 1.0, 336))
     values = 100.0 + 40.0 * np.sin(2 * np.pi * (times - START_S) / 86_400)
-    ledger = Ledger()
-    history = history_of(at(times, values), ledger)
+    ledger = FindingLog()
+    history = prepare_history(at(times, values), ledger)
     assert history.step_s == 7_200.0 and history.values.max() == values.max()
     truth = 100.0 + 40.0 * np.sin(2 * np.pi * (np.arange(len(history.values)) + 0.5) / 12)
     assert np.abs(history.values - truth).mean() < 8.0
     [said] = ledger.findings()
-    assert said.kind is Kind.IRREGULAR and "brought to steps of 2 h" in said.what
+    assert said.kind is FindingKind.IRREGULAR and "brought to steps of 2 h" in said.what
 
 
 def test_wide_gaps_of_an_uneven_series_stay_gaps() -> None:
     rng = np.random.default_rng(2)
     times = START_S + 3_600.0 * (np.arange(400) + rng.uniform(0.0, 1.0, 400))
     kept = np.r_[0:200, 240:400]
-    ledger = Ledger()
-    history = history_of(at(times[kept], rng.normal(100.0, 5.0, 360)), ledger)
+    ledger = FindingLog()
+    history = prepare_history(at(times[kept], rng.normal(100.0, 5.0, 360)), ledger)
     assert 38 <= int((~history.measured).sum()) <= 42
-    assert {finding.kind for finding in ledger.findings()} == {Kind.IRREGULAR, Kind.FILLED}
+    assert {finding.kind for finding in ledger.findings()} == {FindingKind.IRREGULAR, FindingKind.FILLED}
 
 
 def test_holes_are_filled_from_the_same_hour_and_said() -> None:
     values = hourly(1, 28 * 24, noise=0.0)
     holes = values.copy()
     holes[200:212] = np.nan
-    ledger = Ledger()
-    history = history_of(series(holes), ledger)
+    ledger = FindingLog()
+    history = prepare_history(series(holes), ledger)
     assert np.allclose(history.values, values) and (~history.measured).sum() == 12
     [filled] = ledger.findings()
-    assert filled.kind is Kind.FILLED and "12 of 672 steps" in filled.what
+    assert filled.kind is FindingKind.FILLED and "12 of 672 steps" in filled.what
 
 
 @given(st.lists(st.tuples(st.floats(), st.floats()), max_size=40))
 def test_hostile_series_are_taken_or_refused(points: list[tuple[float, float]]) -> None:
     with np.errstate(all="ignore"):
         try:
-            history = history_of(at([p[0] for p in points], [p[1] for p in points]), Ledger())
+            history = prepare_history(at([p[0] for p in points], [p[1] for p in points]), FindingLog())
         except InputError as error:
             assert str(error)
             return
@@ -113,5 +113,5 @@ def test_hostile_series_are_taken_or_refused(points: list[tuple[float, float]]) 
 
 
 def test_times_of_the_future_follow_the_grid() -> None:
-    history = history_of(series(np.arange(48.0)), Ledger())
+    history = prepare_history(series(np.arange(48.0)), FindingLog())
     assert history.time_s(48) == START_S + 48 * HOUR_S

@@ -8,34 +8,34 @@ import pytest
 from loggos.planner.forecast.models import (
     MODELS,
     TheilSen,
-    drawn_runs,
+    draw_blocks,
     fit_seasonal_naive,
-    fit_steady,
+    fit_level_and_season,
     fit_theil_sen,
     fit_theil_sen_log,
     fit_whole_days,
-    training_of,
+    prepare_training,
 )
 from tests.planner.forecast.loads import hourly
 
 
 def test_blocks_stay_together() -> None:
-    drawn = drawn_runs(100, 10, 25, 50, np.random.default_rng(1)).of(np.arange(100.0))
+    drawn = draw_blocks(100, 10, 25, 50, np.random.default_rng(1)).take(np.arange(100.0))
     assert drawn.shape == (50, 25) and drawn.min() >= 0 and drawn.max() < 100
     steps = np.diff(drawn, axis=1)
     assert np.all(steps[:, [i for i in range(24) if i not in (9, 19)]] == 1)
-    assert drawn_runs(3, 10, 7, 2, np.random.default_rng(1)).of(np.arange(3.0)).shape == (2, 7)
+    assert draw_blocks(3, 10, 7, 2, np.random.default_rng(1)).take(np.arange(3.0)).shape == (2, 7)
 
 
 def test_days_are_drawn_whole_and_at_their_time() -> None:
-    drawn = drawn_runs(250, 10, 60, 50, np.random.default_rng(1), day=24).of(np.arange(250.0))
+    drawn = draw_blocks(250, 10, 60, 50, np.random.default_rng(1), day=24).take(np.arange(250.0))
     assert np.all((drawn - np.arange(60)) % 24 == 250 % 24)  # the first step ahead has the time of step 250
     assert np.all(np.diff(drawn[:, :24]) == 1) and drawn.min() >= 250 % 24 and drawn.max() < 250
 
 
 def test_seasonal_naive_repeats_what_was() -> None:
     values = np.tile([1.0, 5.0, 3.0], 200) + np.random.default_rng(1).normal(0.0, 1.0, 600)
-    fitted = fit_seasonal_naive(training_of(values, (3,)))
+    fitted = fit_seasonal_naive(prepare_training(values, (3,)))
     assert fitted is not None
     assert fitted.median(7).tolist() == [*values[-3:], *values[-3:], values[-3]]
 
@@ -46,7 +46,7 @@ def test_changes_of_the_level_add_up_and_noise_does_not() -> None:
     noisy = np.tile(np.arange(24.0), 400) + rng.normal(0.0, 1.0, 9_600)
     wandering = noisy + np.repeat(np.cumsum(rng.normal(0.0, 1.0, 400)), 24)
     for values, each_day in ((noisy, 0.0), (wandering, 1.0)):
-        fitted = fit_seasonal_naive(training_of(values, (24,), 24))
+        fitted = fit_seasonal_naive(prepare_training(values, (24,), 24))
         assert fitted is not None
         spread = fitted.paths(240, 4_000, np.random.default_rng(2)).var(axis=0).reshape(10, 24).mean(axis=1)
         assert spread == pytest.approx(2.0 + each_day * np.arange(1, 11), rel=0.3, abs=0.9)
@@ -57,7 +57,7 @@ def test_outliers_of_one_day_stay_apart() -> None:
     rng = np.random.default_rng(1)
     values = 50.0 + rng.normal(0.0, 2.0, 960)
     values[np.arange(20, 960, 24) + rng.integers(-1, 2, 40)] += 900.0
-    training = training_of(values, (24,), 24)
+    training = prepare_training(values, (24,), 24)
     for name, fit in (("naive", fit_seasonal_naive), ("whole days", fit_whole_days), *MODELS):
         fitted = fit(training)
         assert fitted is not None, name
@@ -69,7 +69,7 @@ def test_theil_sen_finds_the_slope_through_outliers() -> None:
     rng = np.random.default_rng(3)
     values = 1_000.0 + 0.5 * np.arange(1_000) + rng.normal(0.0, 20.0, 1_000)
     values[rng.random(1_000) < 0.2] += 3_000.0
-    fitted = fit_theil_sen(training_of(values, ()))
+    fitted = fit_theil_sen(prepare_training(values, ()))
     assert isinstance(fitted, TheilSen)
     assert abs(fitted.slope - 0.5) < 4 * fitted.slope_error < 0.2
     assert fitted.median(100)[-1] == pytest.approx(1_000 + 0.5 * 1_099, rel=0.02)
@@ -77,7 +77,7 @@ def test_theil_sen_finds_the_slope_through_outliers() -> None:
 
 def test_theil_sen_of_logarithms_finds_growth_in_percent() -> None:
     values = hourly(4, 8_760, growth=0.5)
-    fitted = fit_theil_sen_log(training_of(values, (24, 168)))
+    fitted = fit_theil_sen_log(prepare_training(values, (24, 168)))
     assert isinstance(fitted, TheilSen)
     assert fitted.slope * 8_760 == pytest.approx(0.5, abs=0.02)
     truth = hourly(4, 8_760 + 672, growth=0.5, noise=0.0)[8_760:]
@@ -91,21 +91,21 @@ def test_a_steady_load_goes_on_from_the_level_that_it_has() -> None:
     wandering = np.r_[np.full(1_200, 1_000.0), np.linspace(1_000.0, 1_300.0, 240)] + season + rng.normal(0.0, 5.0, 1_440)
     shaken = 1_000.0 + season + np.repeat(rng.normal(0.0, 20.0, 60), 24)
     for values, level in ((wandering, 1_290.0), (shaken, 1_000.0)):
-        fitted = fit_steady(training_of(values, (24,), 24))
+        fitted = fit_level_and_season(prepare_training(values, (24,), 24))
         assert fitted is not None
         assert fitted.median(240) == pytest.approx(level + season[:240], abs=45.0)
 
 
 def test_loads_that_reach_zero_have_no_model_in_percent() -> None:
     values = np.maximum(hourly(6, 1_000) - 1_000.0, 0.0)
-    training = training_of(values, (24,))
+    training = prepare_training(values, (24,))
     assert fit_theil_sen_log(training) is None and fit_theil_sen(training) is not None
 
 
 @pytest.mark.parametrize("periods", [(), (24,), (24, 168)])
 def test_every_model_gives_finite_paths_around_its_median(periods: tuple[int, ...]) -> None:
     seasonal = {"days": 0.3 * (24 in periods), "weeks": 0.15 * (168 in periods)}
-    training = training_of(hourly(7, 1_344, spikes=0.005, **seasonal), periods)
+    training = prepare_training(hourly(7, 1_344, spikes=0.005, **seasonal), periods)
     for name, fit in (("naive", fit_seasonal_naive), *MODELS):
         fitted = fit(training)
         assert fitted is not None, name
@@ -119,7 +119,7 @@ def test_every_model_gives_finite_paths_around_its_median(periods: tuple[int, ..
 def test_outliers_are_set_aside_and_come_again_in_paths() -> None:
     values = hourly(8, 1_344, spikes=0.0, noise=0.02)
     values[[300, 700, 1_100]] += 5_000.0
-    training = training_of(values, (24, 168))
+    training = prepare_training(values, (24, 168))
     assert np.flatnonzero(training.spikes > 1_000).tolist() == [300, 700, 1_100]
     assert training.clean.max() < 2_000
     fitted = fit_theil_sen(training)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from loggos.planner.forecast.peaks import lift_peaks
+from loggos.planner.forecast.peaks import extrapolate_peaks
 from loggos.planner.types import Floats
 
 
@@ -28,7 +28,7 @@ def test_the_highest_of_the_days_to_come_is_held_nearly_as_often_as_is_said(know
         futures = drawn(load[: known * 24], ahead, seed)
         came = load[known * 24 :].max()
         plain += came <= np.quantile(futures.max(axis=1), 0.95)
-        lift_peaks(futures, known * 24, 24, rng)
+        extrapolate_peaks(futures, known * 24, 24, rng)
         hold = np.quantile(futures.max(axis=1), 0.95)
         held += came <= hold
         assert hold < 1_500.0
@@ -38,12 +38,12 @@ def test_the_highest_of_the_days_to_come_is_held_nearly_as_often_as_is_said(know
 def test_what_never_differed_stays_as_it_is() -> None:
     load = np.tile(np.r_[np.full(20, 100.0), 400.0, 100.0, 100.0, 100.0], 18)
     futures = drawn(load, 15, 1)
-    lift_peaks(futures, len(load), 24, np.random.default_rng(1))
+    extrapolate_peaks(futures, len(load), 24, np.random.default_rng(1))
     assert np.allclose(futures, np.resize(load, 360))
 
 
 @pytest.mark.parametrize(("steps", "day"), [(1, 1), (5, 1), (30, 1), (30, 24), (10, 24)])
 def test_any_horizon_will_do(steps: int, day: int) -> None:
     futures = np.random.default_rng(1).normal(100.0, 5.0, (100, steps))
-    lift_peaks(futures, 50, day, np.random.default_rng(2))
+    extrapolate_peaks(futures, 50, day, np.random.default_rng(2))
     assert np.isfinite(futures).all() and futures.max() < 200.0

@@ -6,15 +6,15 @@ import numpy as np
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.planner.forecast.history import history_of
-from loggos.planner.forecast.seasons import level_shifts, moving_average, phase_levels, phase_medians, seasons_of, without_shifts
-from loggos.planner.observe.findings import Kind, Ledger
+from loggos.planner.forecast.history import prepare_history
+from loggos.planner.forecast.seasons import find_level_shifts, moving_average, phase_levels, phase_medians, find_seasons, remove_shifts
+from loggos.planner.observe.findings import FindingKind, FindingLog
 from loggos.planner.types import Floats
 from tests.planner.forecast.loads import hourly, series
 
 
 def found(values: Floats, step_s: float = 3_600.0) -> tuple[int, ...]:
-    return seasons_of(history_of(series(values, step_s), Ledger(), allow_negative=True), None, Ledger())
+    return find_seasons(prepare_history(series(values, step_s), FindingLog(), allow_negative=True), None, FindingLog())
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -55,48 +55,48 @@ def test_spikes_that_come_early_or_late_are_no_week(seed: int) -> None:
 
 
 def test_a_season_that_is_too_long_to_see_is_said() -> None:
-    ledger = Ledger()
-    assert seasons_of(history_of(series(hourly(1, 14 * 24)), Ledger()), None, ledger) == (24,)
+    ledger = FindingLog()
+    assert find_seasons(prepare_history(series(hourly(1, 14 * 24)), FindingLog()), None, ledger) == (24,)
     [finding] = ledger.findings()
-    assert finding.kind is Kind.SEASON and "14 d are too short to show whether load follows the week" in finding.what
+    assert finding.kind is FindingKind.SEASON and "14 d are too short to show whether load follows the week" in finding.what
 
 
 def test_named_seasons_are_taken_or_refused() -> None:
-    history = history_of(series(hourly(1, 14 * 24)), Ledger())
-    assert seasons_of(history, ["week", "day"], Ledger()) == (24, 168)
-    assert seasons_of(history, [12 * 3_600.0], Ledger()) == (12,)
-    assert seasons_of(history, [], Ledger()) == ()
+    history = prepare_history(series(hourly(1, 14 * 24)), FindingLog())
+    assert find_seasons(history, ["week", "day"], FindingLog()) == (24, 168)
+    assert find_seasons(history, [12 * 3_600.0], FindingLog()) == (12,)
+    assert find_seasons(history, [], FindingLog()) == ()
     for wrong, says in [("moon", "no season 'moon'"), (5_000.0, "is not 2 to"), (10 * 86_400.0, "do not hold two seasons")]:
         with pytest.raises(InputError, match=says):
-            seasons_of(history, [wrong], Ledger())  # type: ignore[list-item]
+            find_seasons(history, [wrong], FindingLog())  # type: ignore[list-item]
 
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("shift", [0.5, -0.3])
 def test_a_shift_is_found_at_its_place_and_size(seed: int, shift: float) -> None:
     values = hourly(seed, 4_032, trend=0.2, shift=shift, spikes=0.002)
-    [step] = level_shifts(values, (24, 168))
+    [step] = find_level_shifts(values, (24, 168))
     assert abs(step.at - 0.55 * 4_032) <= 24
     assert step.size == pytest.approx(1_000 * shift, rel=0.15)
-    assert level_shifts(without_shifts(values, [step]), (24, 168)) == ()
+    assert find_level_shifts(remove_shifts(values, [step]), (24, 168)) == ()
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_shift_is_found_in_18_days(seed: int) -> None:
-    [step] = level_shifts(hourly(seed, 18 * 24, shift=0.5), (24,))
+    [step] = find_level_shifts(hourly(seed, 18 * 24, shift=0.5), (24,))
     assert abs(step.at - 0.55 * 18 * 24) <= 24 and step.size == pytest.approx(500.0, rel=0.25)
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_growth_noise_and_outliers_are_no_shifts(seed: int) -> None:
     for options in ({"trend": 1.0}, {"growth": 1.0}, {"memory": 0.9, "noise": 0.1}, {"spikes": 0.01}):
-        assert level_shifts(hourly(seed, 4_032, **options), (24, 168)) == ()
+        assert find_level_shifts(hourly(seed, 4_032, **options), (24, 168)) == ()
     kink = np.maximum(np.arange(4_032) - 2_000, 0) * 0.2 + 1_000 + np.random.default_rng(seed).normal(0, 10, 4_032)
-    assert level_shifts(kink, ()) == ()
+    assert find_level_shifts(kink, ()) == ()
 
 
 def test_too_few_blocks_show_no_shift() -> None:
-    assert level_shifts(np.r_[np.zeros(5), np.ones(5)], ()) == ()
+    assert find_level_shifts(np.r_[np.zeros(5), np.ones(5)], ()) == ()
 
 
 def test_averages_and_phases() -> None:

@@ -10,9 +10,9 @@ import pytest
 
 from loggos.base.errors import InputError
 from loggos.planner.forecast.forecast import forecast
-from loggos.planner.forecast.history import history_of
-from loggos.planner.observe.findings import Ledger
-from loggos.planner.observe.load import stepped
+from loggos.planner.forecast.history import prepare_history
+from loggos.planner.observe.findings import FindingLog
+from loggos.planner.observe.load import resample_by_option
 from loggos.planner.types import Series
 from tests.planner.forecast.loads import DAY_S, hourly, series
 
@@ -23,23 +23,23 @@ def typed(series: Series, message: str) -> Series:
     """The series as it is with the option that a message names."""
     found = EVERY.search(message)
     assert found is not None, message
-    return stepped(series, found[1])[0]
+    return resample_by_option(series, found[1])[0]
 
 
 def test_holes_that_longer_steps_close() -> None:
     whole, there = series(hourly(1, 2_000), 600.0), np.random.default_rng(1).random(2_000) < 0.7
     holed = Series("load", "1/s", whole.times_s[there], whole.values[there])
     with pytest.raises(InputError, match="have no value") as refused:
-        history_of(holed, Ledger())
-    assert history_of(typed(holed, str(refused.value)), Ledger()).measured.mean() > 0.99
+        prepare_history(holed, FindingLog())
+    assert prepare_history(typed(holed, str(refused.value)), FindingLog()).measured.mean() > 0.99
 
 
 def test_means_instead_of_peaks() -> None:
     minutes = series(np.repeat(hourly(1, 8_760), 60) * np.resize([1.0, 1.5], 525_600), 60.0)
-    ledger = Ledger()
-    assert history_of(minutes, ledger).highest
+    ledger = FindingLog()
+    assert prepare_history(minutes, ledger).highest
     [said] = ledger.findings()
-    history = history_of(typed(minutes, said.advice), Ledger())
+    history = prepare_history(typed(minutes, said.advice), FindingLog())
     assert history.step_s == 3_600.0 and np.allclose(history.values, 1.25 * hourly(1, 8_760))
 
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
 from loggos.planner.maths import availability
-from loggos.planner.maths.availability import Group
+from loggos.planner.maths.availability import FailureDomain
 
 shares = st.floats(0, 1)
 
@@ -42,7 +42,7 @@ def test_k_of_n_is_the_sum_over_all_states(nodes: list[float], data: st.DataObje
 @given(st.lists(st.tuples(shares, st.lists(shares, min_size=1, max_size=3)), min_size=1, max_size=3), st.data())
 @settings(max_examples=25)
 def test_zones_are_the_sum_over_all_states(spread: list[tuple[float, list[float]]], data: st.DataObject) -> None:
-    members = [Group(zone, tuple(nodes)) for zone, nodes in spread]
+    members = [FailureDomain(zone, tuple(nodes)) for zone, nodes in spread]
     size = sum(len(nodes) for _, nodes in spread)
     needed = data.draw(st.integers(1, size))
     assert availability.k_of_n(needed, members) == pytest.approx(enumerated(needed, spread), abs=1e-12)
@@ -77,7 +77,7 @@ def test_two_zones_cannot_outlive_the_larger_and_three_can() -> None:
 
 
 def test_regions_hold_zones() -> None:
-    region = Group(0.99, availability.zones([1, 1], 0.9, 0.95))
+    region = FailureDomain(0.99, availability.zones([1, 1], 0.9, 0.95))
     here = 0.95 * 0.9
     assert availability.k_of_n(1, [region]) == pytest.approx(0.99 * (1 - (1 - here) ** 2))
     assert availability.k_of_n(2, [region]) == pytest.approx(0.99 * here**2)

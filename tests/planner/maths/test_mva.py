@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
 from loggos.planner.maths import convolution, mva, queues
-from loggos.planner.maths.network import DELAY, Solution
+from loggos.planner.maths.network import DELAY, NetworkSolution
 from loggos.planner.types import Floats
 
 
@@ -32,7 +32,7 @@ def singles(servers: list[int]) -> list[int]:
     return [min(count, 1) for count in servers]
 
 
-def assert_lawful(solved: Solution, demands: Floats, people: list[int], thinking: list[float], servers: list[int]) -> None:
+def assert_lawful(solved: NetworkSolution, demands: Floats, people: list[int], thinking: list[float], servers: list[int]) -> None:
     """Little's law at every station and for every class, the utilisation law, and no server busier than always."""
     rates = solved.throughput_per_s
     assert np.allclose(solved.in_station, rates[:, None] * solved.residence_s, rtol=1e-9)

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
 from loggos.planner.maths import queues
-from loggos.planner.maths.queues import Queue
+from loggos.planner.maths.queues import QueueMetrics
 
 services = st.floats(1e-4, 100)
 counts = st.integers(1, 60)
@@ -22,7 +22,7 @@ def arrival_for(utilisation: float, service_s: float, servers: int) -> float:
     return utilisation * servers / service_s
 
 
-def assert_lawful(queue: Queue) -> None:
+def assert_lawful(queue: QueueMetrics) -> None:
     """Little's law of the queue and of the whole, the utilisation law, and what is lost."""
     assert queue.in_queue == pytest.approx(queue.throughput_per_s * queue.wait_s, rel=1e-9, abs=1e-12)
     assert queue.in_system == pytest.approx(queue.throughput_per_s * queue.response_s, rel=1e-9, abs=1e-12)

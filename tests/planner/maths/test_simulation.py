@@ -13,9 +13,9 @@ import numpy as np
 import pytest
 
 from loggos.des import laws
-from loggos.des.arrivals import feed, poisson
+from loggos.des.arrivals import schedule_arrivals, poisson
 from loggos.des.kernel import Kernel
-from loggos.des.station import FifoStation, SharingStation, Station
+from loggos.des.station import FifoStation, ProcessorSharingStation, Station
 from loggos.planner.maths import mva, queues
 from loggos.planner.types import Floats
 
@@ -126,10 +126,10 @@ def test_mean_value_analysis_is_what_a_simulation_shows(servers: list[int], user
 def station_run(kind: type[Station], utilisation: float, service_cv2: float, room: float, seed: int) -> tuple[float, float]:
     """Mean response in service times and share refused, of Poisson arrivals at a station of the event kernel, 2 servers."""
     kernel, responses = Kernel(), list[float]()
-    station = kind(kernel, lambda came_s: responses.append(kernel.now_s - came_s), servers=2, room=room)
-    work = laws.fitted(1.0, service_cv2).sampler(random.Random(f"{seed} work"))
+    station = kind(kernel, lambda came_s: responses.append(kernel.now_s - came_s), servers=2, capacity=room)
+    work = laws.from_moments(1.0, service_cv2).sampler(random.Random(f"{seed} work"))
     arrivals = itertools.islice(poisson(utilisation * 2, random.Random(f"{seed} arrivals")), 20_000)
-    feed(kernel, arrivals, lambda came_s: station.arrive(work(), came_s))
+    schedule_arrivals(kernel, arrivals, lambda came_s: station.arrive(work(), came_s))
     kernel.run()
     return fmean(responses[2_000:]), station.refused / station.arrived
 
@@ -143,7 +143,7 @@ def test_a_bounded_queue_is_what_the_event_kernel_shows() -> None:
 
 def test_processor_sharing_does_not_heed_the_law_of_service() -> None:
     """The event kernel's two shared servers, with service_cv2 of 5, respond like M/M/2 does."""
-    runs = [station_run(SharingStation, 0.7, 5.0, math.inf, seed)[0] for seed in range(RUNS)]
+    runs = [station_run(ProcessorSharingStation, 0.7, 5.0, math.inf, seed)[0] for seed in range(RUNS)]
     assert_within(runs, queues.mmc(1.4, 1.0, 2).response_s)
 
 

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
-from loggos.planner.observe.api import parse_answer, parse_plain, read_dump
-from loggos.planner.observe.findings import Kind
+from loggos.planner.observe.api import parse_response, parse_promtool_text, read_dump
+from loggos.planner.observe.findings import FindingKind
 
 MATRIX = [
     {"metric": {"__name__": "up", "job": "a"}, "values": [[1700000000, "1"], [1700000015.5, "NaN"], [1700000030, "0.5"]]},
@@ -25,26 +25,26 @@ def answer(kind: str, result: object, **more: object) -> bytes:
 
 
 def test_a_matrix_gives_a_series_per_set_of_labels() -> None:
-    seen = parse_answer(answer("matrix", MATRIX, warnings=["query took\nlong"]))
+    seen = parse_response(answer("matrix", MATRIX, warnings=["query took\nlong"]))
     assert seen.one("up", job="a").times_s.tolist() == [1700000000.0, 1700000030.0]
     assert seen.one("up", job="b").values.tolist() == [1000.0]
-    assert {finding.kind for finding in seen.findings} == {Kind.MISSING, Kind.NOT_FINITE, Kind.SERVER}
+    assert {finding.kind for finding in seen.findings} == {FindingKind.MISSING, FindingKind.NOT_FINITE, FindingKind.SERVER}
     assert any(finding.what == "query took long" for finding in seen.findings)
 
 
 def test_a_vector_and_a_scalar_give_one_point_each() -> None:
-    vector = parse_answer(answer("vector", [{"metric": {"x": "1"}, "value": [1700000000.1, "7"]}]), expression="sum(up)")
+    vector = parse_response(answer("vector", [{"metric": {"x": "1"}, "value": [1700000000.1, "7"]}]), expression="sum(up)")
     assert vector.one("sum(up)", x="1").values.tolist() == [7.0]
-    scalar = parse_answer(answer("scalar", [1700000000, "3"]), expression="3")
+    scalar = parse_response(answer("scalar", [1700000000, "3"]), expression="3")
     assert scalar.one("3").times_s.tolist() == [1700000000.0]
 
 
 def test_native_histograms_and_text_are_not_taken_for_numbers() -> None:
     native = [{"metric": {"__name__": "h"}, "histograms": [[1, {"count": "1"}]], "values": [[1700000000, "1"]]}]
-    [found] = parse_answer(answer("matrix", native)).findings
-    assert found.kind is Kind.UNSUPPORTED and "histogram_quantile" in found.advice
+    [found] = parse_response(answer("matrix", native)).findings
+    assert found.kind is FindingKind.UNSUPPORTED and "histogram_quantile" in found.advice
     with pytest.raises(InputError, match="a result of type string"):
-        parse_answer(answer("string", [1700000000, "hello"]))
+        parse_response(answer("string", [1700000000, "hello"]))
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_native_histograms_and_text_are_not_taken_for_numbers() -> None:
 )
 def test_everything_else_is_one_clear_line(raw: bytes, says: str) -> None:
     with pytest.raises(InputError, match=says) as caught:
-        parse_answer(raw, "http://127.0.0.1:9090")
+        parse_response(raw, "http://127.0.0.1:9090")
     assert "\n" not in str(caught.value)
 
 
@@ -103,7 +103,7 @@ json_values = st.recursive(
 def test_hostile_json_is_read_or_refused(value: object) -> None:
     for raw in (json.dumps(value).encode(), json.dumps({"status": "success", "data": value}).encode()):
         try:
-            seen = parse_answer(raw)
+            seen = parse_response(raw)
         except InputError as error:
             assert str(error)
         else:
@@ -117,6 +117,6 @@ def test_hostile_json_is_read_or_refused(value: object) -> None:
 )
 def test_hostile_lines_are_read_or_refused(lines: list[str]) -> None:
     try:
-        assert parse_plain(lines).series
+        assert parse_promtool_text(lines).series
     except InputError as error:
         assert str(error)

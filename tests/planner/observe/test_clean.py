@@ -11,15 +11,15 @@ from loggos.base.errors import InputError
 from loggos.planner.observe.clean import (
     counter_rate,
     counter_resets,
-    filled,
+    fill_gaps,
     increases,
-    present,
+    drop_missing,
     prometheus_increase,
     prometheus_rate,
-    regular,
-    series_of,
+    resample,
+    series_from_points,
 )
-from loggos.planner.observe.findings import Kind, Observation, Severity
+from loggos.planner.observe.findings import FindingKind, Observation, Severity
 from loggos.planner.types import Series
 
 MINUTE = 60.0
@@ -81,13 +81,13 @@ def test_a_reset_counts_from_zero_and_is_said_with_its_time() -> None:
     rate, findings = counter_rate(every(10.0, [100, 150, 5, 25], start_s=1.7e9))
     assert rate.values.tolist() == [5.0, 0.5, 2.0] and rate.unit == "1/s"
     [reset] = findings
-    assert reset.kind is Kind.RESET and reset.where == "2023-11-14T22:13:40Z" and "150 to 5" in reset.what
+    assert reset.kind is FindingKind.RESET and reset.where == "2023-11-14T22:13:40Z" and "150 to 5" in reset.what
 
 
 def test_many_resets_are_counted_through_every_step() -> None:
     saws = every(10.0, [*ramp(0, 1, 19), *ramp(0, 1, 19)] * 5)  # nine resets
     for findings in (increases(saws).findings, counter_rate(saws).findings):
-        assert [f.what for f in findings if f.kind is Kind.RESET][5:] == ["and 4 more: counter reset"]
+        assert [f.what for f in findings if f.kind is FindingKind.RESET][5:] == ["and 4 more: counter reset"]
 
 
 def test_resets_are_seen_in_counters_only_and_in_all_of_them() -> None:
@@ -98,7 +98,7 @@ def test_resets_are_seen_in_counters_only_and_in_all_of_them() -> None:
     found = Observation((*named.values(), single, below), (), {"told": "counter", "gauge": "gauge"})
     first, second, negative = counter_resets(found)
     assert first == increases(named["a_total"]).findings[0] and second.what.startswith("told fell from 150 to 5: it was reset")
-    assert negative.kind is Kind.NEGATIVE and "c_total is -150" in negative.what
+    assert negative.kind is FindingKind.NEGATIVE and "c_total is -150" in negative.what
     assert counter_resets(Observation((named["gauge"],), (), {"gauge": "gauge"})) == ()
 
 
@@ -119,7 +119,7 @@ def test_no_rate_is_given_over_a_gap_unless_asked_for() -> None:
     counter = Series("c", "", times, (times - 1.7e9) * 3)
     rate, findings = counter_rate(counter)
     assert rate.values.tolist() == [3.0] * 5 and 1.7e9 + 100 not in rate.times_s
-    assert [f.kind for f in findings] == [Kind.GAP] and findings[0].where == "2023-11-14T22:13:50Z"
+    assert [f.kind for f in findings] == [FindingKind.GAP] and findings[0].where == "2023-11-14T22:13:50Z"
     assert counter_rate(counter, across_gaps=True).series.values.tolist() == [3.0] * 6
 
 
@@ -152,46 +152,46 @@ def test_what_a_counter_counted_is_found_again_whatever_resets(counts: list[int]
 )
 def test_a_grid_follows_its_rule(rule: str, expected: list[float]) -> None:
     series = Series("x", "", np.array([61.0, 119.0, 180.0]), np.array([1.0, 2.0, 3.0]))
-    grid, findings = regular(series, 60.0, rule)  # type: ignore[arg-type]
+    grid, findings = resample(series, 60.0, rule)  # type: ignore[arg-type]
     assert grid.times_s.tolist() == [60.0, 120.0, 180.0]
     assert grid.values[[0, 2]].tolist() == expected and np.isnan(grid.values[1])
-    assert [f.kind for f in findings][-1] is Kind.MISSING
+    assert [f.kind for f in findings][-1] is FindingKind.MISSING
 
 
 def test_only_gaps_that_are_short_enough_are_filled() -> None:
     nan = float("nan")
     series = every(60.0, [nan, 1, nan, 3, nan, nan, nan, 7, nan])
-    linear, findings = filled(series, "linear", 120.0)
+    linear, findings = fill_gaps(series, "linear", 120.0)
     assert linear.values[:4].tolist()[1:] == [1, 2, 3] and np.isnan(linear.values[[0, 4, 5, 6, 8]]).all()
-    assert [f.kind for f in findings] == [Kind.GAP, Kind.GAP, Kind.GAP, Kind.FILLED]
-    previous = filled(series, "previous", 200.0).series.values
+    assert [f.kind for f in findings] == [FindingKind.GAP, FindingKind.GAP, FindingKind.GAP, FindingKind.FILLED]
+    previous = fill_gaps(series, "previous", 200.0).series.values
     assert previous[1:].tolist() == [1, 1, 3, 3, 3, 3, 7, 7] and np.isnan(previous[0])
-    assert filled(series, "zero", 200.0).series.values.tolist() == [0, 1, 0, 3, 0, 0, 0, 7, 0]
-    assert present(series).values.tolist() == [1, 3, 7]
+    assert fill_gaps(series, "zero", 200.0).series.values.tolist() == [0, 1, 0, 3, 0, 0, 0, 7, 0]
+    assert drop_missing(series).values.tolist() == [1, 3, 7]
 
 
 def test_impossible_grids_are_refused() -> None:
     with pytest.raises(InputError, match="is a time wrong"):
-        regular(Series("x", "", np.array([0.0, 1e15]), np.array([1.0, 2.0])), 1.0)
+        resample(Series("x", "", np.array([0.0, 1e15]), np.array([1.0, 2.0])), 1.0)
     with pytest.raises(InputError, match="it must be more than 0"):
-        regular(every(1.0, [1, 2]), 0.0)
+        resample(every(1.0, [1, 2]), 0.0)
     with pytest.raises(InputError, match="no rule"):
-        regular(every(1.0, [1, 2]), 1.0, "median")  # type: ignore[arg-type]
+        resample(every(1.0, [1, 2]), 1.0, "median")  # type: ignore[arg-type]
 
 
 def test_raw_points_are_put_in_order() -> None:
     times, values = np.array([3.0, 1.0, 2.0, 2.0, np.nan]), np.array([30.0, 10.0, 20.0, 21.0, 5.0])
-    series, findings = series_of("x", "1/s", times, values)
+    series, findings = series_from_points("x", "1/s", times, values)
     assert series.times_s.tolist() == [1, 2, 3] and series.values.tolist() == [10, 21, 30]
-    assert {f.kind for f in findings} == {Kind.MISSING, Kind.OUT_OF_ORDER, Kind.DUPLICATE}
+    assert {f.kind for f in findings} == {FindingKind.MISSING, FindingKind.OUT_OF_ORDER, FindingKind.DUPLICATE}
 
 
 @given(st.lists(st.tuples(st.floats(0, 1e5), st.floats(-1e6, 1e6)), min_size=1, max_size=50), st.floats(0.5, 1e4))
 def test_a_grid_keeps_the_sum_and_every_mean_lies_within(points: list[tuple[float, float]], step_s: float) -> None:
     times, values = np.array([p[0] for p in points]), np.array([p[1] for p in points])
-    series = series_of("x", "", times, values, duplicates="mean").series
-    total = regular(series, step_s, "sum").series.values
+    series = series_from_points("x", "", times, values, duplicates="mean").series
+    total = resample(series, step_s, "sum").series.values
     assert np.nansum(total) == pytest.approx(series.values.sum(), rel=1e-9, abs=1e-6)
-    grid = regular(series, step_s, "mean").series
+    grid = resample(series, step_s, "mean").series
     assert np.allclose(np.diff(grid.times_s), step_s, rtol=1e-6)
     assert np.nanmin(grid.values) >= series.values.min() - 1e-6 and np.nanmax(grid.values) <= series.values.max() + 1e-6

@@ -12,17 +12,17 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
-from loggos.planner.observe.columns import unit_of
+from loggos.planner.observe.columns import split_unit
 from loggos.planner.observe.csvfile import CsvFormat, parse_csv, read_csv
-from loggos.planner.observe.findings import Kind, Observation, Severity
-from loggos.tables.sheet import BLOCK_ROWS, LOOK_BYTES, separator_of
+from loggos.planner.observe.findings import FindingKind, Observation, Severity
+from loggos.tables.sheet import BLOCK_ROWS, SAMPLE_BYTES, separator_of
 
 
 def parse(text: str, wanted: CsvFormat | None = None) -> Observation:
     return parse_csv(text.splitlines(keepends=True), "load.csv", wanted)
 
 
-def kinds(observation: Observation) -> list[Kind]:
+def kinds(observation: Observation) -> list[FindingKind]:
     return [finding.kind for finding in observation.findings]
 
 
@@ -89,15 +89,15 @@ def test_labels_are_found_where_rows_share_a_time() -> None:
         ("rps", {"host": "a"}, [1.0, 3.0]),
         ("rps", {"host": "b"}, [2.0, 4.0]),
     ]
-    assert kinds(seen) == [Kind.FORMAT]
+    assert kinds(seen) == [FindingKind.FORMAT]
 
 
 def test_a_mix_that_no_column_tells_apart_is_reported() -> None:
     seen = parse("time,note,rps\n1700000000,x,1\n1700000000,x,2\n1700000060,x,3\n1700000060,x,4\n")
-    [duplicate] = [finding for finding in seen.findings if finding.kind is Kind.DUPLICATE]
+    [duplicate] = [finding for finding in seen.findings if finding.kind is FindingKind.DUPLICATE]
     assert duplicate.severity is Severity.WARNING and duplicate.where == "load.csv:3"
     assert "label" in duplicate.advice
-    assert Kind.UNSUPPORTED in kinds(seen)  # the column note was not read
+    assert FindingKind.UNSUPPORTED in kinds(seen)  # the column note was not read
 
 
 def test_disorder_duplicates_and_gaps_are_repaired_and_said_with_their_line() -> None:
@@ -105,9 +105,9 @@ def test_disorder_duplicates_and_gaps_are_repaired_and_said_with_their_line() ->
     seen = parse("\n".join(rows) + "\n")
     assert seen.one("x").values.tolist() == [0, 1, 2, 3, 4, 5, 6, 20, 21]
     found = {finding.kind: finding for finding in seen.findings}
-    assert found[Kind.OUT_OF_ORDER].where == "load.csv:5"
-    assert found[Kind.DUPLICATE].severity is Severity.NOTE
-    assert "1 gap(s) between points usually 1 min apart; the longest, 14 min" in found[Kind.GAP].what
+    assert found[FindingKind.OUT_OF_ORDER].where == "load.csv:5"
+    assert found[FindingKind.DUPLICATE].severity is Severity.NOTE
+    assert "1 gap(s) between points usually 1 min apart; the longest, 14 min" in found[FindingKind.GAP].what
 
 
 @pytest.mark.parametrize(("how", "value"), [("last", 3.0), ("first", 1.0), ("mean", 2.0), ("max", 3.0), ("sum", 4.0)])
@@ -121,26 +121,26 @@ def test_missing_and_unreadable_cells_are_left_out_and_said() -> None:
         "time,x\n1700000000,1\n1700000060,\n1700000120,NaN\n1700000180,1e3\n1700000240,oops\n1700000300,inf\n1700000360,1_0\n"
     )
     assert seen.one("x").values.tolist() == [1.0, 1000.0]
-    assert [f.where for f in seen.findings if f.kind is Kind.BAD_VALUE] == ["load.csv:6", "load.csv:8"]
-    assert [f.where for f in seen.findings if f.kind is Kind.NOT_FINITE] == ["load.csv:7"]
-    assert [f.where for f in seen.findings if f.kind is Kind.MISSING][:2] == ["load.csv:3", "load.csv:4"]
+    assert [f.where for f in seen.findings if f.kind is FindingKind.BAD_VALUE] == ["load.csv:6", "load.csv:8"]
+    assert [f.where for f in seen.findings if f.kind is FindingKind.NOT_FINITE] == ["load.csv:7"]
+    assert [f.where for f in seen.findings if f.kind is FindingKind.MISSING][:2] == ["load.csv:3", "load.csv:4"]
 
 
 def test_a_cut_last_line_is_said() -> None:
     seen = parse("time,x,y\n1700000000,1,2\n1700000060,3,4\n17000")
-    [bad] = [finding for finding in seen.findings if finding.kind is Kind.BAD_LINE]
+    [bad] = [finding for finding in seen.findings if finding.kind is FindingKind.BAD_LINE]
     assert bad.where == "load.csv:4" and "cut" in bad.advice
 
 
 def test_comments_and_blank_lines_keep_line_numbers_true() -> None:
     seen = parse("# exported\n\ntime,x\n1700000000,1\n# note\n1700000060,bad\n1700000120,2\n")
-    assert [f.where for f in seen.findings if f.kind is Kind.BAD_VALUE] == ["load.csv:6"]
+    assert [f.where for f in seen.findings if f.kind is FindingKind.BAD_VALUE] == ["load.csv:6"]
 
 
 def test_findings_of_one_kind_are_bounded_and_counted() -> None:
     rows = "".join(f"{1700000000 + 60 * i},{'x' if i % 3 == 0 else i}\n" for i in range(300))
     seen = parse("time,x\n" + rows)
-    bad = [finding for finding in seen.findings if finding.kind is Kind.BAD_VALUE]
+    bad = [finding for finding in seen.findings if finding.kind is FindingKind.BAD_VALUE]
     assert len(bad) == 6 and bad[-1].what == "and 95 more: unreadable value"
 
 
@@ -158,7 +158,7 @@ def test_the_hour_that_happens_twice_is_told_apart_by_order() -> None:
     seen = parse(local_hours("2024-10-27", "", "2024-10-27 02:00"), CsvFormat(zone="Europe/Berlin"))
     times = seen.one("x").times_s
     assert len(times) == 25 and np.all(np.diff(times) == 3600.0)
-    assert Kind.DAYLIGHT_SAVING in kinds(seen) and Kind.DUPLICATE not in kinds(seen)
+    assert FindingKind.DAYLIGHT_SAVING in kinds(seen) and FindingKind.DUPLICATE not in kinds(seen)
 
 
 def test_each_label_has_its_own_order_in_the_hour_that_happens_twice() -> None:
@@ -176,8 +176,8 @@ def test_the_hour_that_never_happens_leaves_no_gap_in_its_zone() -> None:
 
 def test_local_times_without_a_zone_are_suspected() -> None:
     seen = parse(local_hours("2024-03-31", "2024-03-31 02:00", ""))
-    assert Kind.TIME_ZONE in kinds(seen)
-    [trap] = [finding for finding in seen.findings if finding.kind is Kind.DAYLIGHT_SAVING]
+    assert FindingKind.TIME_ZONE in kinds(seen)
+    [trap] = [finding for finding in seen.findings if finding.kind is FindingKind.DAYLIGHT_SAVING]
     assert "Europe/Berlin" in trap.advice
 
 
@@ -214,13 +214,13 @@ def test_odd_times_are_said_by_us_alone() -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         seen = parse("time,x\n2024-03-01 12:00,1\n2024-03-01 13:00,2\n2024-03-01 14h00,3\n")
-    assert seen.one("x").values.tolist() == [1.0, 2.0] and Kind.BAD_TIME in kinds(seen)
+    assert seen.one("x").values.tolist() == [1.0, 2.0] and FindingKind.BAD_TIME in kinds(seen)
 
 
 def test_small_times_are_elapsed_seconds_and_said() -> None:
     seen = parse("time,x\n0,1\n60,2\n120,3\n")
     assert seen.one("x").times_s.tolist() == [0.0, 60.0, 120.0]
-    assert kinds(seen) == [Kind.TIME_ZONE]
+    assert kinds(seen) == [FindingKind.TIME_ZONE]
 
 
 def test_files_may_be_gzip_and_must_be_text(tmp_path: Path) -> None:
@@ -265,9 +265,9 @@ def test_hostile_text_is_read_or_refused(text: str) -> None:
 
 
 def test_units_are_read_from_names() -> None:
-    assert unit_of("heap_bytes") == ("heap_bytes", "B")
-    assert unit_of("p99 (ms)") == ("p99", "ms")
-    assert unit_of("plain") == ("plain", "")
+    assert split_unit("heap_bytes") == ("heap_bytes", "B")
+    assert split_unit("p99 (ms)") == ("p99", "ms")
+    assert split_unit("plain") == ("plain", "")
 
 
 def test_the_delimiter_of_one_column_is_a_comma() -> None:
@@ -276,7 +276,7 @@ def test_the_delimiter_of_one_column_is_a_comma() -> None:
 
 def test_a_long_table_is_read_to_its_end_as_at_its_beginning() -> None:
     """Behind what is looked at whole rows are taken many at once, but for those that need a closer look."""
-    begin, pad = LOOK_BYTES // 100, "x" * 84
+    begin, pad = SAMPLE_BYTES // 100, "x" * 84
     when = [1_700_000_000 + 60 * row for row in range(begin + 9 * BLOCK_ROWS)]
     rows = [f"{at},{row / 4},{pad}\n" for row, at in enumerate(when)]
     odd = {
@@ -297,8 +297,8 @@ def test_a_long_table_is_read_to_its_end_as_at_its_beginning() -> None:
     wanted = [7.0 if row == begin + 4 * BLOCK_ROWS else row / 4 for row in range(len(rows)) if row not in lost]
     assert seen.one("x").values.tolist() == wanted
     where = {finding.kind: finding.where for finding in seen.findings}
-    assert where[Kind.BAD_LINE] == f"load.csv:{begin + 7 * BLOCK_ROWS + 2}"
-    assert [finding.where for finding in seen.findings if finding.kind is Kind.BAD_VALUE] == [
+    assert where[FindingKind.BAD_LINE] == f"load.csv:{begin + 7 * BLOCK_ROWS + 2}"
+    assert [finding.where for finding in seen.findings if finding.kind is FindingKind.BAD_VALUE] == [
         f"load.csv:{begin + block * BLOCK_ROWS + 2}" for block in (5, 8)
     ]
 
@@ -317,7 +317,7 @@ def test_one_repeated_time_does_not_make_whole_numbers_labels(names: list[str]) 
     rows = [f"2015-09-01 11:{minute:02}:00" + f",{58 + at % 7}" * len(names) for at, minute in enumerate(minutes)]
     seen = parse("\n".join([",".join(["timestamp", *names]), *rows]))
     assert [(series.name, len(series.values)) for series in seen.series] == [(name, 40) for name in names]
-    assert Kind.DUPLICATE in kinds(seen)
+    assert FindingKind.DUPLICATE in kinds(seen)
 
 
 def test_the_only_column_of_numbers_is_never_a_label() -> None:

@@ -18,10 +18,10 @@ from loggos.planner.observe.derive import (
     in_flight,
     mean_latency,
     squared_variation,
-    squared_variation_of,
+    sample_squared_variation,
     utilisation,
 )
-from loggos.planner.observe.findings import Kind
+from loggos.planner.observe.findings import FindingKind
 from loggos.planner.types import Series
 
 INF = math.inf
@@ -95,9 +95,9 @@ def test_quantiles_over_time_sum_instances_and_survive_a_restart() -> None:
     assert found.value.values[0] == pytest.approx(0.1 * 75 / 100)
     assert found.value.values[1] == pytest.approx(0.1 * 32.5 / 55)  # host a restarted: 5 of 10, and b grew 50 of 55
     assert found.high.values.tolist() == [0.1, 0.1] and found.value.name == "lat quantile 0.5"
-    assert [f.kind for f in found.findings] == [Kind.RESET]
+    assert [f.kind for f in found.findings] == [FindingKind.RESET]
     top = histogram_quantile(0.99, buckets)
-    assert math.isinf(top.high.values[0]) and any(f.kind is Kind.BUCKETS for f in top.findings)
+    assert math.isinf(top.high.values[0]) and any(f.kind is FindingKind.BUCKETS for f in top.findings)
 
 
 def test_buckets_that_do_not_fit_are_refused() -> None:
@@ -121,9 +121,9 @@ def test_rates_obey_the_operational_laws() -> None:
 
 def test_idle_steps_have_no_mean_and_impossible_utilisation_is_said() -> None:
     mean = mean_latency(at([0, 1, 2], [0, 1, 1]), at([0, 1, 2], [0, 4, 4]))
-    assert mean.series.values.tolist() == [0.25] and [f.kind for f in mean.findings] == [Kind.MISSING]
+    assert mean.series.values.tolist() == [0.25] and [f.kind for f in mean.findings] == [FindingKind.MISSING]
     busy = utilisation(at([0, 1, 2], [0, 3, 6]), 2)
-    assert [f.kind for f in busy.findings] == [Kind.SATURATED]
+    assert [f.kind for f in busy.findings] == [FindingKind.SATURATED]
     with pytest.raises(InputError, match="0 servers"):
         utilisation(at([0, 1], [0, 1]), 0)
 
@@ -131,7 +131,7 @@ def test_idle_steps_have_no_mean_and_impossible_utilisation_is_said() -> None:
 def test_variation_from_moments_agrees_with_values() -> None:
     values = np.random.default_rng(1).exponential(2.0, 4_000)
     exact = squared_variation(len(values), float(values.sum()), float((values**2).sum()))
-    estimate = squared_variation_of(values)
+    estimate = sample_squared_variation(values)
     assert exact == pytest.approx(estimate.value) and estimate.low < 1.0 < estimate.high
     bounds = [0.25 * 1.5**i for i in range(12)] + [INF]
     held = bucket_squared_variation(bounds, [float((values <= b).sum()) for b in bounds], float(values.sum()))
@@ -142,7 +142,7 @@ def test_the_interval_of_variation_covers() -> None:
     rng = np.random.default_rng(2)
     hits = 0
     for _ in range(300):
-        estimate = squared_variation_of(rng.gamma(2.0, 1.0, 400))
+        estimate = sample_squared_variation(rng.gamma(2.0, 1.0, 400))
         hits += estimate.low <= 0.5 <= estimate.high
     assert 0.91 <= hits / 300 <= 0.98
 
@@ -150,7 +150,7 @@ def test_the_interval_of_variation_covers() -> None:
 def test_variation_of_nothing_is_refused() -> None:
     for wrong in (np.ones(5), np.array([-1.0] * 20), np.zeros(20)):
         with pytest.raises(InputError):
-            squared_variation_of(wrong)
+            sample_squared_variation(wrong)
     with pytest.raises(InputError, match="less than"):
         squared_variation(10, 100.0, 10.0)
-    assert squared_variation_of(np.full(20, 3.0)) == (0.0, 0.0, 0.0, 0.95)
+    assert sample_squared_variation(np.full(20, 3.0)) == (0.0, 0.0, 0.0, 0.95)

@@ -14,7 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from loggos.base.errors import InputError
 from loggos.planner.observe.exposition import parse_exposition, parse_sample, read_exposition
-from loggos.planner.observe.findings import Kind, Observation
+from loggos.planner.observe.findings import FindingKind, Observation
 
 SCRAPE = """\
 # HELP http_requests_total Requests.
@@ -79,12 +79,12 @@ def test_own_timestamps_count_in_milliseconds_or_seconds(stamp: str, seconds: fl
 def test_counters_that_reset_and_values_without_bound_are_kept_apart() -> None:
     seen = parse("a 1\nb +Inf\nc NaN\n", start_s=1.7e9)
     assert [series.name for series in seen.series] == ["a"]
-    assert {finding.kind for finding in seen.findings} == {Kind.NOT_FINITE, Kind.MISSING, Kind.TOO_FEW}
+    assert {finding.kind for finding in seen.findings} == {FindingKind.NOT_FINITE, FindingKind.MISSING, FindingKind.TOO_FEW}
 
 
 def test_one_scrape_without_a_time_can_be_read_and_says_so() -> None:
     seen = parse("up 1\n")
-    assert seen.findings[0].kind is Kind.TOO_FEW and "rates cannot" in seen.findings[0].what
+    assert seen.findings[0].kind is FindingKind.TOO_FEW and "rates cannot" in seen.findings[0].what
 
 
 def test_several_scrapes_without_times_are_refused() -> None:
@@ -95,7 +95,7 @@ def test_several_scrapes_without_times_are_refused() -> None:
 def test_a_bad_line_is_named_and_the_rest_read() -> None:
     seen = parse('up 1\nthis is {not\nok{a="b"} 2 # {trace_id="1"} 0.5\n', start_s=1.7e9)
     assert seen.one("ok", a="b").values.tolist() == [2.0]
-    [bad] = [finding for finding in seen.findings if finding.kind is Kind.BAD_LINE]
+    [bad] = [finding for finding in seen.findings if finding.kind is FindingKind.BAD_LINE]
     assert bad.where == "metrics.txt:2"
 
 

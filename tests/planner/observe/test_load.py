@@ -7,8 +7,8 @@ import pytest
 
 from loggos.base.errors import InputError
 from loggos.planner.observe.findings import Observation
-from loggos.planner.observe.load import request_rate, seconds_of, stepped
-from loggos.planner.observe.windows import missed
+from loggos.planner.observe.load import request_rate, rate_period_s, resample_by_option
+from loggos.planner.observe.windows import check_window_coverage
 from loggos.planner.types import Series
 
 TIMES = 1.7e9 + 60.0 * np.arange(20)
@@ -25,7 +25,7 @@ def series(values: object, unit: str = "", name: str = "load", **labels: str) ->
       ("calls/day", 86400), ("%", None), ("ms", None), ("B/s", None), ("MB/s", None), ("°C", None)],
 )  # fmt: skip
 def test_units_of_rates(unit: str, seconds: float | None) -> None:
-    assert seconds_of(unit) == seconds
+    assert rate_period_s(unit) == seconds
 
 
 def test_a_rate_is_brought_to_the_second_and_that_is_said() -> None:
@@ -80,15 +80,15 @@ def test_counters_are_known_by_what_they_do() -> None:
 def test_other_steps_are_taken_as_said() -> None:
     counted = series(np.arange(20))
     for said, values in {"5min": [4.0, 9.0, 14.0, 19.0], "300:mean": [2.0, 7.0, 12.0, 17.0], "0.25h:min": [0.0, 15.0]}.items():
-        found, _ = stepped(Series("load", "1/s", TIMES - TIMES[0], counted.values), said)
+        found, _ = resample_by_option(Series("load", "1/s", TIMES - TIMES[0], counted.values), said)
         assert found.values.tolist() == values
     for said in ("often", "1h:mode", "0s", "5 apples"):
         with pytest.raises(InputError):
-            stepped(counted, said)
+            resample_by_option(counted, said)
 
 
 def test_a_window_shorter_than_the_step_is_said() -> None:
-    (said,) = missed("sum(rate(http_requests_total[5m]))", 3600)
+    (said,) = check_window_coverage("sum(rate(http_requests_total[5m]))", 3600)
     assert "a window of 5 min, asked every 1 h, sees 8% of the time" in said.what and "[60m]" in said.advice
     for query in ("sum(rate(x[1h]))", "max_over_time(sum(rate(x[5m]))[1h:5m])", "up"):
-        assert missed(query, 3600) == ()
+        assert check_window_coverage(query, 3600) == ()

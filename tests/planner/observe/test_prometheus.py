@@ -19,8 +19,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import ConfigError, InputError
-from loggos.planner.observe.findings import Kind
-from loggos.planner.observe.prometheus import Prometheus, pieces
+from loggos.planner.observe.findings import FindingKind
+from loggos.planner.observe.prometheus import PrometheusClient, split_range
 
 HOUR = 3600.0
 START = 1_700_000_400.0
@@ -108,7 +108,7 @@ def error(status: int, kind: str, text: str) -> Reply:
 def test_a_long_range_is_asked_in_pieces_on_one_grid() -> None:
     end = START + 300 * HOUR
     with server(prometheus) as (address, asked):
-        seen = Prometheus(address + "/prefix/").query_range("load", START, end, 60.0)
+        seen = PrometheusClient(address + "/prefix/").query_range("load", START, end, 60.0)
     series = seen.one("load", job="web")
     assert [one.path for one in asked] == ["/prefix/api/v1/query_range"] * 2 and {one.method for one in asked} == {"POST"}
     assert all((float(one.form["end"]) - float(one.form["start"])) / 60.0 <= 11_000 for one in asked)
@@ -116,27 +116,27 @@ def test_a_long_range_is_asked_in_pieces_on_one_grid() -> None:
     assert np.array_equal(series.times_s, (START + 60.0 * np.arange(18_001))[~hidden])
     assert series.values == pytest.approx([load(t) for t in series.times_s])
     found = {finding.kind: finding.what for finding in seen.findings}
-    assert "60 of 18,001 steps of 1 min have no value" in found[Kind.MISSING]
-    assert "1 gap(s)" in found[Kind.GAP]
+    assert "60 of 18,001 steps of 1 min have no value" in found[FindingKind.MISSING]
+    assert "1 gap(s)" in found[FindingKind.GAP]
 
 
 def test_an_instant_query_gives_one_point() -> None:
     with server(prometheus) as (address, asked):
-        seen = Prometheus(address).query("load", START + 0.25)
-        Prometheus(address).query("load")
+        seen = PrometheusClient(address).query("load", START + 0.25)
+        PrometheusClient(address).query("load")
     assert seen.one("load").times_s.tolist() == [START + 0.25] and seen.one("load").values.tolist() == [42.0]
     assert asked[0].form["time"] == "1700000400.25" and "time" not in asked[1].form
 
 
 def test_credentials_are_sent_and_never_shown() -> None:
     with server(prometheus) as (address, asked):
-        seen = Prometheus(address, token="s3cret").query("load")
-        Prometheus(address, user="ann", password="pä:ss").query("load")
+        seen = PrometheusClient(address, token="s3cret").query("load")
+        PrometheusClient(address, user="ann", password="pä:ss").query("load")
     assert asked[0].authorization == "Bearer s3cret"
     assert asked[1].authorization == "Basic " + base64.b64encode("ann:pä:ss".encode()).decode()
-    assert any(finding.kind is Kind.SERVER and "unencrypted" in finding.what for finding in seen.findings)
-    assert "s3cret" not in repr(Prometheus(address, token="s3cret")) and "pw" not in repr(
-        Prometheus(address, user="a", password="pw")
+    assert any(finding.kind is FindingKind.SERVER and "unencrypted" in finding.what for finding in seen.findings)
+    assert "s3cret" not in repr(PrometheusClient(address, token="s3cret")) and "pw" not in repr(
+        PrometheusClient(address, user="a", password="pw")
     )
 
 
@@ -145,7 +145,7 @@ def test_get_is_used_where_post_is_not_allowed() -> None:
         return prometheus(asked) if asked.method == "GET" else Reply(405, b"")
 
     with server(only_get) as (address, asked):
-        assert Prometheus(address).query("load").one("load").values.tolist() == [42.0]
+        assert PrometheusClient(address).query("load").one("load").values.tolist() == [42.0]
     assert [one.method for one in asked] == ["POST", "GET"]
 
 
@@ -170,7 +170,7 @@ def test_get_is_used_where_post_is_not_allowed() -> None:
 )
 def test_server_errors_are_one_clear_line(reply: Reply, says: str) -> None:
     with server(lambda asked: reply) as (address, asked), pytest.raises(InputError) as caught:
-        Prometheus(address, token="s3cret").query_range("load", START, START + HOUR, 60.0)
+        PrometheusClient(address, token="s3cret").query_range("load", START, START + HOUR, 60.0)
     text = str(caught.value)
     assert says in text and address in text and "\n" not in text and "s3cret" not in text and "pw" not in text
     assert len(asked) == 1
@@ -178,7 +178,7 @@ def test_server_errors_are_one_clear_line(reply: Reply, says: str) -> None:
 
 def test_a_bad_query_shows_the_servers_reason() -> None:
     with server(prometheus) as (address, _), pytest.raises(InputError, match="bad_data: invalid parameter"):
-        Prometheus(address).query("sum(")
+        PrometheusClient(address).query("sum(")
 
 
 def test_a_silent_server_and_a_slow_one_are_given_up() -> None:
@@ -190,18 +190,18 @@ def test_a_silent_server_and_a_slow_one_are_given_up() -> None:
 
     with server(silent) as (address, _):
         with pytest.raises(InputError, match=r"did not answer within 0.2 s; take a coarser step"):
-            Prometheus(address, timeout_s=0.2).query("load")
+            PrometheusClient(address, timeout_s=0.2).query("load")
         release.set()
     seconds = iter(range(0, 1_000, 40))  # a clock on which every read takes 40 s
     with server(prometheus) as (address, _), pytest.raises(InputError, match="did not answer within 30 s"):
-        Prometheus(address, clock=lambda: float(next(seconds))).query("load")
+        PrometheusClient(address, clock=lambda: float(next(seconds))).query("load")
 
 
 def test_nobody_there_is_one_clear_line() -> None:
     with server(prometheus) as (address, _):
         pass
     with pytest.raises(InputError, match="cannot be reached: Connection refused; is it running"):
-        Prometheus(address).query("load")
+        PrometheusClient(address).query("load")
 
 
 @pytest.mark.parametrize(
@@ -219,7 +219,7 @@ def test_nobody_there_is_one_clear_line() -> None:
 )
 def test_impossible_servers_are_refused_at_once(options: dict[str, object], says: str) -> None:
     with pytest.raises(ConfigError, match=says) as caught:
-        Prometheus(**options)  # type: ignore[arg-type]
+        PrometheusClient(**options)  # type: ignore[arg-type]
     assert "pw" not in str(caught.value)
 
 
@@ -228,9 +228,9 @@ def test_pieces_cover_every_step_once(steps: int, step_s: float, points_max: int
     end = START + (steps - 1) * step_s
     if steps > points_max * 1_000:
         with pytest.raises(InputError, match="take a step of"):
-            list(pieces(START, end, step_s, points_max))
+            list(split_range(START, end, step_s, points_max))
         return
-    parts = list(pieces(START, end, step_s, points_max))
+    parts = list(split_range(START, end, step_s, points_max))
     counts = [round((last - first) / step_s) + 1 for first, last in parts]
     assert sum(counts) == steps and max(counts) <= points_max
     assert parts[0][0] == START and parts[-1][1] == pytest.approx(end)
@@ -240,4 +240,4 @@ def test_pieces_cover_every_step_once(steps: int, step_s: float, points_max: int
 @pytest.mark.parametrize(("start", "end", "step"), [(2.0, 1.0, 1.0), (0.0, 1.0, 0.0), (0.0, math.inf, 1.0), (math.nan, 1.0, 1.0)])
 def test_impossible_ranges_are_refused(start: float, end: float, step: float) -> None:
     with pytest.raises(InputError, match="it needs start <= end"):
-        list(pieces(start, end, step))
+        list(split_range(start, end, step))

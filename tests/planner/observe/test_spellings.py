@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
 from loggos.planner.observe.csvfile import CsvFormat, parse_csv
-from loggos.planner.observe.files import read_file, said_format
-from loggos.planner.observe.findings import Kind, Observation, Severity
+from loggos.planner.observe.files import read_file, parse_csv_options
+from loggos.planner.observe.findings import FindingKind, Observation, Severity
 
 BEGIN = datetime(2026, 1, 5, tzinfo=UTC)
 TIMES = [BEGIN + timedelta(hours=6 * step) for step in range(48)]
@@ -97,8 +97,8 @@ def test_a_date_with_two_readings_is_asked_for() -> None:
     text = "time,x\n" + "".join(f"{day:02d}/03/2024,{day}\n" for day in range(1, 9))
     with pytest.raises(InputError, match=r"01/03/2024 can be read in two ways.*--csv dates=day"):
         read(text)
-    assert read(text, said_format(["dates=day"])).series[0].times_s[1] - 1709251200 == 86_400
-    assert read(text, said_format(["dates=month"])).series[0].times_s[0] == 1704240000  # the third of January
+    assert read(text, parse_csv_options(["dates=day"])).series[0].times_s[1] - 1709251200 == 86_400
+    assert read(text, parse_csv_options(["dates=month"])).series[0].times_s[0] == 1704240000  # the third of January
 
 
 def test_dates_that_no_order_fits_are_refused() -> None:
@@ -108,7 +108,7 @@ def test_dates_that_no_order_fits_are_refused() -> None:
 
 def test_what_was_said_of_a_table_is_heeded() -> None:
     text = "when|who|n\n2026-01-05 01:00|a|1.234\n2026-01-05 01:00|b|2.345\n"
-    wanted = said_format(["time=when", "labels=who", "zone=Europe/Berlin", "decimal=,", "unit=n:1/min"])
+    wanted = parse_csv_options(["time=when", "labels=who", "zone=Europe/Berlin", "decimal=,", "unit=n:1/min"])
     seen = read(text, wanted)
     assert [(one.labels, one.unit, one.values.tolist()) for one in seen.series] == [
         ({"who": "a"}, "1/min", [1234.0]),
@@ -122,7 +122,7 @@ def test_what_was_said_of_a_table_is_heeded() -> None:
         ("unit=x", "unit=COLUMN:UNIT"),
     ]:
         with pytest.raises(InputError, match=says):
-            said_format([word])
+            parse_csv_options([word])
 
 
 @pytest.mark.parametrize("heading", ["Date,Time,n", "Time,Date,n", "Datum,Uhrzeit,n", "when,at,n"])
@@ -157,4 +157,4 @@ def test_rows_of_processors_are_series_of_their_own() -> None:
     )
     seen = read(text)
     assert [(one.name, one.labels) for one in seen.series] == [("%user", {"CPU": "0"}), ("%user", {"CPU": "1"})]
-    assert Kind.FORMAT in [finding.kind for finding in seen.findings]
+    assert FindingKind.FORMAT in [finding.kind for finding in seen.findings]

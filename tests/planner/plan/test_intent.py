@@ -7,7 +7,7 @@ import pytest
 from loggos.base.errors import InputError
 from loggos.planner.plan.intent import Interval, estimate, parse
 from loggos.planner.plan.make import plan_text
-from loggos.planner.plan.reading import line_of
+from loggos.planner.plan.reading import find_line
 from tests.planner.plan.samples import SMALL
 
 BAD = [
@@ -73,8 +73,8 @@ def test_a_number_is_exact_and_a_table_has_an_interval() -> None:
 
 def test_lines_of_dotted_keys_inline_tables_and_arrays() -> None:
     text = "a.b = 1\n[c]\nd = { e = 1 }\n[[f]]\ng = 1\n[[f]]\ng = 2 # [f]\n"
-    assert line_of(text, ("a", "b")) == 1
-    assert line_of(text, ("c", "d", "e")) == 3
-    assert line_of(text, ("f", 1, "g")) == 7
-    assert line_of(text, ("f", 1, "missing")) == 6
-    assert line_of(text, ("nowhere",)) == 0
+    assert find_line(text, ("a", "b")) == 1
+    assert find_line(text, ("c", "d", "e")) == 3
+    assert find_line(text, ("f", 1, "g")) == 7
+    assert find_line(text, ("f", 1, "missing")) == 6
+    assert find_line(text, ("nowhere",)) == 0

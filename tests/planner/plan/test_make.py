@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 from loggos.planner.advise.sample import SAMPLE_INTENT
 from loggos.planner.maths.queues import response_quantile
 from loggos.planner.plan.crosschecks import crosschecks
-from loggos.planner.plan.intent import Data, Intent, Interval, NodeType, Points, Scaling, Streams, Voters, parse
-from loggos.planner.plan.make import Plan, Refusal, make, plan_text
+from loggos.planner.plan.intent import DataIntent, Intent, Interval, NodeType, LoadTestPoints, Scaling, StreamsIntent, VotersIntent, parse
+from loggos.planner.plan.make import Plan, Refusal, make_plan, plan_text
 from loggos.planner.plan.sensitivity import sensitivity
 from loggos.planner.types import Estimate
 from tests.planner.plan.samples import SMALL, intent
 
 
 def plan(wanted: Intent, forecast: Estimate | None = None) -> Plan:
-    found = make(wanted, forecast)
+    found = make_plan(wanted, forecast)
     assert isinstance(found, Plan), found.why
     return found
 
@@ -62,7 +62,7 @@ def test_more_data_never_fewer_nodes(size_gb: float, replication: int) -> None:
     wanted = msgspec.structs.replace(intent(), node=[kind])
 
     def nodes(size: float, copies: int) -> int:
-        data = Data(size_gb=size + 1, replication=copies, in_sync_min=1)
+        data = DataIntent(size_gb=size + 1, replication=copies, in_sync_min=1)
         return plan(msgspec.structs.replace(wanted, data=data)).chosen.nodes
 
     assert nodes(size_gb * 2, replication) >= nodes(size_gb, replication)
@@ -116,15 +116,15 @@ def test_growth_lead_time_and_extra_load_add_up() -> None:
 
 
 def test_two_zones_and_voters_are_refused_and_a_third_zone_nearly_does() -> None:
-    wanted = msgspec.structs.replace(intent(site={"zones": 2}, survive={"zones": 1}), voters=Voters())
-    found = make(wanted)
+    wanted = msgspec.structs.replace(intent(site={"zones": 2}, survive={"zones": 1}), voters=VotersIntent())
+    found = make_plan(wanted)
     assert isinstance(found, Refusal)
     assert "no number of voters survives losing 1 zone of 2 zones" in found.why[0]
     assert any(line.startswith("site.zones = 3 would give") for line in found.nearly)
 
 
 def test_one_zone_cannot_be_more_available_than_itself() -> None:
-    found = make(intent(site={"zone_availability": 0.998}))
+    found = make_plan(intent(site={"zone_availability": 0.998}))
     assert isinstance(found, Refusal)
     assert "0.998 of the time at the most" in found.why[0]
     assert any("objective.availability = 0.995" in line for line in found.nearly)
@@ -133,23 +133,23 @@ def test_one_zone_cannot_be_more_available_than_itself() -> None:
 
 def test_too_few_machines_to_be_had() -> None:
     kind = NodeType(name="rare", price_per_month=1, cores=4, memory_gb=16, most=2)
-    found = make(msgspec.structs.replace(intent(), node=[kind]))
+    found = make_plan(msgspec.structs.replace(intent(), node=[kind]))
     assert isinstance(found, Refusal) and "3 nodes are needed, and 2 can be had" in found.why[0]
 
 
 def test_nodes_beyond_the_laws_peak_or_beyond_what_was_measured_are_refused() -> None:
     law = Scaling(gamma=100, alpha=0.05, beta=0.01, over="nodes")
     over = msgspec.structs.replace(intent(load={"per_s": 2000}), demand=msgspec.structs.replace(intent().demand, service=None))
-    bent = make(msgspec.structs.replace(over, demand=msgspec.structs.replace(over.demand, scaling=law)))
+    bent = make_plan(msgspec.structs.replace(over, demand=msgspec.structs.replace(over.demand, scaling=law)))
     assert isinstance(bent, Refusal) and "more than the scalability law gives at its best" in bent.why[0]
     far = Scaling(gamma=100, alpha=0.0, beta=0.0, over="nodes", measured_to=5)
-    short = make(msgspec.structs.replace(over, demand=msgspec.structs.replace(over.demand, scaling=far)))
+    short = make_plan(msgspec.structs.replace(over, demand=msgspec.structs.replace(over.demand, scaling=far)))
     assert isinstance(short, Refusal) and "to 10 nodes, twice what was measured" in short.why[0]
 
 
 def test_measured_points_are_fitted() -> None:
     """The raytracer's first six points: alpha .02444, beta .00163, gamma 20.856."""
-    points = Points(n=[1, 4, 8, 12, 16, 20], per_s=[20, 78, 130, 170, 190, 200])
+    points = LoadTestPoints(n=[1, 4, 8, 12, 16, 20], per_s=[20, 78, 130, 170, 190, 200])
     base = intent(load={"per_s": 300.0}, objective={"latency_ms": 2000.0, "quantile": None})
     found = plan(msgspec.structs.replace(base, demand=msgspec.structs.replace(base.demand, service=None, points=points)))
     law = found.intent.demand.scaling
@@ -159,7 +159,7 @@ def test_measured_points_are_fitted() -> None:
 
 
 def with_streams(**changes: object) -> Intent:
-    streams = msgspec.structs.replace(Streams(produce_mb_per_s=50, consume_mb_per_s=100), **changes)
+    streams = msgspec.structs.replace(StreamsIntent(produce_mb_per_s=50, consume_mb_per_s=100), **changes)
     return msgspec.structs.replace(intent(site={"zones": 3}, load={"per_s": 20_000}), streams=streams)
 
 
@@ -182,8 +182,8 @@ def test_growing_moves_no_more_than_the_new_shares() -> None:
 def test_a_thousand_nodes_and_a_hundred_thousand_partitions() -> None:
     kind = NodeType(name="k", price_per_month=90, cores=8, memory_gb=32, disk_gb=8000, network_mb_per_s=1250)
     wanted = intent(site={"zones": 4, "zone_availability": 0.9995}, survive={"nodes": 2, "zones": 1})
-    streams = Streams(produce_mb_per_s=9000, consume_mb_per_s=18000, partitions=100_000)
-    found = plan(msgspec.structs.replace(wanted, node=[kind], streams=streams, voters=Voters()), Estimate(1e6, 9e5, 1.1e6))
+    streams = StreamsIntent(produce_mb_per_s=9000, consume_mb_per_s=18000, partitions=100_000)
+    found = plan(msgspec.structs.replace(wanted, node=[kind], streams=streams, voters=VotersIntent()), Estimate(1e6, 9e5, 1.1e6))
     placed = found.partitions
     assert placed is not None and found.chosen.nodes >= 1_000 and found.chosen.availability >= 0.999
     ideal = placed.total * placed.replication / found.chosen.nodes
@@ -225,5 +225,5 @@ def test_a_scenario_that_nothing_carries_is_a_risk_that_is_named() -> None:
 
 
 def test_the_same_intent_gives_the_same_plan() -> None:
-    first, second = make(parse(SAMPLE_INTENT)), make(parse(SAMPLE_INTENT))
+    first, second = make_plan(parse(SAMPLE_INTENT)), make_plan(parse(SAMPLE_INTENT))
     assert first == second

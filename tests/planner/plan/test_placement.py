@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
-from loggos.planner.plan.placement import Placement, per_zone_max, place, regrow
+from loggos.planner.plan.placement import Placement, per_zone_max, place_replicas, reassign
 
 
 def spread(zones: int, nodes: int) -> list[int]:
@@ -38,26 +38,26 @@ def test_a_fresh_placement(partitions: int, replication: int, sizes: list[int]) 
     zone_of = [zone for zone, size in enumerate(sizes) for _ in range(size)]
     if len(zone_of) < replication:
         with pytest.raises(InputError, match="add nodes"):
-            place(partitions, replication, zone_of)
+            place_replicas(partitions, replication, zone_of)
         return
-    placed = place(partitions, replication, zone_of)
+    placed = place_replicas(partitions, replication, zone_of)
     assert placed.replicas.shape == (partitions, replication)
     assert_apart(placed, list(range(len(zone_of))))
     most = per_zone_max(replication, sizes)
     assert_even_in_zones(placed, list(range(len(zone_of))), slack=1 if most == 1 else 1 + partitions)
-    assert placed.replicas.tolist() == place(partitions, replication, zone_of).replicas.tolist()
+    assert placed.replicas.tolist() == place_replicas(partitions, replication, zone_of).replicas.tolist()
 
 
 @given(st.integers(1, 400), st.integers(1, 3), st.integers(1, 4), st.integers(3, 12))
 def test_equal_zones_are_even_over_all_nodes(partitions: int, replication: int, zones: int, each: int) -> None:
-    placed = place(partitions, replication, spread(zones, zones * each))
+    placed = place_replicas(partitions, replication, spread(zones, zones * each))
     assert placed.per_node.max() - placed.per_node.min() <= 1 + (zones < replication)
 
 
 @given(st.integers(1, 200), st.integers(1, 3), st.integers(3, 5), st.integers(1, 4), st.integers(0, 6))
 def test_growth_moves_only_what_the_new_shares_take(partitions: int, replication: int, zones: int, each: int, more: int) -> None:
-    before = place(partitions, replication, spread(zones, zones * each))
-    after, moved = regrow(before, spread(zones, zones * (each + more)))
+    before = place_replicas(partitions, replication, spread(zones, zones * each))
+    after, moved = reassign(before, spread(zones, zones * (each + more)))
     nodes = list(range(zones * (each + more)))
     assert_apart(after, nodes)
     assert_even_in_zones(after, nodes)
@@ -72,9 +72,9 @@ def test_growth_moves_only_what_the_new_shares_take(partitions: int, replication
 
 @given(st.integers(1, 120), st.integers(1, 3), st.integers(2, 5), st.data())
 def test_nodes_that_go_are_emptied(partitions: int, replication: int, each: int, data: st.DataObject) -> None:
-    before = place(partitions, replication, spread(3, 3 * each))
+    before = place_replicas(partitions, replication, spread(3, 3 * each))
     gone = [3 * data.draw(st.integers(0, each - 1)) + zone for zone in range(3)]
-    after, moved = regrow(before, spread(3, 3 * each), gone)
+    after, moved = reassign(before, spread(3, 3 * each), gone)
     here = [node for node in range(3 * each) if node not in gone]
     assert_apart(after, here)
     assert_even_in_zones(after, here)
@@ -82,19 +82,19 @@ def test_nodes_that_go_are_emptied(partitions: int, replication: int, each: int,
 
 
 def test_a_third_zone_takes_the_replicas_that_stood_too_close() -> None:
-    before = place(90, 3, [0, 0, 0, 1, 1, 1])
-    after, moved = regrow(before, [0, 0, 0, 1, 1, 1, 2, 2, 2])
+    before = place_replicas(90, 3, [0, 0, 0, 1, 1, 1])
+    after, moved = reassign(before, [0, 0, 0, 1, 1, 1, 2, 2, 2])
     assert_apart(after, list(range(9)))
     assert moved == 90
 
 
 def test_leaders_are_even() -> None:
-    placed = place(10_000, 3, spread(3, 60))
+    placed = place_replicas(10_000, 3, spread(3, 60))
     assert placed.leaders.max() - placed.leaders.min() <= 2
 
 
 def test_two_nodes_share_few_partitions() -> None:
     """A node that fails is rebuilt from many others."""
-    placed = place(3_000, 3, spread(3, 30))
+    placed = place_replicas(3_000, 3, spread(3, 30))
     mates = Counter(node for row in placed.replicas.tolist() if 0 in row for node in row if node != 0)
     assert len(mates) >= 15

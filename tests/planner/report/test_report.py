@@ -14,12 +14,12 @@ from loggos.draw.page import STYLE
 from loggos.planner.advise.advice import advise
 from loggos.planner.advise.needs import Needs
 from loggos.planner.advise.sample import SAMPLE_INTENT, sample_needs
-from loggos.planner.plan.intent import Interval, Scaling, Voters, parse
-from loggos.planner.plan.make import make, plan_text
+from loggos.planner.plan.intent import Interval, Scaling, VotersIntent, parse
+from loggos.planner.plan.make import make_plan, plan_text
 from loggos.planner.plan.quick import quick_intent
 from loggos.planner.report import data, html, markdown, of_advice, of_plan
-from loggos.planner.report.blocks import Report, interval
-from loggos.planner.report.figures import Outlook, dates, highest
+from loggos.planner.report.blocks import Report, format_interval
+from loggos.planner.report.figures import Outlook, date_ticks, downsample_max
 from loggos.planner.types import Estimate
 from tests.planner.plan.samples import intent
 
@@ -90,16 +90,16 @@ def test_a_plan_as_markdown_says_the_same() -> None:
 def test_what_was_inferred_is_shown_with_its_interval() -> None:
     text = markdown.render(plan_report())
     assert re.search(r"7,048 \\\[5,497, 9,479\\\] requests/s", text)
-    assert interval(Estimate(2, 1, 3), "ms") == "2 [1, 3] ms"
-    assert interval(Estimate(2, 2, 2), "ms") == "2 ms"
+    assert format_interval(Estimate(2, 1, 3), "ms") == "2 [1, 3] ms"
+    assert format_interval(Estimate(2, 2, 2), "ms") == "2 ms"
 
 
 def test_names_from_outside_are_escaped() -> None:
     wanted = msgspec.structs.replace(parse(SAMPLE_INTENT), name='<script>alert("x")</script>')
-    page = html.render(of_plan.report(make(wanted)))
+    page = html.render(of_plan.report(make_plan(wanted)))
     assert "<script>" not in page and "&lt;script&gt;" in page
     read(page)
-    assert not re.search(r"(?<!\\)<", markdown.render(of_plan.report(make(wanted))))
+    assert not re.search(r"(?<!\\)<", markdown.render(of_plan.report(make_plan(wanted))))
 
 
 def test_a_measured_load_is_drawn_with_its_forecast() -> None:
@@ -149,13 +149,13 @@ def test_an_axis_of_time_names_dates() -> None:
         (100, ["Feb 2026", "Mar 2026"]),
         (900, ["Jul 2026", "Jan 2027"]),
     ):
-        found = dates(1767225600.0 + 60, 1767225600.0 + 86_400 * days)
+        found = date_ticks(1767225600.0 + 60, 1767225600.0 + 86_400 * days)
         assert [level.name for level in found[:2]] == names and len(found) <= 7
-    assert dates(0.0, 3600.0) == []
+    assert date_ticks(0.0, 3600.0) == []
 
 
 def test_long_series_are_drawn_by_their_peaks() -> None:
-    assert highest([(0.0, 1.0), (1.0, 5.0), (2.0, 3.0)], 2) == [(0.0, 5.0), (2.0, 5.0)]
+    assert downsample_max([(0.0, 1.0), (1.0, 5.0), (2.0, 3.0)], 2) == [(0.0, 5.0), (2.0, 5.0)]
     hours = [(3600.0 * hour, float(hour % 24)) for hour in range(8760)]
     ahead = [(at + 3600.0 * 8760, value, value, value + 1) for at, value in hours]
     answer = plan_text(SAMPLE_INTENT, "sample", Estimate(5000, 4500, 6000), "forecast")
@@ -167,7 +167,7 @@ def test_long_series_are_drawn_by_their_peaks() -> None:
 def test_a_plan_by_the_scalability_law(over: str) -> None:
     law = Scaling(gamma=Interval(100, 90, 110), alpha=0.01, beta=1e-5, over=over)  # type: ignore[arg-type]
     demand = msgspec.structs.replace(intent().demand, service=None, scaling=law)
-    report = of_plan.report(make(msgspec.structs.replace(intent(), demand=demand)))
+    report = of_plan.report(make_plan(msgspec.structs.replace(intent(), demand=demand)))
     text = markdown.render(report)
     assert "its parameters were given, not fitted here" in text
     assert ("not known" in text) == (over == "nodes")  # it says nothing of latency
@@ -175,8 +175,8 @@ def test_a_plan_by_the_scalability_law(over: str) -> None:
 
 
 def test_a_refusal_says_why_and_what_nearly_does() -> None:
-    wanted = msgspec.structs.replace(intent(site={"zones": 2}, survive={"zones": 1}), voters=Voters())
-    report = of_plan.report(make(wanted))
+    wanted = msgspec.structs.replace(intent(site={"zones": 2}, survive={"zones": 1}), voters=VotersIntent())
+    report = of_plan.report(make_plan(wanted))
     assert report.answer.startswith("None: voters: no number of voters survives")
     assert "site.zones = 3 would give" in markdown.render(report)
     read(html.render(report))
@@ -196,16 +196,16 @@ def test_advice_as_a_page_and_as_markdown(needs: Needs) -> None:
     for verdict in advice.verdicts:
         assert f"## {verdict.service.name.capitalize()}: {verdict.answer}" in text
     assert "planned" in text  # what is not there yet is never hidden
-    json.dumps(data.of_advice(advice), allow_nan=False)
+    json.dumps(data.advice_to_dict(advice), allow_nan=False)
 
 
 def test_plain_data_has_no_number_that_json_lacks() -> None:
-    plain = data.of_plan(plan_text(SAMPLE_INTENT, "sample"))
+    plain = data.plan_to_dict(plan_text(SAMPLE_INTENT, "sample"))
     assert json.loads(json.dumps(plain, allow_nan=False))["plan"]["nodes"] == 8
     law = Scaling(gamma=100, alpha=0.01, beta=1e-5, over="nodes")
     demand = msgspec.structs.replace(intent().demand, service=None, scaling=law)
-    unknown = data.of_plan(make(msgspec.structs.replace(intent(), demand=demand)))
+    unknown = data.plan_to_dict(make_plan(msgspec.structs.replace(intent(), demand=demand)))
     json.dumps(unknown, allow_nan=False)
     assert unknown["plan"]["latency_ms"]["value"] is None
-    refused = data.of_plan(make(intent(site={"zone_availability": 0.5})))
+    refused = data.plan_to_dict(make_plan(intent(site={"zone_availability": 0.5})))
     assert refused["plan"] is None and refused["why"]

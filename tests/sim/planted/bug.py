@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from loggos.app.build import Parts
-from loggos.node.member import MemberParts
+from loggos.app.build import Components
+from loggos.node.member import MemberComponents
 
 # what follows from a log that is not one log any more, or that forgot something it had acknowledged
 LOST = (
@@ -31,15 +31,15 @@ class Bug:
     name: str
     what: str
     rule: int
-    make: Callable[[], Parts]
+    make: Callable[[], Components]
     expected: tuple[str, ...]
 
 
-def member(**parts: Any) -> Callable[[], Parts]:
+def member(**parts: Any) -> Callable[[], Components]:
     """A node whose member has other parts."""
-    return lambda: Parts(member=MemberParts(**parts))
+    return lambda: Components(member=MemberComponents(**parts))
 
 
-def node(**parts: Any) -> Callable[[], Parts]:
+def node(**parts: Any) -> Callable[[], Components]:
     """A node of other parts."""
-    return lambda: Parts(**parts)
+    return lambda: Components(**parts)

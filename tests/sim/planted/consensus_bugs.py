@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from loggos.base.ids import Incarnation, Slot
-from loggos.consensus.election import Testimony
+from loggos.consensus.election import VoterPromise
 from loggos.consensus.engine import Paxos
 from loggos.consensus.leader import Leadership
-from loggos.node.member import FOUNDING, CellMember
+from loggos.node.member import INITIAL_INCARNATION, ClusterMember
 from tests.consensus import planted
 from tests.sim.planted.bug import LOST, STALE, Bug, member, node
 
@@ -20,7 +20,7 @@ class SkipsGaps(Paxos):
             upto = min(lead.max_seen, self.window_end())
             known = [Slot(slot) for slot in range(lead.next, upto + 1) if slot in campaign.best]
             for slot in known:
-                if self.testimony_count(campaign, slot) >= self.quorum:
+                if self.promise_count(campaign, slot) >= self.quorum:
                     lead.next = slot
                     self.propose_entry(lead, self.adopted_entry(lead, campaign.best[slot]))
             lead.next = Slot(max(lead.next, upto + 1))
@@ -30,15 +30,15 @@ class SkipsGaps(Paxos):
 class VouchesForAll(Paxos):
     """A voter that lost its state testifies "nothing accepted" for slots of its former life."""
 
-    def is_known(self, testimony: Testimony, slot: int) -> bool:
+    def covers_slot(self, promise: VoterPromise, slot: int) -> bool:
         return True
 
 
-class FoundsAgain(CellMember):
+class FoundsAgain(ClusterMember):
     """A wiped voter takes the founding incarnation, and votes as if nothing had happened."""
 
     def _fresh_incarnation(self) -> Incarnation:
-        return FOUNDING
+        return INITIAL_INCARNATION
 
 
 BUGS = (

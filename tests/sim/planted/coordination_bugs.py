@@ -9,22 +9,22 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.steps import Steps
 from loggos.coordination import snapshot
 from loggos.coordination.commands import Outcome, TreeEvent
-from loggos.coordination.liveness import Liveness
-from loggos.coordination.machine import CoordinationMachine
-from loggos.coordination.operations import Run
+from loggos.coordination.liveness import SessionTracker
+from loggos.coordination.machine import CoordinationStateMachine
+from loggos.coordination.operations import ApplyContext
 from loggos.coordination.service import CoordinationService
 from loggos.coordination.sessions import Session
-from loggos.coordination.snapshot import Sum
+from loggos.coordination.snapshot import DigestWalk
 from loggos.coordination.zookeeper.codec import ConnectRequest
-from loggos.coordination.zookeeper.connection import Connection
-from loggos.coordination.zookeeper.greeting import Greeting
-from loggos.coordination.zookeeper.server import ZooKeeperDoor
+from loggos.coordination.zookeeper.connection import ZooKeeperConnection
+from loggos.coordination.zookeeper.greeting import Handshake
+from loggos.coordination.zookeeper.server import ZooKeeperServer
 from tests.sim.planted.bug import DIFFERS, LOST, STALE, Bug, node
 
 # --- sessions ----------------------------------------------------------------------------------------------------------------
 
 
-class EveryNodeExpires(Liveness):
+class EveryNodeExpires(SessionTracker):
     def may_expire(self) -> bool:
         return True
 
@@ -32,50 +32,50 @@ class EveryNodeExpires(Liveness):
 class ExpiresByFollowers(CoordinationService):
     """Every node proposes the expiry of sessions by what it has heard itself."""
 
-    def make_liveness(self) -> Liveness:
+    def make_session_tracker(self) -> SessionTracker:
         return EveryNodeExpires(self.log, self.machine)
 
 
-class OldLeases(Liveness):
-    def fresh_leases(self) -> None:
+class OldLeases(SessionTracker):
+    def reset_leases(self) -> None:
         return
 
 
 class ExpiresAtOnce(CoordinationService):
     """A new leader goes by the leases it happened to know as a follower."""
 
-    def make_liveness(self) -> Liveness:
+    def make_session_tracker(self) -> SessionTracker:
         return OldLeases(self.log, self.machine)
 
 
-class KeepsTouches(Liveness):
-    def relay(self) -> None:
+class KeepsTouches(SessionTracker):
+    def relay_heartbeats(self) -> None:
         if self.leading:
-            super().relay()
+            super().relay_heartbeats()
 
 
 class TouchesNotRelayed(CoordinationService):
     """A follower does not tell the leader which sessions live."""
 
-    def make_liveness(self) -> Liveness:
+    def make_session_tracker(self) -> SessionTracker:
         return KeepsTouches(self.log, self.machine)
 
 
-class ExpiresActive(CoordinationMachine):
+class ExpiresActive(CoordinationStateMachine):
     """An expiry goes through although the session acted since."""
 
     def may_expire(self, session: Session, last_seen: int) -> bool:
         return True
 
 
-class AnyGeneration(CoordinationMachine):
+class AnyGeneration(CoordinationStateMachine):
     """Commands of a session's former connections are taken."""
 
     def is_other_generation(self, session: Session, generation: int) -> bool:
         return False
 
 
-class TakesGaps(CoordinationMachine):
+class TakesGaps(CoordinationStateMachine):
     """A command is taken although one before it is missing."""
 
     def is_gap(self, session: Session, first_sequence: int) -> bool:
@@ -85,26 +85,26 @@ class TakesGaps(CoordinationMachine):
 # --- apply -------------------------------------------------------------------------------------------------------------------
 
 
-class ReadsItsClock(CoordinationMachine):
+class ReadsItsClock(CoordinationStateMachine):
     """Apply asks this node's clock for the time of a change."""
 
     def apply(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
         return super().apply(first_index, stamps._replace(wall_ms=int(time.time() * 1000)), command, answer)
 
 
-class ScrubsWhatComesLater(CoordinationMachine):
+class ScrubsWhatComesLater(CoordinationStateMachine):
     """A full digest does not keep sessions as they were at its slot: it is of what the walk happens to find."""
 
-    def make_sum(self) -> Sum:
-        walk = super().make_sum()
-        self.sessions.saver = None
+    def make_digest_walk(self) -> DigestWalk:
+        walk = super().make_digest_walk()
+        self.sessions.copy_on_write = None
         return walk
 
 
-class StoresForItsClients(CoordinationMachine):
+class StoresForItsClients(CoordinationStateMachine):
     """What is stored depends on whether this node owes the client an answer; no entry nor result shows it."""
 
-    def _set_data(self, run: Run, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
+    def _set_data(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
         code = super()._set_data(run, opcode, xid, command, at, end)
         if run.answer and code == 0 and run.events:
             znode = self.tree.nodes[run.events[-1].path]
@@ -112,29 +112,29 @@ class StoresForItsClients(CoordinationMachine):
         return code
 
 
-class KeepsFailedMultis(CoordinationMachine):
+class KeepsFailedMultis(CoordinationStateMachine):
     """What a multi did before one of its parts failed stays."""
 
-    def take_back(self, run: Run, events_before: int) -> None:
+    def roll_back_multi(self, run: ApplyContext, events_before: int) -> None:
         self.tree.undo = None
         del run.events[events_before:]
 
 
-class TellsFailedMultis(CoordinationMachine):
+class TellsFailedMultis(CoordinationStateMachine):
     """Watchers are told of what a failed multi took back."""
 
-    def take_back(self, run: Run, events_before: int) -> None:
+    def roll_back_multi(self, run: ApplyContext, events_before: int) -> None:
         self.tree.roll_back()
 
 
-class RestoreMerges(CoordinationMachine):
+class RestoreMerges(CoordinationStateMachine):
     """A snapshot that is installed brings what it holds, and takes nothing away."""
 
-    def forgetting(self) -> Iterator[None]:
+    def discard_steps(self) -> Iterator[None]:
         return iter(())
 
-    def restoring(self, chunks: Iterable[bytes]) -> Steps:
-        replace = yield from super().restoring(chunks)
+    def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
+        replace = yield from super().restore_steps(chunks)
 
         def merge() -> None:
             old = self.tree
@@ -149,11 +149,11 @@ class RestoreMerges(CoordinationMachine):
         return merge
 
 
-class ForgetsSequences(CoordinationMachine):
+class ForgetsSequences(CoordinationStateMachine):
     """A snapshot does not bring back up to where a session's commands were applied."""
 
-    def restoring(self, chunks: Iterable[bytes]) -> Steps:
-        replace = yield from super().restoring(chunks)
+    def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
+        replace = yield from super().restore_steps(chunks)
 
         def forget() -> None:
             replace()
@@ -163,54 +163,54 @@ class ForgetsSequences(CoordinationMachine):
         return forget
 
 
-class ChangesUnderSnapshot(CoordinationMachine):
+class ChangesUnderSnapshot(CoordinationStateMachine):
     """A snapshot in the making does not keep what changes before the walk comes by."""
 
     def snapshot(self) -> Iterable[bytes]:  # type: ignore[override]
-        walk = snapshot.Snapshot(self.tree, self.sessions, self.slice_items)
-        self.tree.saver = self.sessions.saver = None
+        walk = snapshot.SnapshotWalk(self.tree, self.sessions, self.slice_items)
+        self.tree.copy_on_write = self.sessions.copy_on_write = None
         return walk.slices()
 
 
 # --- watches and replies -------------------------------------------------------------------------------------------------------
 
 
-class EventsFirst(Connection):
+class EventsFirst(ZooKeeperConnection):
     def queue_event(self, frame: bytes) -> None:
         self.output.frames.insert(0, frame)
         self.mark_dirty()
 
 
-class EventBeforeRegistration(ZooKeeperDoor):
+class EventBeforeRegistration(ZooKeeperServer):
     """An event overtakes the replies that are queued, the one that registered its watch among them."""
 
-    def factory(self) -> Connection:
+    def factory(self) -> ZooKeeperConnection:
         return EventsFirst(self)
 
 
-class LateEvents(Connection):
+class LateEvents(ZooKeeperConnection):
     def queue_event(self, frame: bytes) -> None:
-        self.door.loop_soon(lambda: self.queue(frame))
+        self.server.loop_soon(lambda: self.queue(frame))
 
 
-class EventAfterReplies(ZooKeeperDoor):
+class EventAfterReplies(ZooKeeperServer):
     """An event leaves a loop turn later, behind replies that show its change."""
 
-    def factory(self) -> Connection:
+    def factory(self) -> ZooKeeperConnection:
         return LateEvents(self)
 
 
-class TakesLagForHistory(Greeting):
-    def caught_up(self, request: ConnectRequest, has_all: bool) -> None:
+class TakesLagForHistory(Handshake):
+    def caught_up(self, request: ConnectRequest, is_current: bool) -> None:
         super().caught_up(request, True)
 
 
-class EndsWhoIsAhead(ZooKeeperDoor):
+class EndsWhoIsAhead(ZooKeeperServer):
     """A node that lags takes a client that has seen more for one of another history, and ends its session."""
 
-    def factory(self) -> Connection:
-        connection = Connection(self)
-        connection.greeting = TakesLagForHistory(connection)
+    def factory(self) -> ZooKeeperConnection:
+        connection = ZooKeeperConnection(self)
+        connection.handshake = TakesLagForHistory(connection)
         return connection
 
 
@@ -224,7 +224,7 @@ class OwnEventLate(CoordinationService):
 class SnapshotSkipsEvents(CoordinationService):
     """Clients stay connected while a snapshot replaces the state under their watches."""
 
-    def forgotten(self) -> None:
+    def on_discarded(self) -> None:
         return
 
     def restored(self) -> None:
@@ -281,12 +281,12 @@ BUGS = (
     ),
     Bug(
         "event-before-registration", "an event overtakes the reply that registered its watch", 17,
-        node(door=EventBeforeRegistration), WATCHES,
+        node(server=EventBeforeRegistration), WATCHES,
     ),
-    Bug("event-after-reply", "an event comes after a reply that shows its change", 17, node(door=EventAfterReplies), WATCHES),
+    Bug("event-after-reply", "an event comes after a reply that shows its change", 17, node(server=EventAfterReplies), WATCHES),
     Bug(
         "lag-taken-for-history", "a node that lags ends the sessions of clients that have seen more", 8,
-        node(door=EndsWhoIsAhead), ("log-order",),
+        node(server=EndsWhoIsAhead), ("log-order",),
     ),
     Bug("own-event-late", "a client hears of its own change after the reply to it", 17, node(service=OwnEventLate), WATCHES),
     Bug(

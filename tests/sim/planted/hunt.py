@@ -12,19 +12,19 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from loggos.app.build import Parts
-from loggos.app.simulation.scenario import Run, RunReport, Scenario, scenario_for
+from loggos.app.build import Components
+from loggos.app.simulation.scenario import ScenarioRun, RunReport, Scenario, scenario_for
 from loggos.base.errors import DamageError, StorageError
 from tests.sim.planted.bug import Bug
 
 LOOK_EVERY_S = 0.5
 
 
-class Hunt(Run):
+class Hunt(ScenarioRun):
     """A run that ends when it is decided."""
 
-    async def _play(self) -> None:
-        play = asyncio.ensure_future(super()._play())
+    async def _run_phases(self) -> None:
+        play = asyncio.ensure_future(super()._run_phases())
         while not play.done():
             await asyncio.sleep(LOOK_EVERY_S)
             if self._is_decided():
@@ -33,7 +33,7 @@ class Hunt(Run):
         play.result()
 
     def _is_decided(self) -> bool:
-        stopped = any(not isinstance(failure.error, StorageError | DamageError) for failure in self.world.failures)
+        stopped = any(not isinstance(failure.error, StorageError | DamageError) for failure in self.env.failures)
         return stopped or bool(self.recorder.differences) or bool(self.cluster.violations)
 
 
@@ -61,7 +61,7 @@ def base_seed() -> int:
     return int(answer.stdout[:7] or "0", 16) if answer.returncode == 0 else 0
 
 
-def run(seed: int, parts: Parts, scenario: Scenario | None = None) -> RunReport:
+def run(seed: int, parts: Components, scenario: Scenario | None = None) -> RunReport:
     """One seed, of the default rotation unless a scenario is given."""
     return Hunt(seed, scenario or scenario_for(seed), parts, None, False).execute()
 

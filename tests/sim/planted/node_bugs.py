@@ -7,12 +7,12 @@ from typing import Any, NamedTuple
 
 from loggos.base.ids import Index, Slot
 from loggos.base.limits import BARRIER_TIMEOUT_MS, DISK_ANSWER_TIMEOUT_MS
-from loggos.node.barriers import Barriers
-from loggos.node.persister import Persister, Waiting
-from loggos.node.registry import CHUNK_HEAD, Registry
+from loggos.node.barriers import BarrierQueue
+from loggos.node.persister import Persister, PendingReady
+from loggos.node.registry import CHUNK_HEAD, StateMachineRegistry
 from loggos.node.replica import Replica
-from loggos.node.snapshots.keeper import SnapshotKeeper
-from loggos.node.snapshots.making import SnapshotMaker
+from loggos.node.snapshots.keeper import SnapshotManager
+from loggos.node.snapshots.making import SnapshotCreator
 from loggos.node.snapshots.meta import SnapshotMeta
 from loggos.node.snapshots.sending import SnapshotSender
 from loggos.storage.journal import Journal
@@ -20,7 +20,7 @@ from loggos.storage.snapshots import SnapshotStore
 from tests.sim.planted.bug import LOST, STALE, Bug, member
 
 
-class StateAfterHead(Registry):
+class StateAfterHead(StateMachineRegistry):
     """A snapshot names the slot it was asked at, and holds the state of when it got around to it: what lies between is applied
     twice after a restart."""
 
@@ -31,30 +31,30 @@ class StateAfterHead(Registry):
                 yield CHUNK_HEAD.pack(machine_id) + chunk
 
 
-class ImpatientBarriers(Barriers):
-    def met(self, applied: Slot, index: Index) -> None:
-        super().met(Slot(1 << 62), index)
+class ImpatientBarriers(BarrierQueue):
+    def complete_applied(self, applied: Slot, index: Index) -> None:
+        super().complete_applied(Slot(1 << 62), index)
 
 
 class AnswersBeforeApplying(Replica):
     """A barrier is answered when it is granted, whatever this node has applied."""
 
-    def make_barriers(self) -> Barriers:
-        return ImpatientBarriers(BARRIER_TIMEOUT_MS / 1000, self.world.entropy.below(1 << 48))
+    def make_barriers(self) -> BarrierQueue:
+        return ImpatientBarriers(BARRIER_TIMEOUT_MS / 1000, self.env.entropy.below(1 << 48))
 
 
 class WallClockCell(Replica):
     """The cell's clock is the leader's wall clock."""
 
     @property
-    def cell_ms(self) -> int:
-        return self.world.clock.wall_ms()
+    def cluster_ms(self) -> int:
+        return self.env.clock.wall_ms()
 
 
 class KeepsOldestPromise(Persister):
     """Of the Readys that leave for the disk together the first says what was promised, not the last."""
 
-    def _take(self) -> list[Waiting]:
+    def _take(self) -> list[PendingReady]:
         readys = super()._take()
         oldest = next((ready.hard_state for ready in readys if ready.hard_state is not None), None)
         return [ready._replace(hard_state=ready.hard_state and oldest) for ready in readys]
@@ -62,7 +62,7 @@ class KeepsOldestPromise(Persister):
 
 class ForgetsPromises(Replica):
     def make_persister(self, journal: Journal) -> Persister:
-        return KeepsOldestPromise(journal, self, self.world.clock)
+        return KeepsOldestPromise(journal, self, self.env.clock)
 
 
 class LateMeta(NamedTuple):
@@ -72,29 +72,29 @@ class LateMeta(NamedTuple):
         return self.make().encode()
 
 
-class LateMaker(SnapshotMaker):
+class LateMaker(SnapshotCreator):
     def make_meta(self) -> Any:
         return LateMeta(super().make_meta)
 
 
-class LateKeeper(SnapshotKeeper):
+class LateKeeper(SnapshotManager):
     def __init__(self, replica: Replica, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
         super().__init__(replica, journal, store, journal_bytes)
-        self.maker = LateMaker(replica, journal, store, journal_bytes)
-        self.sender = SnapshotSender(replica, store, self.maker)
+        self.creator = LateMaker(replica, journal, store, journal_bytes)
+        self.sender = SnapshotSender(replica, store, self.creator)
 
 
 class PlacesSnapshotsLate(Replica):
     """A snapshot's place is where the log stands when its walk ends."""
 
-    def make_keeper(self, journal: Journal, snapshots: SnapshotStore, journal_bytes: int) -> SnapshotKeeper:
+    def make_snapshot_manager(self, journal: Journal, snapshots: SnapshotStore, journal_bytes: int) -> SnapshotManager:
         return LateKeeper(self, journal, snapshots, journal_bytes)
 
 
 class DisksJudgedByTheClock(Replica):
     """A leader gives up when its disk takes long, however long those of the others take."""
 
-    def judge_disk(self) -> None:
+    def check_disk(self) -> None:
         if self.persister.busy_seconds() * 1000 > DISK_ANSWER_TIMEOUT_MS:
             self.engine.step_down("the disk does not answer")
 
@@ -102,7 +102,7 @@ class DisksJudgedByTheClock(Replica):
 class DisksNotJudged(Replica):
     """A leader stays whatever its disk does."""
 
-    def judge_disk(self) -> None:
+    def check_disk(self) -> None:
         return
 
 

@@ -9,7 +9,7 @@ from loggos.base.ids import Slot
 from loggos.storage import files
 from loggos.storage.journal import Journal
 from loggos.storage.records import Header
-from loggos.storage.recovery import Recovery
+from loggos.storage.recovery import JournalRecovery
 from loggos.storage.snapshots import SnapshotStore, SnapshotWriter
 from tests.sim.planted.bug import LOST, Bug, member
 
@@ -38,17 +38,17 @@ class NamesNotSynced(Journal):
         return
 
 
-class TakesTornTails(Recovery):
+class TakesTornTails(JournalRecovery):
     """A record counts as whole if its head is."""
 
-    def body_is_whole(self, header: Header, body: memoryview) -> bool:
+    def body_is_valid(self, header: Header, body: memoryview) -> bool:
         return True
 
 
-class CutsDamage(Recovery):
+class CutsDamage(JournalRecovery):
     """What follows the last whole batch is cut, wherever that is."""
 
-    def refuse_later(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
+    def check_no_later_batch(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
         return
 
 

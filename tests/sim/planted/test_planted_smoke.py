@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.simulation.scenario import SCENARIOS
 from tests.sim.planted import BUGS
 from tests.sim.planted.hunt import base_seed, hunt, run
@@ -39,7 +39,7 @@ def test_aimed_faults_meet_their_moment(name: str) -> None:
 
 
 def test_the_unplanted_system_passes_the_first_seed() -> None:
-    assert run(base_seed(), Parts()).violations == []
+    assert run(base_seed(), Components()).violations == []
 
 
 @pytest.mark.full
@@ -53,7 +53,7 @@ def test_every_bug_is_found(name: str) -> None:
 @pytest.mark.timeout(3_600)
 def test_the_unplanted_system_passes_the_same_seeds() -> None:
     first = base_seed()
-    broken = {seed: report.violations for seed in range(first, first + 24) if (report := run(seed, Parts())).violations}
+    broken = {seed: report.violations for seed in range(first, first + 24) if (report := run(seed, Components())).violations}
     assert broken == {}
 
 

@@ -8,21 +8,21 @@ from typing import Any, Final, Protocol
 
 from loggos.app.data import KIND
 from loggos.app.simulation.cluster import SimCluster
-from loggos.base.limits import PART_LEASE_MS
-from loggos.sim.trace import Draws
-from loggos.sim.world import Main, SimHost, SimWorld
+from loggos.base.limits import REGISTRATION_LEASE_MS
+from loggos.sim.trace import RandomStream
+from loggos.sim.world import Main, SimHost, SimEnvironment
 
-LEASE_S: Final = PART_LEASE_MS / 1000
+LEASE_S: Final = REGISTRATION_LEASE_MS / 1000
 LASTING_S: Final = ((0.05, 1.5), (0.6 * LEASE_S, LEASE_S), (LEASE_S, 1.5 * LEASE_S))  # within a lease, about its end, beyond it
 
 
 class Run(Protocol):
     @property
-    def world(self) -> SimWorld: ...
+    def world(self) -> SimEnvironment: ...
     @property
     def cluster(self) -> SimCluster: ...
     @property
-    def draws(self) -> Draws: ...
+    def draws(self) -> RandomStream: ...
     @property
     def mortals(self) -> Mapping[str, Main]: ...
 
@@ -59,7 +59,7 @@ async def cut(run: Run, host: SimHost, for_s: float) -> None:
     ways = [(host.name, f"{host.name}/{KIND}"), (f"{host.name}/{KIND}", host.name)]
     for way in ways[: run.draws.randint(1, 2)]:
         run.world.network.cut(*way)
-        _later(run, for_s, run.world.network.mend, *way)
+        _later(run, for_s, run.world.network.restore_link, *way)
 
 
 async def crash(run: Run, host: SimHost, for_s: float) -> None:
@@ -86,7 +86,7 @@ async def isolate(run: Run, host: SimHost, for_s: float) -> None:
     names = [other.name for other in run.cluster.hosts if other is not host]
     for way in [way for name in names for way in ((host.name, name), (name, host.name))]:
         run.world.network.cut(*way)
-        _later(run, for_s, run.world.network.mend, *way)
+        _later(run, for_s, run.world.network.restore_link, *way)
 
 
 async def part(run: Run, host: SimHost, for_s: float) -> None:
@@ -95,12 +95,12 @@ async def part(run: Run, host: SimHost, for_s: float) -> None:
     ways = [(host.name, other.name), (other.name, host.name)]
     for way in ways[: run.draws.randint(1, 2)]:
         run.world.network.cut(*way)
-        _later(run, for_s, run.world.network.mend, *way)
+        _later(run, for_s, run.world.network.restore_link, *way)
 
 
 async def reset(run: Run, host: SimHost, for_s: float) -> None:
     """Connections of its data process break, each at another moment."""
-    for end in run.world.network.ends_of(f"{host.name}/{KIND}"):
+    for end in run.world.network.endpoints_of(f"{host.name}/{KIND}"):
         _later(run, run.draws.uniform(0, 0.2), end.abort)
 
 
@@ -115,10 +115,10 @@ async def fill(run: Run, host: SimHost, for_s: float) -> None:
     """Its disk has no room, for nobody on the node. Who starts then, leaves again."""
 
     def has_room() -> None:
-        host.platter.faults.quota_bytes = 1 << 40
+        host.device.faults.quota_bytes = 1 << 40
         _start(run, host)
 
-    host.platter.faults.quota_bytes = 0
+    host.device.faults.quota_bytes = 0
     _later(run, for_s, has_room)
 
 

@@ -11,14 +11,14 @@ from typing import Any, ClassVar, Final, Self
 
 import msgspec
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.services import DataService
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
 from loggos.check.history import Violation
 from loggos.node.config import NodeConfig
-from loggos.node.members.machine import Place
-from loggos.sim.world import Main, SimHost, SimWorld
+from loggos.node.members.machine import Location
+from loggos.sim.world import Main, SimHost, SimEnvironment
 from tests.sim.services.faults import FAULTS, LASTING_S, LEASE_S, Fault
 
 HEAL_S: Final = 40.0
@@ -33,7 +33,7 @@ class ServiceCluster(SimCluster):
     def config(self, host: SimHost) -> NodeConfig:
         config = super().config(host)
         is_serving = self.serving is None or config.id in self.serving
-        place = Place(rack=f"r{config.id}")
+        place = Location(rack=f"r{config.id}")
         return msgspec.structs.replace(config, services=dict(self.section) if is_serving else {}, place=place)
 
 
@@ -57,14 +57,14 @@ class ServiceRun(ABC):
     mortals: dict[str, Main] = field(default_factory=dict)
 
     def execute(self) -> Self:
-        self.world = SimWorld(self.seed, adopt=self.ADOPTS)
+        self.world = SimEnvironment(self.seed, adopt=self.ADOPTS)
         with self.world:
             recorder = LogRecorder(self.world.loop.time)
-            self.cluster = self.CLUSTER(self.world, self.NODES, Parts(services=(self.service or self.SERVICE,)), recorder)
-            self.draws = self.world.draws("faults")
+            self.cluster = self.CLUSTER(self.world, self.NODES, Components(services=(self.service or self.SERVICE,)), recorder)
+            self.draws = self.world.rng("faults")
             self.world.run(self._play(), limit_s=600)
             self.digest = self.world.digest()
-        self.cluster.judge_stops()
+        self.cluster.classify_stops()
         self.violations += [*self.cluster.violations, *recorder.differences, *self.judged()]
         return self
 

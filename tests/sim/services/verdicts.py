@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from loggos.app.services import DataService
-from loggos.app.simulation.jobs import Crash, Processes
+from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner
 from tests.sim.seeds import CORES
 from tests.sim.services.run import ServiceRun
 
@@ -29,8 +29,8 @@ def verdicts(kind: type[ServiceRun], seeds: Iterable[int], service: type[DataSer
     """`service`: a broken kind of what `kind` runs."""
 
     def judge(seed: int) -> Verdict:
-        result = Processes().call(verdict, kind, seed, service)
-        return Verdict(seed, "", [result.text]) if isinstance(result, Crash) else result
+        result = ProcessRunner().call(verdict, kind, seed, service)
+        return Verdict(seed, "", [result.text]) if isinstance(result, ProcessCrash) else result
 
     with ThreadPoolExecutor(CORES) as threads:
         yield from threads.map(judge, seeds)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from loggos.base.events import PartLive
+from loggos.base.events import RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.machine import Command, Outcome
 from loggos.streams.errors import Code
-from loggos.streams.groups.asking import Join, Joined, Sync, Synced, Who
+from loggos.streams.groups.asking import JoinRequest, JoinResult, SyncRequest, SyncResult, MemberIdentity
 from loggos.streams.groups.classic import ClassicGroup
 from loggos.streams.machine import StreamsMachine
 from loggos.streams.topics.rules import DATA, CreateTopic
@@ -21,7 +21,7 @@ RANGE = (("range", b"r"),)
 def driver() -> Driver:
     """A log with one live broker and the topic `t` of four partitions."""
     made = Driver(StreamsMachine)
-    machine_of(made).hear(Index(0), Stamps(0, 0, 0), PartLive(1, DATA, 1, 1))
+    machine_of(made).handle_event(Index(0), Stamps(0, 0, 0), RegistrationLive(1, DATA, 1, 1))
     assert made.run(CreateTopic(TOPIC, "t", ((1,),) * 4).encoded()).is_done
     return made
 
@@ -54,7 +54,7 @@ class Room:
         outcomes = []
         while self.out:
             outcomes.append(self.driver.run(self.out.pop(0).encoded()))
-            self.group.settled(self.now_ms, outcomes[-1].is_done)
+            self.group.on_proposal_done(self.now_ms, outcomes[-1].is_done)
         return outcomes
 
     def _done(self) -> None:
@@ -74,32 +74,32 @@ class Room:
             self._done()
         self.now_ms = end_ms
 
-    def join(self, name: str, member: str = "", *, protocols: Any = RANGE, **more: Any) -> Joined | None:
+    def join(self, name: str, member: str = "", *, protocols: Any = RANGE, **more: Any) -> JoinResult | None:
         """None: it waits."""
         self._ids += 1
         settings = {"session_ms": 10_000, "rebalance_ms": 60_000, "client": name, "host": "h"} | more
-        join = Join(member, f"{name}-{self._ids}", "consumer", protocols, **settings)
+        join = JoinRequest(member, f"{name}-{self._ids}", "consumer", protocols, **settings)
         self.group.join(self.now_ms, join, self._hear(name))
         self._done()
-        return cast("Joined | None", self.heard.get(name))
+        return cast("JoinResult | None", self.heard.get(name))
 
-    def sync(self, name: str, joined: Joined, given: Any = None, instance: str | None = None) -> Synced | None:
-        who = Who(joined.member, joined.generation, instance)
-        self.group.sync(self.now_ms, Sync(who, None, None, tuple((given or {}).items())), self._hear(name))
+    def sync(self, name: str, joined: JoinResult, given: Any = None, instance: str | None = None) -> SyncResult | None:
+        who = MemberIdentity(joined.member, joined.generation, instance)
+        self.group.sync(self.now_ms, SyncRequest(who, None, None, tuple((given or {}).items())), self._hear(name))
         self._done()
-        return cast("Synced | None", self.heard.get(name))
+        return cast("SyncResult | None", self.heard.get(name))
 
-    def beat(self, joined: Joined, instance: str | None = None) -> Code:
-        self.group.beat(self.now_ms, Who(joined.member, joined.generation, instance), self._hear("beat"))
+    def beat(self, joined: JoinResult, instance: str | None = None) -> Code:
+        self.group.heartbeat(self.now_ms, MemberIdentity(joined.member, joined.generation, instance), self._hear("beat"))
         self._done()
         return cast(Code, self.heard["beat"])
 
     def leave(self, member: str, instance: str | None = None) -> Code:
-        self.group.leave(self.now_ms, Who(member, -1, instance), "closing", self._hear("leave"))
+        self.group.leave(self.now_ms, MemberIdentity(member, -1, instance), "closing", self._hear("leave"))
         self._done()
         return cast(Code, self.heard["leave"])
 
-    def two(self) -> tuple[Joined, Joined]:
+    def two(self) -> tuple[JoinResult, JoinResult]:
         """a and b are members of a stable group, a leads."""
         first = self.join("a")
         assert first is not None and first.error == Code.NONE

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from loggos.streams.errors import Code
-from loggos.streams.groups.classic import Phase
+from loggos.streams.groups.classic import ClassicGroupState
 from loggos.streams.kafka.codec import writer
 from tests.streams.groups.kit import Room
 
@@ -14,7 +14,7 @@ def test_members_join_and_the_leader_shares_out() -> None:
     assert (a.leader, b.leader, a.generation, b.members) == (a.member, a.member, 2, ())
     assert [member for member, *_ in a.members] == [a.member, b.member]
     assert room.beat(a) == room.beat(b) == Code.NONE
-    reasons = [each.why for each in room.log.groups["g"].rebalances]
+    reasons = [each.reason for each in room.log.groups["g"].rebalances]
     assert reasons == [f"{a.member} (a at h) joined", f"{b.member} (b at h) joined"]
 
 
@@ -27,14 +27,14 @@ def test_who_is_silent_is_left_out_and_the_others_hear_of_it() -> None:
     assert found == Code.REBALANCE_IN_PROGRESS and room.beat(b) == Code.UNKNOWN_MEMBER_ID
     room.join("a", a.member)
     assert room.heard["a"].generation == 3 and [member for member, *_ in room.heard["a"].members] == [a.member]
-    assert "was not heard for 10000 ms" in room.log.groups["g"].rebalances[-1].why
+    assert "was not heard for 10000 ms" in room.log.groups["g"].rebalances[-1].reason
 
 
 def test_the_last_one_to_leave_leaves_an_empty_group() -> None:
     room = Room()
     a, b = room.two()
     assert room.leave(b.member) == Code.NONE and room.leave(b.member) == Code.UNKNOWN_MEMBER_ID
-    assert room.leave(a.member) == Code.NONE and room.group.phase is Phase.EMPTY and room.group.is_idle
+    assert room.leave(a.member) == Code.NONE and room.group.phase is ClassicGroupState.EMPTY and room.group.is_idle
     group = room.log.groups["g"]
     assert (group.leader, group.protocol, room.log.members_in("g")) == ("", "", []) and group.empty_ms > 0
 
@@ -54,7 +54,7 @@ def test_a_new_coordinator_goes_on_and_gives_everybody_a_full_session() -> None:
     room = Room()
     a, b = room.two()
     room.pass_ms(9_000)
-    room.group.give_up()
+    room.group.unload()
     assert room.beat(a) == Code.NOT_COORDINATOR
     room.group = room.coordinator()
     room.pass_ms(9_000)
@@ -114,12 +114,12 @@ def test_a_static_member_comes_back_without_a_rebalance() -> None:
     room.sync("a", first, {first.member: b"0"}, "i")
     room.pass_ms(5_000)
     again = room.join("a", instance="i", may_skip=True)
-    assert again is not None and (again.generation, again.skips) == (1, True) and again.member != first.member
+    assert again is not None and (again.generation, again.skip_assignment) == (1, True) and again.member != first.member
     synced = room.sync("a", again, instance="i")
     assert synced is not None and synced.assignment == b"0"
     assert room.beat(first, "i") == Code.FENCED_INSTANCE_ID and room.beat(again, "i") == Code.NONE
     old = room.join("a", instance="i")
-    assert old is not None and (old.skips, old.leader) == (False, again.member), "it must not take itself for the leader"
+    assert old is not None and (old.skip_assignment, old.leader) == (False, again.member), "it must not take itself for the leader"
     changed = room.join("a", instance="i", protocols=(("range", b"other"),))
     assert changed is not None and changed.generation == 2
 

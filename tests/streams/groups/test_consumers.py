@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from loggos.base.limits import CONSUMER_SESSION_MS
 from loggos.base.machine import Command
 from loggos.streams.errors import Code
-from loggos.streams.groups.consumers.assignors import ASSIGNORS, ranges, uniform
-from loggos.streams.groups.consumers.group import JOINS, LEAVES, STEPS_OUT, Beat, Beaten, ConsumerGroup
-from loggos.streams.groups.consumers.patterns import Patterns
-from loggos.streams.groups.consumers.records import Share, keys, shares
-from loggos.streams.groups.rules import Commit, Position
+from loggos.streams.groups.consumers.assignors import ASSIGNORS, assign_range, assign_uniform
+from loggos.streams.groups.consumers.group import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH, ConsumerHeartbeat, HeartbeatResult, ConsumerGroup
+from loggos.streams.groups.consumers.patterns import PatternCache
+from loggos.streams.groups.consumers.records import TopicPartitions, partition_keys, group_by_topic
+from loggos.streams.groups.rules import OffsetCommit, PartitionOffset
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.topics.rules import CreateTopic, DropTopic
 from tests.streams.groups.kit import TOPIC, driver, machine_of
@@ -30,7 +30,7 @@ class Room:
     def __init__(self) -> None:
         self.driver, self.now_ms = driver(), 1_000
         self.machine = machine_of(self.driver)
-        self.patterns = Patterns(self.machine.topics)
+        self.patterns = PatternCache(self.machine.topics)
         self.out: list[Command] = []
         self.reads: dict[str, set[PartitionKey]] = {}
         self.epochs: dict[str, int] = {}
@@ -41,25 +41,25 @@ class Room:
 
     def settle(self) -> None:
         while self.out:
-            self.group.settled(self.now_ms, self.driver.run(self.out.pop(0).encoded()).is_done)
+            self.group.on_proposal_done(self.now_ms, self.driver.run(self.out.pop(0).encoded()).is_done)
 
-    def ask(self, member: str, epoch: int, **more: Any) -> Beaten:
-        heard: list[Beaten] = []
-        self.group.beat(self.now_ms, Beat(member, epoch, **more), heard.append)
+    def ask(self, member: str, epoch: int, **more: Any) -> HeartbeatResult:
+        heard: list[HeartbeatResult] = []
+        self.group.heartbeat(self.now_ms, ConsumerHeartbeat(member, epoch, **more), heard.append)
         self.settle()
         return heard[0]
 
-    def join(self, member: str, *topics: str, **more: Any) -> Beaten:
-        return self._hear(member, self.ask(member, JOINS, rebalance_ms=30_000, topics=topics or ("t",), owned=(), **more))
+    def join(self, member: str, *topics: str, **more: Any) -> HeartbeatResult:
+        return self._hear(member, self.ask(member, JOIN_EPOCH, rebalance_ms=30_000, topics=topics or ("t",), owned=(), **more))
 
-    def beat(self, member: str, **more: Any) -> Beaten:
-        return self._hear(member, self.ask(member, self.epochs[member], owned=shares([*self.reads[member]]), **more))
+    def beat(self, member: str, **more: Any) -> HeartbeatResult:
+        return self._hear(member, self.ask(member, self.epochs[member], owned=group_by_topic([*self.reads[member]]), **more))
 
-    def _hear(self, member: str, beaten: Beaten) -> Beaten:
+    def _hear(self, member: str, beaten: HeartbeatResult) -> HeartbeatResult:
         if beaten.error == Code.NONE:
             self.epochs[member] = beaten.epoch
             if beaten.assignment is not None:
-                self.reads[member] = {*keys(beaten.assignment)}
+                self.reads[member] = {*partition_keys(beaten.assignment)}
             every = [key for reads in self.reads.values() for key in reads]
             assert len(set(every)) == len(every), "two members read the same"
         return beaten
@@ -110,7 +110,7 @@ def test_a_static_member_is_back_with_what_it_had() -> None:
         room.beat(member)
     had = room.reads.pop("a")
     assert room.join("c", instance="i").error == Code.UNRELEASED_INSTANCE_ID
-    assert room.ask("a", STEPS_OUT, instance="i").error == Code.NONE
+    assert room.ask("a", STATIC_LEAVE_EPOCH, instance="i").error == Code.NONE
     assert room.join("c", instance="i").error == Code.NONE and room.reads["c"] == had
     assert room.ask("a", 2, instance="i").error == Code.FENCED_INSTANCE_ID
     assert room.beat("b").assignment is None
@@ -121,12 +121,12 @@ def test_a_lost_answer_is_asked_for_again_and_a_wrong_epoch_refused() -> None:
     room.join("a")
     room.join("b")
     room.beat("a")
-    owned = shares([*room.reads["a"]])
+    owned = group_by_topic([*room.reads["a"]])
     lost = room.ask("a", 1, owned=owned)
     assert lost.epoch == 2
     assert room.ask("a", 1, owned=owned, rebalance_ms=1, topics=("t",)) == lost._replace(assignment=owned)
     assert room.ask("a", 1).error == room.ask("a", 7).error == Code.FENCED_MEMBER_EPOCH
-    assert room.ask("a", LEAVES).epoch == LEAVES and room.ask("a", 2).error == Code.UNKNOWN_MEMBER_ID
+    assert room.ask("a", LEAVE_EPOCH).epoch == LEAVE_EPOCH and room.ask("a", 2).error == Code.UNKNOWN_MEMBER_ID
 
 
 def test_offsets_are_committed_by_who_reads_the_partition_even_in_an_earlier_epoch() -> None:
@@ -138,7 +138,7 @@ def test_offsets_are_committed_by_who_reads_the_partition_even_in_an_earlier_epo
     kept, moved = min(room.reads["a"]), min(room.reads["b"])
 
     def commit(member: str, epoch: int, key: PartitionKey) -> Code:
-        return room.machine.groups.commit_error(Commit("g", (Position(*key, 1),), epoch, member))
+        return room.machine.groups.commit_error(OffsetCommit("g", (PartitionOffset(*key, 1),), epoch, member))
 
     assert [commit("a", 2, kept), commit("a", 1, kept), commit("b", 2, moved)] == [Code.NONE] * 3
     assert [commit("a", 1, moved), commit("b", 1, moved), commit("a", 3, kept)] == [Code.STALE_MEMBER_EPOCH] * 3
@@ -149,7 +149,7 @@ def test_a_topic_that_comes_later_is_read_and_another_coordinator_goes_on() -> N
     room = Room()
     room.join("a", "t", "u")
     assert room.driver.run(CreateTopic(OTHER, "u", ((1,),) * 2).encoded()).is_done
-    room.group.give_up()
+    room.group.unload()
     assert room.ask("a", 1).error == Code.NOT_COORDINATOR
     room.group = room.coordinator()
     room.group.topics_changed(room.now_ms)
@@ -202,7 +202,7 @@ def test_whatever_happens_no_two_read_the_same_and_all_is_read_in_the_end(events
             room.beat(member)
         elif what == "leave" and member in room.reads:
             del room.reads[member]
-            room.ask(member, LEAVES)
+            room.ask(member, LEAVE_EPOCH)
     for _ in range(3):
         for member in room.reads:
             room.beat(member)
@@ -224,7 +224,7 @@ def test_assignors_give_each_partition_that_is_wanted_to_one_who_wants_it(
         given_away = assignor(wants, partitions, has)
         assert sorted(key for all_of_it in given_away.values() for key in all_of_it) == wanted
         assert all(key[0] in wants[member] for member, all_of_it in given_away.items() for key in all_of_it)
-    given_away = uniform(wants, partitions, has)
+    given_away = assign_uniform(wants, partitions, has)
     for topic in partitions:
         readers = [given_away[member] for member in wants if topic in wants[member]]
         least = min(map(len, readers), default=0)
@@ -235,27 +235,27 @@ def test_assignors_give_each_partition_that_is_wanted_to_one_who_wants_it(
 def test_uniform_moves_as_little_as_it_can_and_ranges_are_alike_for_all_topics() -> None:
     topics = {TOPIC: 6, OTHER: 6}
     wants = {name: set(topics) for name in "abc"}
-    before = uniform(wants, topics, {})
+    before = assign_uniform(wants, topics, {})
     had = {key: name for name, all_of_it in before.items() for key in all_of_it}
-    after = uniform({name: set(topics) for name in "abcd"}, topics, had)
+    after = assign_uniform({name: set(topics) for name in "abcd"}, topics, had)
     assert [len(all_of_it) for all_of_it in after.values()] == [3, 3, 3, 3]
     assert all(set(after[name]) < set(before[name]) for name in "abc")
-    assert ranges(wants, topics, {})["b"] == [(TOPIC, 2), (TOPIC, 3), (OTHER, 2), (OTHER, 3)]
+    assert assign_range(wants, topics, {})["b"] == [(TOPIC, 2), (TOPIC, 3), (OTHER, 2), (OTHER, 3)]
 
 
 def test_shares_are_what_they_were_made_of() -> None:
     given_away = [(OTHER, 1), (TOPIC, 2), (TOPIC, 0)]
-    assert shares(given_away) == (Share(TOPIC, (0, 2)), Share(OTHER, (1,))) and {*keys(shares(given_away))} == {*given_away}
+    assert group_by_topic(given_away) == (TopicPartitions(TOPIC, (0, 2)), TopicPartitions(OTHER, (1,))) and {*partition_keys(group_by_topic(given_away))} == {*given_away}
 
 
 @pytest.mark.parametrize("is_done", [False, True])
 def test_who_waits_for_the_log_hears_if_it_refuses(is_done: bool) -> None:
-    room, heard = Room(), list[Beaten]()
-    room.group.beat(room.now_ms, Beat("a", JOINS, rebalance_ms=1, topics=("t",), owned=()), heard.append)
+    room, heard = Room(), list[HeartbeatResult]()
+    room.group.heartbeat(room.now_ms, ConsumerHeartbeat("a", JOIN_EPOCH, rebalance_ms=1, topics=("t",), owned=()), heard.append)
     if is_done:
         room.settle()
     else:
-        room.group.settled(room.now_ms, False)
+        room.group.on_proposal_done(room.now_ms, False)
     assert [beaten.error for beaten in heard] == [Code.NONE if is_done else Code.NOT_COORDINATOR]
 
 
@@ -265,7 +265,7 @@ def test_a_topic_is_shared_out_though_the_log_lost_the_first_word_of_it() -> Non
     room.driver.run(CreateTopic(OTHER, "u", ((1,),)).encoded())
     room.group.topics_changed(room.now_ms)
     room.out.clear()
-    room.group.settled(room.now_ms, False)
+    room.group.on_proposal_done(room.now_ms, False)
     room.settle()
     room.beat("a")
     assert room.counts() == [5]
@@ -275,7 +275,7 @@ def test_a_topic_is_shared_out_though_the_log_lost_the_first_word_of_it() -> Non
 def test_nothing_is_left_of_the_absence_of_a_static_member(back_as: str) -> None:
     room = Room()
     room.join("a", instance="i")
-    room.ask("a", STEPS_OUT, instance="i")
+    room.ask("a", STATIC_LEAVE_EPOCH, instance="i")
     del room.reads["a"]
     room.now_ms += CONSUMER_SESSION_MS - 1
     epoch = room.join(back_as, instance="i").epoch

@@ -12,14 +12,14 @@ import pytest
 from loggos.base.limits import COMMAND_BYTES_MAX
 from loggos.base.machine import Outcome
 from loggos.streams.errors import Code
-from loggos.streams.groups.coordinator import Coordinator
+from loggos.streams.groups.coordinator import GroupCoordinator
 from loggos.streams.groups.records import Member
-from loggos.streams.groups.rules import Assign, Commit, Form, Position
+from loggos.streams.groups.rules import AssignPartitions, OffsetCommit, StartGeneration, PartitionOffset
 from loggos.streams.kafka import groups, offsets
-from loggos.streams.kafka.apis import Ask
+from loggos.streams.kafka.apis import Request
 from tests.streams.groups.kit import TOPIC, driver, machine_of
 
-COMMIT = Commit("g", (Position(TOPIC, 0, 7),), 1, "a")
+COMMIT = OffsetCommit("g", (PartitionOffset(TOPIC, 0, 7),), 1, "a")
 
 
 class Broker:
@@ -27,8 +27,8 @@ class Broker:
 
     def __init__(self) -> None:
         self._driver, loop = driver(), asyncio.get_running_loop()
-        self._driver.run(Form("g", 0, "", (Member("g", "a", session_ms=60_000),), "consumer", "range", "a").encoded())
-        self._driver.run(Assign("g", 1, ()).encoded())
+        self._driver.run(StartGeneration("g", 0, "", (Member("g", "a", session_ms=60_000),), "consumer", "range", "a").encoded())
+        self._driver.run(AssignPartitions("g", 1, ()).encoded())
         self._out: list[tuple[bytes, Callable[[Outcome], None]]] = []
         self.later: list[Callable[[], None]] = []
         timers = SimpleNamespace(create_future=loop.create_future, call_soon=loop.call_soon, time=lambda: 1)
@@ -44,11 +44,11 @@ class Broker:
             registration=SimpleNamespace(is_confirmed=lambda: True),
             world=SimpleNamespace(loop=timers, clock=SimpleNamespace(monotonic=lambda: 1), entropy=SimpleNamespace(token=bytes)),
         )
-        self.topics, self.groups = self.site.machine.topics, Coordinator(self.site)
+        self.topics, self.groups = self.site.machine.topics, GroupCoordinator(self.site)
 
     def ask(self, handler: Any, **message: Any) -> Any:
         connection: Any = SimpleNamespace(host="h")
-        return handler(self, Ask(SimpleNamespace(**{"group_id": "g", "member_id": "a", **message}), 1, "", connection))
+        return handler(self, Request(SimpleNamespace(**{"group_id": "g", "member_id": "a", **message}), 1, "", connection))
 
     async def answers(self, *requests: Any) -> list[Any]:
         """To requests that come together."""
@@ -71,7 +71,7 @@ def test_what_follows_a_commit_does_not_overtake_it(then: str) -> None:
         requests = {
             "leaves": lambda: broker.ask(groups.leave_group, members=[]),
             "joins": lambda: broker.ask(groups.join_group, group_instance_id=None, reason="", **times, **wants),
-            "asks": lambda: broker.ask(offsets.fetch, topics=None, require_stable=False),
+            "asks": lambda: broker.ask(offsets.offset_fetch, topics=None, require_stable=False),
         }
         code, answer = await broker.answers(broker.groups.commit(COMMIT), requests[then]())
         assert code == Code.NONE
@@ -84,7 +84,7 @@ def test_long_names_make_no_command_too_large() -> None:
     async def run() -> None:
         broker = Broker()
         names = ["h" * 30_000] * 50 + ["h" * COMMAND_BYTES_MAX]
-        codes = await broker.answers(*[broker.groups.commit(Commit(name, COMMIT.positions)) for name in names])
+        codes = await broker.answers(*[broker.groups.commit(OffsetCommit(name, COMMIT.positions)) for name in names])
         assert codes == [Code.NONE] * 50 + [Code.INVALID_COMMIT_OFFSET_SIZE]
 
     asyncio.run(run())

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from loggos.base.limits import PATTERN_CHARACTERS_MAX, PATTERN_NAMES
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.groups.consumers.patterns import Patterns, matcher
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.groups.consumers.patterns import PatternCache, compile_pattern
 from loggos.streams.topics.records import Topic
 from loggos.streams.topics.rules import Topics
 
@@ -27,43 +27,43 @@ NAMES = ("orders", "orders-eu.1", "Returns", "__consumer_offsets")
     ],
 )
 def test_whole_names_match_as_with_apache_kafka(pattern: str, places: set[int]) -> None:
-    matches = matcher(pattern)
+    matches = compile_pattern(pattern)
     assert {place for place, name in enumerate(NAMES) if matches(name)} == places
 
 
 @pytest.mark.parametrize("pattern", ["(", "a(?=b)", r"(.)\1", "a**", "a{1001}", "(?>a)", r"\u0061", "\ud800", ""])
 def test_what_re2_does_not_know_is_refused(pattern: str) -> None:
-    with pytest.raises(Wrong) as caught:
-        matcher(pattern or "a" * (PATTERN_CHARACTERS_MAX + 1))
-    assert caught.value.code == Code.INVALID_REGULAR_EXPRESSION and len(caught.value.why) > 20
+    with pytest.raises(KafkaError) as caught:
+        compile_pattern(pattern or "a" * (PATTERN_CHARACTERS_MAX + 1))
+    assert caught.value.code == Code.INVALID_REGULAR_EXPRESSION and len(caught.value.reason) > 20
 
 
 @pytest.mark.parametrize("pattern", ["(a*)*b", "(a|a)*b", "(a?){120}a{120}b", "(.*a){20}.{50}b", "(x+x+)+y"])
 def test_no_pattern_takes_long(pattern: str) -> None:
     """With a matcher that tries one way after another, each of these would outlive the test."""
-    matches, names = matcher(pattern), ["a" * 249, "x" * 249, "ab" * 124]
+    matches, names = compile_pattern(pattern), ["a" * 249, "x" * 249, "ab" * 124]
     for _ in range(100):
         assert not any(matches(name) for name in names[:2])
 
 
 @pytest.mark.parametrize("pattern", ["(.{0,30}){30}", "(?i)\\pL{200}"])
 def test_what_compiles_to_too_much_is_refused(pattern: str) -> None:
-    with pytest.raises(Wrong, match="too large"):
-        matcher(pattern)
+    with pytest.raises(KafkaError, match="too large"):
+        compile_pattern(pattern)
 
 
 def test_names_are_matched_a_few_at_a_time_and_once() -> None:
     topics = Topics()
-    patterns = Patterns(topics)
+    patterns = PatternCache(topics)
     for number in range(PATTERN_NAMES * 3):
         topics.topics.put(Topic(number.to_bytes(16, "big"), f"t-{number}", 1))
-    assert len(list(patterns.learn("t-1.*"))) == 3
+    assert len(list(patterns.match_new_topics("t-1.*"))) == 3
     assert len(patterns.topics_of("t-1.*") or ()) == 11
     topics.topics.put(Topic(bytes(15) + b"\xff", "t-1000", 1))
     topics.topics.drop((1).to_bytes(16, "big"))
     patterns.topics_changed()
-    assert not list(patterns.learn("t-1.*")), "all but one were matched before"
+    assert not list(patterns.match_new_topics("t-1.*")), "all but one were matched before"
     found = patterns.topics_of("t-1.*")
     assert found is not None and bytes(15) + b"\xff" in found and len(found) == 11
-    patterns.keep([])
-    assert len(list(patterns.learn("t-1.*"))) == 3
+    patterns.retain([])
+    assert len(list(patterns.match_new_topics("t-1.*"))) == 3

@@ -10,28 +10,28 @@ import msgspec
 import pytest
 
 from loggos.app.ports import is_free
-from loggos.app.streaming import Section, Streams
+from loggos.app.streaming import Section, StreamsNodeService
 from loggos.base.errors import NotReadyError
-from loggos.node.members.machine import Address, Part, Place, State
+from loggos.node.members.machine import Address, Registration, Location, RegistrationState
 from loggos.streams.broker import Broker
-from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL, End, ends
-from loggos.streams.kafka.cluster import controller, describe_cluster, metadata
+from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL, BrokerEndpoint, broker_endpoints
+from loggos.streams.kafka.cluster import controller_id, describe_cluster, metadata
 
 
-def part(node: int, at: str, advertised: str = "", state: State = State.LIVE, place: Place | None = None) -> Part:
+def part(node: int, at: str, advertised: str = "", state: RegistrationState = RegistrationState.LIVE, place: Location | None = None) -> Registration:
     told = (Address(ADVERTISED, advertised),) if advertised else ()
-    return Part(node, "data", node, 1, 1, state, addresses=(Address(PROTOCOL, at), *told), place=place)
+    return Registration(node, "data", node, 1, 1, state, addresses=(Address(PROTOCOL, at), *told), place=place)
 
 
-def found(*parts: Part, came_to: str = "10.0.0.9", fenced: bool = False, host: str = "0.0.0.0") -> list[End]:
+def found(*parts: Registration, came_to: str = "10.0.0.9", fenced: bool = False, host: str = "0.0.0.0") -> list[BrokerEndpoint]:
     broker: Any = SimpleNamespace(site=SimpleNamespace(members=SimpleNamespace(parts=parts), config=SimpleNamespace(host=host)))
     connection: Any = SimpleNamespace(reached_at=(came_to, 1))
-    return ends(broker, connection, fenced=fenced)
+    return broker_endpoints(broker, connection, fenced=fenced)
 
 
 def test_brokers_of_one_machine_are_where_the_client_came_in() -> None:
     parts = part(1, "127.0.0.1:9092"), part(2, "127.0.0.1:9093")
-    assert found(*parts) == [End(1, "10.0.0.9", 9092, None), End(2, "10.0.0.9", 9093, None)]
+    assert found(*parts) == [BrokerEndpoint(1, "10.0.0.9", 9092, None), BrokerEndpoint(2, "10.0.0.9", 9093, None)]
     assert found(*parts, came_to="::ffff:10.0.0.8")[0].host == "10.0.0.8"
 
 
@@ -41,26 +41,26 @@ def test_a_node_behind_a_forwarded_port_does_not_give_its_own_address_to_the_oth
 
 
 def test_brokers_of_several_machines_are_where_they_say() -> None:
-    racked = part(2, "[fd00::2]:9092", place=Place("r2"))
-    assert found(part(1, "10.0.0.1:9092"), racked) == [End(1, "10.0.0.1", 9092, None), End(2, "fd00::2", 9092, "r2")]
+    racked = part(2, "[fd00::2]:9092", place=Location("r2"))
+    assert found(part(1, "10.0.0.1:9092"), racked) == [BrokerEndpoint(1, "10.0.0.1", 9092, None), BrokerEndpoint(2, "fd00::2", 9092, "r2")]
 
 
 def test_what_is_advertised_comes_first() -> None:
-    assert found(part(1, "127.0.0.1:9092", "kafka.example:19092")) == [End(1, "kafka.example", 19092, None)]
+    assert found(part(1, "127.0.0.1:9092", "kafka.example:19092")) == [BrokerEndpoint(1, "kafka.example", 19092, None)]
 
 
 def test_who_is_gone_is_told_only_to_those_who_ask() -> None:
-    gone = part(1, "127.0.0.1:9092", state=State.FENCED)
+    gone = part(1, "127.0.0.1:9092", state=RegistrationState.FENCED)
     assert found(gone) == [] and found(gone, fenced=True)[0].is_fenced
 
 
 def test_clients_that_come_before_any_broker_is_known_are_sent_away() -> None:
     """Some that heard of no brokers would wait for a minute."""
-    parts = part(1, "127.0.0.1:9092"), part(2, "127.0.0.1:9093"), part(3, "127.0.0.1:9094", state=State.FENCED)
+    parts = part(1, "127.0.0.1:9092"), part(2, "127.0.0.1:9093"), part(3, "127.0.0.1:9094", state=RegistrationState.FENCED)
     for known in ((), (3,)):
         with pytest.raises(NotReadyError):
-            controller(cast(Broker, SimpleNamespace(topics=SimpleNamespace(brokers=known))), found(*parts, fenced=True))
-    assert controller(cast(Broker, SimpleNamespace(topics=SimpleNamespace(brokers=(2, 3)))), found(*parts, fenced=True)) == 2
+            controller_id(cast(Broker, SimpleNamespace(topics=SimpleNamespace(brokers=known))), found(*parts, fenced=True))
+    assert controller_id(cast(Broker, SimpleNamespace(topics=SimpleNamespace(brokers=(2, 3)))), found(*parts, fenced=True)) == 2
 
 
 @pytest.mark.parametrize("handler", [metadata, describe_cluster])
@@ -97,5 +97,5 @@ def test_what_is_no_address_is_not_advertised(wrong: str) -> None:
 
 
 def test_the_first_node_has_the_port_that_clients_expect() -> None:
-    assert Streams.local(2181).port == (9092 if is_free("127.0.0.1", 9092) else 2182)
-    assert Streams.local(2191).port == 2192
+    assert StreamsNodeService.local_section(2181).port == (9092 if is_free("127.0.0.1", 9092) else 2182)
+    assert StreamsNodeService.local_section(2191).port == 2192

@@ -11,24 +11,24 @@ from typing import Any
 import pytest
 
 from loggos.base.errors import NotReadyError
-from loggos.host.world import HostWorld
-from loggos.streams.kafka.apis import Answer, Api, Ask, Handler
-from loggos.streams.kafka.connection import Request
-from loggos.streams.kafka.door import Door
+from loggos.host.world import HostEnvironment
+from loggos.streams.kafka.apis import Response, Api, Request, Handler
+from loggos.streams.kafka.connection import RawRequest
+from loggos.streams.kafka.door import KafkaServer
 from loggos.streams.machine import StreamsMachine
 
 HEARTBEAT = bytes.fromhex("00000014 000c 0000 00000001 ffff 0001 67 00000001 0001 6d")
 
 
-def fails(broker: Any, ask: Ask) -> Answer:
+def fails(broker: Any, ask: Request) -> Response:
     raise KeyError("a fault")
 
 
-async def fails_later(broker: Any, ask: Ask) -> Answer:
+async def fails_later(broker: Any, ask: Request) -> Response:
     raise KeyError("a fault")
 
 
-async def is_not_ready(broker: Any, ask: Ask) -> Answer:
+async def is_not_ready(broker: Any, ask: Request) -> Response:
     raise NotReadyError("no leader")
 
 
@@ -36,11 +36,11 @@ async def is_not_ready(broker: Any, ask: Ask) -> Answer:
 def test_a_failed_request_ends_its_connection_alone(tmp_path: Path, handler: Handler, reported: int) -> None:
     async def run() -> None:
         stopped: list[str] = []
-        world = HostWorld(tmp_path, lambda name, error: stopped.append(name))
+        world = HostEnvironment(tmp_path, lambda name, error: stopped.append(name))
         told: list[dict[str, Any]] = []
         world.loop.set_exception_handler(lambda loop, context: told.append(context))
         broker: Any = SimpleNamespace(site=SimpleNamespace(world=world), machine=StreamsMachine())
-        door = Door(broker, [Api("Heartbeat", range(5), handler)])
+        door = KafkaServer(broker, [Api("Heartbeat", range(5), handler)])
         server = await world.network.listen("127.0.0.1", 0, door.connection)
         _, other = await asyncio.open_connection("127.0.0.1", server.port)
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
@@ -58,10 +58,10 @@ def test_a_failed_request_ends_its_connection_alone(tmp_path: Path, handler: Han
 
 def test_a_request_that_arrives_at_shutdown_leaves_no_coroutine_behind(tmp_path: Path, recwarn: pytest.WarningsRecorder) -> None:
     async def run() -> None:
-        world = HostWorld(tmp_path, lambda name, error: None)
+        world = HostEnvironment(tmp_path, lambda name, error: None)
         broker: Any = SimpleNamespace(site=SimpleNamespace(world=world), machine=StreamsMachine())
-        door = Door(broker, [Api("Heartbeat", range(5), is_not_ready)])
-        door.take(Request(door.connection(), memoryview(HEARTBEAT)[4:]))
+        door = KafkaServer(broker, [Api("Heartbeat", range(5), is_not_ready)])
+        door.dispatch(RawRequest(door.connection(), memoryview(HEARTBEAT)[4:]))
         await world.close()
 
     asyncio.run(run())

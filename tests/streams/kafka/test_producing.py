@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from loggos.streams.errors import Code
-from loggos.streams.kafka.apis import Ask
-from loggos.streams.kafka.produce_codec import Data, Produce, TopicData
+from loggos.streams.kafka.apis import Request
+from loggos.streams.kafka.produce_codec import PartitionData, ProduceRequest, TopicData
 from loggos.streams.kafka.producing import produce
-from loggos.streams.replicas.partition import Appended, Told
+from loggos.streams.replicas.partition import AppendResult, AppendCallback
 
 
 class OnePartitionBroker:
@@ -34,13 +34,13 @@ class Sent:
         )
         broker: Any = OnePartitionBroker(topics, partition)
         connection: Any = SimpleNamespace(close=self._close)
-        topic = TopicData("t", b"", [Data(number, memoryview(b"")) for number in range(batches)])
+        topic = TopicData("t", b"", [PartitionData(number, memoryview(b"")) for number in range(batches)])
         self.answers: list[Any] = []
-        produce(broker, Ask(Produce(None, acks, 0, [topic]), 9, "", connection)).then(self.answers.append)
+        produce(broker, Request(ProduceRequest(None, acks, 0, [topic]), 9, "", connection)).then(self.answers.append)
 
-    def _write(self, records: memoryview, acks: int, told: Told) -> None:
+    def _write(self, records: memoryview, acks: int, told: AppendCallback) -> None:
         self.is_written = True
-        told(Appended(self._error))
+        told(AppendResult(self._error))
 
     def _close(self) -> None:
         self.is_closed = True

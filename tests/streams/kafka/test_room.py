@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from loggos.base.limits import CONNECTIONS_MAX, KAFKA_FRAME_BYTES_MAX, KAFKA_INPUT_BYTES, KAFKA_TAKEN_MAX
-from loggos.host.world import HostWorld
-from loggos.streams.kafka.apis import Answer, Api, Ask
-from loggos.streams.kafka.door import Door
-from loggos.streams.kafka.room import Room
+from loggos.base.limits import CONNECTIONS_MAX, KAFKA_FRAME_BYTES_MAX, KAFKA_INPUT_BYTES, KAFKA_REQUESTS_PER_TURN_MAX
+from loggos.host.world import HostEnvironment
+from loggos.streams.kafka.apis import Response, Api, Request
+from loggos.streams.kafka.door import KafkaServer
+from loggos.streams.kafka.room import MemoryBudget
 from loggos.streams.machine import StreamsMachine
 
 SIZE = 8 << 20
@@ -25,15 +25,15 @@ SWOLLEN = 1 << 20
 UNREAD = 1 << 25
 
 
-def echo(broker: Any, ask: Ask) -> Answer:
+def echo(broker: Any, ask: Request) -> Response:
     return {"body": bytes(ask.message)}
 
 
-def swell(broker: Any, ask: Ask) -> Answer:
+def swell(broker: Any, ask: Request) -> Response:
     return {"body": bytes(ask.message) + bytes(SWOLLEN)}
 
 
-async def keep(broker: Any, ask: Ask) -> Answer:
+async def keep(broker: Any, ask: Request) -> Response:
     await asyncio.Event().wait()
     return None
 
@@ -67,10 +67,10 @@ Dial = Callable[[], Awaitable[Client]]
 @asynccontextmanager
 async def serving(
     folder: Path, wait_ms: int = 600_000, connections_max: int = CONNECTIONS_MAX
-) -> AsyncIterator[tuple[Door, Dial]]:
-    world = HostWorld(folder, lambda name, error: None)
+) -> AsyncIterator[tuple[KafkaServer, Dial]]:
+    world = HostEnvironment(folder, lambda name, error: None)
     broker: Any = SimpleNamespace(site=SimpleNamespace(world=world), machine=StreamsMachine())
-    door, clients = Door(broker, APIS, Room(SIZE, wait_ms), connections_max), list[Client]()
+    door, clients = KafkaServer(broker, APIS, MemoryBudget(SIZE, wait_ms), connections_max), list[Client]()
     server = await world.network.listen("127.0.0.1", 0, door.connection)
 
     async def dial() -> Client:
@@ -97,7 +97,7 @@ def test_requests_come_whole_in_whatever_pieces(tmp_path: Path) -> None:
                 await asyncio.sleep(0)
             client.writer.write(data[60:])
             assert [await client.answer() for _ in bodies] == bodies
-            assert door.room.held == 0
+            assert door.budget.held == 0
 
     asyncio.run(run())
 
@@ -109,7 +109,7 @@ def test_a_request_takes_what_came_of_it_and_not_what_it_says(tmp_path: Path) ->
                 (await dial()).writer.write(struct.pack(">i", KAFKA_FRAME_BYTES_MAX) + b"begun")
             client = await dial()
             assert await client.ask(ECHO, b"x") == b"x"
-            assert door.room.held < 100 * (20 << 10)
+            assert door.budget.held < 100 * (20 << 10)
 
     asyncio.run(run())
 
@@ -125,7 +125,7 @@ def test_clients_that_flood_and_never_read_harm_nobody(tmp_path: Path, key: int)
             good, most = await dial(), 0
             for _ in range(100):
                 assert await good.ask(ECHO, bytes(10_000)) == bytes(10_000)
-                most = max(most, door.room.held)
+                most = max(most, door.budget.held)
             assert SIZE // 2 < most < SIZE + len(bad) * SWOLLEN
 
     asyncio.run(run())
@@ -143,7 +143,7 @@ def test_who_asks_much_at_once_does_not_hold_up_others(tmp_path: Path) -> None:
             while not asked.done():
                 await hasty.answer()
                 heard += 1
-            assert heard <= 4 * KAFKA_TAKEN_MAX
+            assert heard <= 4 * KAFKA_REQUESTS_PER_TURN_MAX
             for _ in range(2_000 - heard):
                 assert await hasty.answer() == b"hasty"
 
@@ -158,7 +158,7 @@ def test_who_never_ends_a_request_makes_way_for_those_who_wait(tmp_path: Path) -
                 client.writer.write(request(ECHO, bytes(SIZE // 2))[: SIZE // 4 + 100])
             large = bytes(SIZE // 3)
             assert await (await dial()).ask(ECHO, large) == large
-            assert door.room.evictions > 0
+            assert door.budget.evictions > 0
 
     asyncio.run(run())
 

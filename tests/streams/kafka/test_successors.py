@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from loggos.streams.kafka.cluster import leaders_known
+from loggos.streams.kafka.cluster import _await_new_leaders
 
 PATIENCE_S = 60
 
@@ -20,7 +20,7 @@ def test_a_client_waits_while_a_partition_gets_another_leader(ends: str) -> None
         topics = SimpleNamespace(partitions=rows)
         broker: Any = SimpleNamespace(node=2, topics=topics, has_just_lost=lambda node: node in lost)
         ask: Any = SimpleNamespace(message=SimpleNamespace(topics=None))
-        asking = asyncio.create_task(leaders_known(broker, ask))
+        asking = asyncio.create_task(_await_new_leaders(broker, ask))
         await asyncio.sleep(0.05)
         assert not asking.done()
         if ends == "with a successor":

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from loggos.streams.errors import Code, Wrong
+from loggos.streams.errors import Code, KafkaError
 from loggos.streams.kafka.validation import Validator
 from loggos.streams.log.batch import header
-from loggos.streams.log.incoming import incoming
+from loggos.streams.log.incoming import validate_batch
 from loggos.streams.topics.settings import FULL, TopicSettings
 from tests.streams.log.test_incoming import KEYED, PLAIN, batch
 from tests.streams.log.test_times import EARLIER, LATER, timed
@@ -29,10 +29,10 @@ def test_bulk_traffic_is_sampled_but_new_connections_and_slow_traffic_are_checke
     for _ in range(5):
         validator.check(good, header(good), PLAIN, bulk)
     validator.check(bad, header(bad), PLAIN, bulk)  # the budget is spent
-    with pytest.raises(Wrong):
+    with pytest.raises(KafkaError):
         validator.check(bad, header(bad), PLAIN, Connection())
     clock.monotonic = lambda: 10.0
-    with pytest.raises(Wrong):
+    with pytest.raises(KafkaError):
         validator.check(bad, header(bad), PLAIN, bulk)
 
 
@@ -45,14 +45,14 @@ def test_a_wrong_max_timestamp_is_corrected(
     clock: Any = SimpleNamespace(monotonic=lambda: 0.0)
     records = timed(100, claimed_ms, b"".join(bodies), records=len(bodies))
     Validator(clock).check(records, header(records), settings, Connection())
-    assert incoming(records, settings).last_ms == newest_ms
-    assert incoming(records, settings) == header(records)
+    assert validate_batch(records, settings).last_ms == newest_ms
+    assert validate_batch(records, settings) == header(records)
 
 
 def test_correcting_a_max_timestamp_hides_no_damage() -> None:
     clock: Any = SimpleNamespace(monotonic=lambda: 0.0)
     records = timed(100, 100, KEYED + LATER, records=2)
     records[-2] = ord("w")
-    with pytest.raises(Wrong) as caught:
+    with pytest.raises(KafkaError) as caught:
         Validator(clock).check(records, header(records), PLAIN, Connection())
     assert caught.value.code == Code.CORRUPT_MESSAGE

@@ -11,18 +11,18 @@ from crc32c import crc32c
 
 from loggos.base.errors import DamageError
 from loggos.base.limits import STREAMS_JOURNAL_BYTES, STREAMS_RECENT_BYTES
-from loggos.base.ports import World
-from loggos.sim.world import SimWorld
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, Batch, batches, header
+from loggos.base.ports import Environment
+from loggos.sim.world import SimEnvironment
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, BatchHeader, batches, header
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.store import Store
-from loggos.streams.replicas.partition import Partition
-from loggos.streams.replicas.wire import PROTOCOL, Hello
+from loggos.streams.log.store import PartitionStore
+from loggos.streams.replicas.partition import LocalReplica
+from loggos.streams.replicas.wire import PROTOCOL, BrokerHello
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.topics.rules import Topics
 
 TOPIC = bytes(range(16))
-Program = Callable[[Store], Coroutine[Any, Any, Any]]
+Program = Callable[[PartitionStore], Coroutine[Any, Any, Any]]
 _CHECKED_AT = 21
 NOON_MS = 1_700_000_000_000
 
@@ -60,7 +60,7 @@ async def on_disk(log: PartitionLog, offset: int | None = None, size_max: int = 
     while offset < log.flushed:
         read = await log.read(offset, size_max, log.flushed)
         if not read.chunks:
-            read = log.newest(offset, size_max, log.flushed) or read
+            read = log.read_cached(offset, size_max, log.flushed) or read
         assert read.chunks, f"nothing at {offset} of {log.flushed}"
         whole = b"".join(read.chunks)
         found += [whole[at : at + each.size] for at, each in batches(whole)]
@@ -70,7 +70,7 @@ async def on_disk(log: PartitionLog, offset: int | None = None, size_max: int = 
 
 def bases(chunks: list[Any]) -> list[int]:
     """Of the batches in what was read."""
-    found: list[Batch] = [each for _, each in batches(b"".join(chunks))]
+    found: list[BatchHeader] = [each for _, each in batches(b"".join(chunks))]
     return [each.base for each in found]
 
 
@@ -78,10 +78,10 @@ class Lives:
     """`await`s nothing itself: each `run` is one life, which ends as a killed process does unless `survival` says how the power
     goes (sim/disk.py). `STORE`: the shipped one, or one with a bug."""
 
-    STORE: type[Store] = Store
+    STORE: type[PartitionStore] = PartitionStore
 
     def __init__(
-        self, world: SimWorld, journal_bytes: int = STREAMS_JOURNAL_BYTES, recent_bytes: int = STREAMS_RECENT_BYTES
+        self, world: SimEnvironment, journal_bytes: int = STREAMS_JOURNAL_BYTES, recent_bytes: int = STREAMS_RECENT_BYTES
     ) -> None:
         self.recent_bytes = recent_bytes
         self.journal_bytes = journal_bytes
@@ -92,7 +92,7 @@ class Lives:
         """Open the store and run the program in it; `after_s`: or as much of it as happens in this time."""
         results: list[Any] = []
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             store = self.STORE(ports, self.journal_bytes, self.recent_bytes)
             await store.open()
             results.append(await program(store))
@@ -114,13 +114,13 @@ class Lives:
         """A life that finds damage, and gives up what is behind it. Gives what it was."""
         found = list[str]()
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             store = self.STORE(ports, self.journal_bytes, self.recent_bytes)
             try:
                 await store.open()
             except DamageError as damage:
                 found.append(damage.why.partition(",")[0].partition(";")[0])
-                await store.give_up_damaged()
+                await store.truncate_damaged()
 
         async def scenario() -> None:
             await asyncio.wait([self.host.start(main)], timeout=60)
@@ -151,10 +151,10 @@ class Home:
     def __init__(self, node: int = 1) -> None:
         self.node, self.clock = node, Noon()
         self.topics = Topics()
-        self.partitions: dict[PartitionKey, Partition] = {}
+        self.partitions: dict[PartitionKey, LocalReplica] = {}
 
-    def hello(self) -> Hello:
-        return Hello(PROTOCOL, "cell", self.node, 1)
+    def hello(self) -> BrokerHello:
+        return BrokerHello(PROTOCOL, "cell", self.node, 1)
 
     def propose(self, command: object, answer: object) -> None:
         pass
@@ -162,7 +162,7 @@ class Home:
     def when_current(self, then: Callable[[bool], None]) -> None:
         then(True)
 
-    def feed_soon(self, partition: Partition) -> None:
+    def feed_soon(self, partition: LocalReplica) -> None:
         pass
 
 

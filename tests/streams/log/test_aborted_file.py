@@ -8,10 +8,10 @@ import pytest
 
 from loggos.base.limits import ABORTED_INLINE_MAX
 from loggos.sim.inodes import all_files
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from loggos.streams.log.aborted_file import ABORTED
-from loggos.streams.log.batch import header, stamp
-from loggos.streams.log.recovery import remember
+from loggos.streams.log.batch import header, set_offset_and_epoch
+from loggos.streams.log.recovery import checkpoint_of
 from tests.streams.log.lives import TOPIC, Lives, flushed
 from tests.streams.log.test_producer_recovery import abort, data
 
@@ -20,7 +20,7 @@ MANY = ABORTED_INLINE_MAX + 1
 
 @pytest.fixture
 def lives():
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         yield Lives(world)
 
 
@@ -28,7 +28,7 @@ async def abort_many(store, count=MANY, records=1):
     log = store.log(TOPIC, 0)
     for _ in range(count):
         for batch in (*[data(0) for _ in range(records)], abort(1_000)):
-            stamp(batch, 0, log.end, 1)
+            set_offset_and_epoch(batch, 0, log.end, 1)
             log.append(batch, header(batch))
     await flushed(log)
     return log
@@ -39,7 +39,7 @@ async def aborted(store):
 
 
 def file_count(lives):
-    return sum(path.endswith(ABORTED) for path, _ in all_files(lives.host.platter.root))
+    return sum(path.endswith(ABORTED) for path, _ in all_files(lives.host.device.root))
 
 
 def test_a_checkpoint_does_not_grow_with_old_aborted_transactions(lives):
@@ -47,8 +47,8 @@ def test_a_checkpoint_does_not_grow_with_old_aborted_transactions(lives):
         for _ in range(3):
             log = await abort_many(store)
             assert log.producers.stable_end(log.end) == log.end
-            await store.remember()
-            assert len(remember(log).producers) < 200
+            await store.write_checkpoint()
+            assert len(checkpoint_of(log).producers) < 200
 
     lives.run(program)
 
@@ -66,7 +66,7 @@ async def delete_most(store, log):
 
 
 async def truncate(store, log):
-    log.cut(log.end - 20)
+    log.truncate(log.end - 20)
     await abort_many(store, 20, records=2)
 
 
@@ -75,13 +75,13 @@ async def truncate(store, log):
 def test_a_restart_finds_the_same_aborted_transactions(lives, change, is_concurrent, caplog):
     async def program(store):
         await abort_many(store)
-        await store.remember()
+        await store.write_checkpoint()
         log = await abort_many(store)
-        checkpoint = asyncio.create_task(store.remember())
+        checkpoint = asyncio.create_task(store.write_checkpoint())
         await (asyncio.sleep(0.0002) if is_concurrent else checkpoint)
         await change(store, log)
         await checkpoint
-        await store.remember()
+        await store.write_checkpoint()
         return await aborted(store)
 
     expected = lives.run(program, survival="none")
@@ -95,7 +95,7 @@ def test_the_segments_are_read_if_the_file_is_damaged(lives, is_missing):
     async def program(store):
         log = await abort_many(store)
         await store.close()
-        disk = lives.host.ports().disk
+        disk = lives.host.process_env().disk
         if is_missing:
             await disk.remove(log.name + ABORTED)
         else:
@@ -110,7 +110,7 @@ def test_the_segments_are_read_if_the_file_is_damaged(lives, is_missing):
 def test_the_file_is_removed_with_its_partition(lives):
     async def program(store):
         await abort_many(store)
-        await store.remember()
+        await store.write_checkpoint()
         assert file_count(lives) == 1
         await store.remove(TOPIC, 0)
 

@@ -11,13 +11,13 @@ import pytest
 
 from loggos.base.limits import STREAMS_RETENTION_MS
 from loggos.sim.inodes import all_files
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from loggos.streams.log.aborted import Aborted, AbortedIndex
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, header, seal
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, header, write_crc
 from loggos.streams.log.compaction import Compaction
-from loggos.streams.log.learning import learn_producers
-from loggos.streams.log.segment import Compacted
-from loggos.streams.log.store import Store
+from loggos.streams.log.learning import rebuild_producers
+from loggos.streams.log.segment import CompactionPass
+from loggos.streams.log.store import PartitionStore
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Lives, append, flushed, on_disk
 from tests.streams.log.test_compacted_for_long import LATE_MS, SETTINGS, compacted, fill, transact
@@ -28,7 +28,7 @@ SHORT = TopicSettings(retention_ms=5_000)
 
 @pytest.fixture
 def lives():
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         yield Lives(world)
 
 
@@ -55,9 +55,9 @@ def test_records_expire_in_the_journal_and_stay_expired(lives):
         logs = logs_of(store, 3)
         await write_together(logs, 1_000)
         assert all(log.unfiled for log in logs)
-        await store.tidy(5_000)
+        await store.delete_expired(5_000)
         assert [log.start for log in logs] == [0, 0, 0]
-        await store.tidy(7_000)
+        await store.delete_expired(7_000)
 
     async def check(store):
         return [(log.start, log.end, log.size) for log in logs_of(store, 3)]
@@ -71,7 +71,7 @@ def test_a_segment_that_is_only_in_the_journal_rolls_by_age(lives):
         logs = logs_of(store, 2, replace(SHORT, segment_ms=1_000))
         await write_together(logs, 1_000)
         await write_together(logs, 6_000)
-        await store.tidy(7_000)
+        await store.delete_expired(7_000)
         assert [log.start for log in logs] == [1, 1]
 
     lives.run(program)
@@ -81,13 +81,13 @@ def test_records_without_timestamps_expire_by_their_write_time(lives):
     async def write(store):
         await write_together(logs_of(store, 1), -1)
         await store.close()
-        return lives.host.ports().clock.wall_ms()
+        return lives.host.process_env().clock.wall_ms()
 
     async def expire(store):
         [log] = logs_of(store, 1)
-        await store.tidy(written_ms + 4_000)
+        await store.delete_expired(written_ms + 4_000)
         assert log.start == 0
-        await store.tidy(written_ms + 6_000)
+        await store.delete_expired(written_ms + 6_000)
         assert log.start == 1
 
     written_ms = lives.run(write)
@@ -99,7 +99,7 @@ def test_a_write_during_retention_survives_a_power_cut(lives, after_us):
     async def write(store):
         logs = logs_of(store, 2)
         await write_together(logs[:1], 1_000)
-        tidying = asyncio.create_task(store.tidy(7_000))
+        tidying = asyncio.create_task(store.delete_expired(7_000))
         await asyncio.sleep(after_us / 1e6)
         await write_together(logs, 7_000)
         await tidying
@@ -119,12 +119,12 @@ async def delete_records(store, logs):
 async def reconfigure(store, logs):
     for log in logs:
         log.settings = TopicSettings(retention_ms=0)
-    await store.tidy(LATE_MS)
+    await store.delete_expired(LATE_MS)
 
 
 async def truncate(store, logs):
     for log in logs:
-        log.cut(log.end - 3)
+        log.truncate(log.end - 3)
 
 
 async def remove(store, logs):
@@ -143,9 +143,9 @@ async def close(store, logs):
 
 
 WORK = {
-    "retention": lambda store: store.tidy(LATE_MS),
+    "retention": lambda store: store.delete_expired(LATE_MS),
     "compaction": lambda store: store.compact(2_000),
-    "checkpoint": lambda store: store.remember(),
+    "checkpoint": lambda store: store.write_checkpoint(),
 }
 
 
@@ -174,11 +174,11 @@ def test_no_request_races_background_work_into_a_failure(change, work):
         return [log.end for log in logs]
 
     for after_ms in (0, 0.3, 1, 2, 4, 7):
-        with SimWorld(7) as world:
+        with SimEnvironment(7) as world:
             lives = Lives(world)
             expected = lives.run(partial(race, after_ms=after_ms), survival="none")
             assert lives.run(ends) == expected
-            files = [path for path, _ in all_files(lives.host.platter.root) if ".log" in path or ".index" in path]
+            files = [path for path, _ in all_files(lives.host.device.root) if ".log" in path or ".index" in path]
             assert change is not remove or files == []
 
 
@@ -186,7 +186,7 @@ def test_retention_reaches_a_partition_that_is_being_removed(lives):
     async def program(store):
         for log in logs_of(store, 10):
             await write_together([log], 7_000)
-        tidying = asyncio.create_task(store.tidy(7_000))
+        tidying = asyncio.create_task(store.delete_expired(7_000))
         await asyncio.sleep(0)  # it has listed the partitions
         await store.remove(TOPIC, 9)
         await tidying
@@ -198,12 +198,12 @@ def test_retention_reaches_a_partition_that_is_being_removed(lives):
 def test_a_partition_is_removed_from_a_full_disk(lives):
     async def program(store):
         await fill(compacted(store), 20)
-        await store.remember()
-        lives.host.platter.faults.quota_bytes = 0
+        await store.write_checkpoint()
+        lives.host.device.faults.quota_bytes = 0
         await store.remove(TOPIC, 0)
 
     lives.run(program)
-    assert not [path for path, _ in all_files(lives.host.platter.root) if path.endswith(".log")]
+    assert not [path for path, _ in all_files(lives.host.device.root) if path.endswith(".log")]
 
 
 def test_retention_does_not_wait_for_compaction(lives):
@@ -219,7 +219,7 @@ def test_retention_does_not_wait_for_compaction(lives):
         await asyncio.sleep(STREAMS_RETENTION_MS / 1000)
         return log.start
 
-    lives.STORE = type("Busy", (Store,), {"COMPACTION": Endless})
+    lives.STORE = type("Busy", (PartitionStore,), {"COMPACTION": Endless})
     assert lives.run(program, after_s=100) == 1
 
 
@@ -232,7 +232,7 @@ def test_a_value_is_removed_even_if_the_rest_compresses_to_more_bytes(lives):
         plain = batch_of([(f"k{number}", text) for number, text in enumerate(texts)])
         body = bytes(zstd.compress(plain[HEADER_BYTES:], level=19))
         whole = bytearray(HEADER.pack(*header(plain)._replace(length=HEADER_BYTES - PREFIX + len(body), attributes=4)) + body)
-        seal(whole)
+        write_crc(whole)
         log.append(memoryview(whole), header(whole))
         await flushed(log)
         put(log, [("k7", None)])
@@ -249,7 +249,7 @@ def test_a_tombstone_takes_a_value_with_it_that_an_older_release_left(lives):
         log = compacted(store)
         put(log, [("a", "1"), ("a", None)])
         await fill(log)
-        log.compacted = (Compacted(1_000, log.segments[-1].base),)
+        log.compacted = (CompactionPass(1_000, log.segments[-1].base),)
         await fill(log)
         await store.compact(LATE_MS)
         assert "a" not in dict(await pairs_in(log))
@@ -269,7 +269,7 @@ def test_tombstones_of_a_quiet_partition_expire_once_every_replica_has_them(live
         log.is_fully_replicated = True
         await store.compact(LATE_MS)
         assert await pairs_in(log) == [("b", "1")]
-        assert log.compacted == (Compacted(0, 3),), "no further pass is due"
+        assert log.compacted == (CompactionPass(0, 3),), "no further pass is due"
 
     lives.run(program)
 
@@ -345,7 +345,7 @@ def test_compaction_waits_while_the_producer_state_is_incomplete(lives):
         log.producers.is_whole = False  # as after a truncation that is too deep to undo
         await store.compact(2_000)
         assert ("key", "old") in await pairs_in(log)
-        await learn_producers(log)
+        await rebuild_producers(log)
         await store.compact(2_000)
         assert ("key", "old") not in await pairs_in(log)
 

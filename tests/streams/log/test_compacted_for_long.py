@@ -9,12 +9,12 @@ import pytest
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
 from loggos.sim.inodes import all_files
-from loggos.sim.world import SimWorld
-from loggos.streams.log.batch import batches, header, stamp
+from loggos.sim.world import SimEnvironment
+from loggos.streams.log.batch import batches, header, set_offset_and_epoch
 from loggos.streams.log.markers import Marker, marker_batch, marker_of
 from loggos.streams.log.producers import Producers
-from loggos.streams.replicas.partition import Partition
-from loggos.streams.topics.records import Partition as Row
+from loggos.streams.replicas.partition import LocalReplica
+from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Home, Lives, batch, flushed, on_disk
 from tests.streams.log.test_compaction import put, read
@@ -25,7 +25,7 @@ LATE_MS = 100_000  # long after the times of all records
 
 @pytest.fixture
 def lives():
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         yield Lives(world)
 
 
@@ -39,7 +39,7 @@ async def transact(log, key, value, *, commit=True, producer=7):
     builder = DefaultRecordBatchBuilder(2, 0, 1, producer, 0, 0, 1 << 20)
     builder.append(0, 1_000, key.encode(), value.encode(), [])
     for built in (bytearray(builder.build()), marker_batch(producer, 0, Marker(commit, log.end), 1_000)):
-        stamp(built, 0, log.end, 1)
+        set_offset_and_epoch(built, 0, log.end, 1)
         log.append(memoryview(built), header(built))
         await flushed(log)
 
@@ -73,7 +73,7 @@ def committed(stored, producers):
 @pytest.mark.parametrize("seed", range(12))
 def test_what_was_committed_stays_so_for_readers_and_for_replicas_that_copy_it(lives, seed):
     async def program(store):
-        log, draws, wanted = compacted(store), lives.world.draws(f"transactions {seed}"), {"filler": "x"}
+        log, draws, wanted = compacted(store), lives.world.rng(f"transactions {seed}"), {"filler": "x"}
         for number in range(25):
             key, commit = f"k{draws.randint(0, 8)}", draws.chance(0.7)
             await transact(log, key, str(number), commit=commit, producer=draws.randint(7, 8))
@@ -113,7 +113,7 @@ def test_files_are_as_many_as_what_is_left_needs(lives):
 
     written = lives.run(write, survival="none")
     assert lives.run(lambda store: on_disk(compacted(store))) == written
-    assert len([path for path, _ in all_files(lives.host.platter.root) if path.endswith(".log")]) <= 6
+    assert len([path for path, _ in all_files(lives.host.device.root) if path.endswith(".log")]) <= 6
 
 
 @pytest.mark.parametrize("after_ms", range(0, 60, 2))
@@ -143,7 +143,7 @@ def test_merging_does_not_keep_records_from_getting_too_old(lives):
         put(log, [("old", "1")])
         for now_ms in range(1_000, 20_000, 1_000):
             await fill(log, time_ms=now_ms)
-            await store.tidy(now_ms)
+            await store.delete_expired(now_ms)
             await store.compact(now_ms)
         assert ("old", "1") not in read(await on_disk(log)).values()
 
@@ -177,13 +177,13 @@ def test_a_partition_goes_while_it_is_compacted(lives, what, after_ms):
 
         async def disturb():
             await asyncio.sleep(after_ms / 1000)
-            await store.remove(TOPIC, 0) if what == "removed" else log.begin_at(100)
+            await store.remove(TOPIC, 0) if what == "removed" else log.reset(100)
             await asyncio.sleep(1)
 
         await asyncio.gather(store.compact(2_000), disturb())
 
     lives.run(program)
-    assert len([path for path, _ in all_files(lives.host.platter.root) if ".log" in path]) == (what == "emptied")
+    assert len([path for path, _ in all_files(lives.host.device.root) if ".log" in path]) == (what == "emptied")
 
 
 def test_offsets_that_a_leader_has_compacted_away_are_no_damage(lives):
@@ -208,7 +208,7 @@ def test_a_fetch_never_returns_only_empty_batches_while_records_follow(lives, si
         await fill(log, 40)
         await store.compact(2_000)
         assert not header((await on_disk(log))[0]).records
-        partition = Partition(Home(), Row(TOPIC, 0, (1,), ()), log, 1)
+        partition = LocalReplica(Home(), Row(TOPIC, 0, (1,), ()), log, 1)
         for offset in range(log.end):
             found = await partition.read(offset, size_max, log.end)
             assert any(each.records for _, each in batches(b"".join(found.chunks))), offset

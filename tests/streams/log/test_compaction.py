@@ -9,11 +9,11 @@ import pytest
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 
 from loggos.sim.inodes import all_files
-from loggos.sim.world import SimWorld
-from loggos.streams.log.batch import BadRecords, header, stamp
+from loggos.sim.world import SimEnvironment
+from loggos.streams.log.batch import CorruptRecordsError, header, set_offset_and_epoch
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.records import records_of, with_records
-from loggos.streams.log.store import Store
+from loggos.streams.log.store import PartitionStore
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Lives, flushed, on_disk
 
@@ -23,7 +23,7 @@ Pair = tuple[str | None, str | None]
 
 @pytest.fixture
 def lives() -> Iterator[Lives]:
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         yield Lives(world)
 
 
@@ -34,7 +34,7 @@ def batch_of(pairs: Sequence[Pair], codec: int = 0, time_ms: int = 1_000, base: 
         encoded = [each.encode() if each is not None else None for each in (key, value)]
         builder.append(offset, time_ms + 10 * offset, *encoded, [("header", b"h")])
     built = bytearray(builder.build())
-    stamp(built, 0, base, 1)
+    set_offset_and_epoch(built, 0, base, 1)
     return built
 
 
@@ -63,7 +63,7 @@ def test_records_are_found_and_left_out(codec: int) -> None:
     assert batch.codec == codec
     records = list(records_of(built, batch, 1 << 20))
     assert [(record.key, record.offset, record.time) for record in records[:2]] == [(b"key 0", 0, 0), (b"key 1", 1, 10)]
-    assert [record.offset for record in records if record.is_deletion] == [3]
+    assert [record.offset for record in records if record.is_tombstone] == [3]
     assert records[-1].key is None
     some = with_records(batch, records[::7])
     assert read([some]) == {offset: pairs[offset] for offset in range(0, 41, 7)}
@@ -77,19 +77,19 @@ def test_bad_records_are_refused(codec: int) -> None:
     built = batch_of([("key", "value" * 1_000)] * 50, codec)
     batch = header(built)
     if codec:
-        with pytest.raises(BadRecords):
+        with pytest.raises(CorruptRecordsError):
             list(records_of(built, batch, 10_000))  # it is 250 KB
     for at in range(61, min(len(built), 400)):
         damaged = bytearray(built)
         damaged[at] ^= 0xFF
         try:
             assert len(list(records_of(damaged, batch, 1 << 20))) == 50
-        except BadRecords:
+        except CorruptRecordsError:
             pass
 
 
 def test_a_record_is_found_by_its_time(lives: Lives) -> None:
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         for number in range(10):
             put(log, [("k", "v")] * 5, codec=number % 5, time_ms=1_000 + 100 * number)
@@ -101,7 +101,7 @@ def test_a_record_is_found_by_its_time(lives: Lives) -> None:
             assert await log.record_at(1_940, 50) == (49, 1_940)
             assert await log.record_at(1_941, 50) is None
             await flushed(log)
-            log.forget(50)
+            log.evict_before(50)
 
     lives.run(program)
 
@@ -109,7 +109,7 @@ def test_a_record_is_found_by_its_time(lives: Lives) -> None:
 def test_the_newest_record_of_each_key_stays(lives: Lives) -> None:
     settings = TopicSettings(cleanup_policy=("compact",), segment_bytes=600, delete_retention_ms=5_000)
 
-    async def first(store: Store) -> dict[int, Pair]:
+    async def first(store: PartitionStore) -> dict[int, Pair]:
         log = store.log(TOPIC, 0)
         log.settings = settings
         for number in range(30):
@@ -118,7 +118,7 @@ def test_the_newest_record_of_each_key_stays(lives: Lives) -> None:
         before = read(await on_disk(log))
         active = log.segments[-1].base
         await store.compact(2_000)
-        assert log.newest(0, 1, 60) is None, "readers get what is in the files"
+        assert log.read_cached(0, 1, 60) is None, "readers get what is in the files"
         after = read(await on_disk(log))
         newest = {key: offset for offset, (key, _) in before.items() if offset < active}
         assert after == {offset: pair for offset, pair in before.items() if offset >= active or newest[pair[0]] == offset}
@@ -128,7 +128,7 @@ def test_the_newest_record_of_each_key_stays(lives: Lives) -> None:
         assert read(await on_disk(log)) == after
         return after
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         assert (log.start, log.end, read(await on_disk(log))) == (0, 60, after)
 
@@ -137,7 +137,7 @@ def test_the_newest_record_of_each_key_stays(lives: Lives) -> None:
 
 
 def test_deletions_stay_for_a_while(lives: Lives) -> None:
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         log.settings = TopicSettings(cleanup_policy=("compact",), segment_bytes=200, delete_retention_ms=5_000)
         for pair in (("a", "1"), ("b", "1"), ("a", None), ("c", "1"), ("d", "1")):
@@ -161,14 +161,14 @@ def test_deletions_stay_for_a_while(lives: Lives) -> None:
 
 
 def test_a_compaction_that_a_crash_ends_changes_nothing(lives: Lives) -> None:
-    async def write(store: Store) -> None:
+    async def write(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         log.settings = TopicSettings(cleanup_policy=("compact",), segment_bytes=500)
         for number in range(60):
             put(log, [(f"k{number % 3}", f"v{number}")])
             await flushed(log)
 
-    async def compact(store: Store) -> None:
+    async def compact(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         log.settings = TopicSettings(cleanup_policy=("compact",), segment_bytes=500)
         found = read(await on_disk(log))
@@ -179,4 +179,4 @@ def test_a_compaction_that_a_crash_ends_changes_nothing(lives: Lives) -> None:
     for number in range(30):
         lives.run(compact, survival="torn", after_s=0.003 * number)
     lives.run(compact)
-    assert not [path for path, _ in all_files(lives.host.platter.root) if path.endswith(".log.new")]
+    assert not [path for path, _ in all_files(lives.host.device.root) if path.endswith(".log.new")]

@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from loggos.sim.disk import SURVIVALS
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.store import Store
+from loggos.streams.log.store import PartitionStore
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Lives, append, on_disk, payload
 
@@ -29,11 +29,11 @@ class History:
         self.versions[-1].append((log.end, whole))
 
     def cut(self, log: PartitionLog, end: int) -> None:
-        log.cut(end)
+        log.truncate(end)
         self.versions.append([each for each in self.versions[-1] if each[0] <= end])
         self.sure = min(self.sure, end)
 
-    def delete(self, store: Store, log: PartitionLog, start: int) -> None:
+    def delete(self, store: PartitionStore, log: PartitionLog, start: int) -> None:
         store.delete_before(log, start)
         self.deleted = max(self.deleted, log.start)
 
@@ -58,7 +58,7 @@ def test_a_power_cut_at_any_moment(seed: int) -> None:
     histories = [History() for _ in range(3)]
     epoch = 0
 
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         nonlocal epoch
         logs = [store.log(TOPIC, number) for number in range(3)]
         for log in logs:
@@ -67,29 +67,29 @@ def test_a_power_cut_at_any_moment(seed: int) -> None:
             history.found(log.start, await on_disk(log))
         for _ in range(random.choice((10, 10_000))):
             if random.random() < 0.03:
-                lives.host.platter.faults.quota_bytes = random.choice((0, 1 << 40, 1 << 40))
+                lives.host.device.faults.quota_bytes = random.choice((0, 1 << 40, 1 << 40))
             number = random.randrange(3)
             log, history = logs[number], histories[number]
             history.sure = max(history.sure, log.flushed)
             if random.random() < 0.1 and history.versions[-1]:
                 epoch += 1
                 history.cut(log, random.choice([log.start, *[end for end, _ in history.versions[-1] if end >= log.start]]))
-            elif not log.refusing:
+            elif not log.write_error:
                 history.append(log, random, epoch)
             if random.random() < 0.5:
                 await asyncio.sleep(random.random() * 0.002)
             for log, history in zip(logs, histories, strict=True):
                 history.sure = max(history.sure, log.flushed)
-            if random.random() < 0.02 and lives.host.platter.faults.quota_bytes:
-                await store.remember()
-            if random.random() < 0.02 and lives.host.platter.faults.quota_bytes:
+            if random.random() < 0.02 and lives.host.device.faults.quota_bytes:
+                await store.write_checkpoint()
+            if random.random() < 0.02 and lives.host.device.faults.quota_bytes:
                 history.delete(store, log, random.choice([0, *[end for end, _ in history.versions[-1] if end <= log.flushed]]))
-                await store.tidy(0)
-        lives.host.platter.faults.quota_bytes = 1 << 40
+                await store.delete_expired(0)
+        lives.host.device.faults.quota_bytes = 1 << 40
         await store.close()
 
-    with SimWorld(seed) as world:
+    with SimEnvironment(seed) as world:
         lives = Lives(world, journal_bytes=random.choice((16 << 10, 64 << 10, 16 << 20)))
         for _ in range(8):
-            lives.host.platter.faults.quota_bytes = 1 << 40
+            lives.host.device.faults.quota_bytes = 1 << 40
             lives.run(program, survival=random.choice(SURVIVALS), after_s=random.random() * 0.05)

@@ -12,15 +12,15 @@ import pytest
 from loggos.base.ports import Buffer
 from loggos.node.wire import frame
 from loggos.sim.inodes import FileNode, all_files
-from loggos.sim.world import SimWorld
-from loggos.streams.log.batch import BadRecords
-from loggos.streams.log.store import Store
-from loggos.streams.replicas.copy import Copy
-from loggos.streams.replicas.following import Following
-from loggos.streams.replicas.link import Link
-from loggos.streams.replicas.partition import Partition
-from loggos.streams.replicas.wire import Place, Type, encode_follows, encode_held
-from loggos.streams.topics.records import Partition as Row
+from loggos.sim.world import SimEnvironment
+from loggos.streams.log.batch import CorruptRecordsError
+from loggos.streams.log.store import PartitionStore
+from loggos.streams.replicas.copy import RemoteReplica
+from loggos.streams.replicas.following import FollowerConnection
+from loggos.streams.replicas.link import ReplicaLink
+from loggos.streams.replicas.partition import LocalReplica
+from loggos.streams.replicas.wire import PartitionId, ReplicaFrame, encode_follows, encode_leader_log
+from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Home, Lives, append, batch, flushed, on_disk
@@ -28,12 +28,12 @@ from tests.streams.log.lives import TOPIC, Home, Lives, append, batch, flushed, 
 
 @pytest.fixture
 def lives() -> Iterator[Lives]:
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         yield Lives(world)
 
 
 def segments(lives: Lives) -> list[FileNode]:
-    return [node for path, node in all_files(lives.host.platter.root) if path.endswith(".log")]
+    return [node for path, node in all_files(lives.host.device.root) if path.endswith(".log")]
 
 
 class Way:
@@ -42,27 +42,27 @@ class Way:
     def __init__(self) -> None:
         self.ends: list[int] = []
 
-    def open(self, copy: Copy) -> None:
+    def open(self, remote: RemoteReplica) -> None:
         pass
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return True
 
-    def send(self, copy: Copy, follows: int, chunks: list[Any], end: int) -> None:
+    def send(self, remote: RemoteReplica, follows: int, chunks: list[Any], end: int) -> None:
         self.ends.append(end)
 
-    def read_later(self, copy: Copy) -> None:
+    def read_later(self, remote: RemoteReplica) -> None:
         pass
 
 
 def test_what_is_damaged_on_disk_is_not_copied(lives: Lives) -> None:
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         log, home, ways = store.log(TOPIC, 0), Home(), [Way(), Way()]
         append(log, bytes(100))
         await flushed(log)
-        link = Link(lives.host.ports(), 2, lambda: None, home.hello, lambda *_: None, lambda _: None)
+        link = ReplicaLink(lives.host.process_env(), 2, lambda: None, home.hello, lambda *_: None, lambda _: None)
         for way in ways:
-            copy = Copy(Place((TOPIC, 0), 1), log, way)
+            copy = RemoteReplica(PartitionId((TOPIC, 0), 1), log, way)
             copy.sent = 0
             link.read_later(copy)
             await asyncio.sleep(1)
@@ -82,12 +82,12 @@ def test_what_a_connection_has_damaged_is_not_taken(lives: Lives) -> None:
         def abort(self) -> None:
             self.is_aborted = True
 
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         home, leader = Home(2), Home(1)
         row = Row(TOPIC, 0, (1, 2), (Replica(1, 1), Replica(2, 1)), leader=1, leader_part=1, leader_epoch=1)
         log = store.log(TOPIC, 0)
-        home.partitions[TOPIC, 0] = Partition(home, row, log, 1)
-        following, transport, place = Following(home, lambda _: None), Transport(), Place((TOPIC, 0), 1).packed()
+        home.partitions[TOPIC, 0] = LocalReplica(home, row, log, 1)
+        following, transport, place = FollowerConnection(home, lambda _: None), Transport(), PartitionId((TOPIC, 0), 1).packed()
         following.connection_made(cast(asyncio.Transport, transport))
 
         def come(*chunks: Buffer) -> None:
@@ -95,12 +95,12 @@ def test_what_a_connection_has_damaged_is_not_taken(lives: Lives) -> None:
             following.get_buffer(-1)[: len(data)] = data
             following.buffer_updated(len(data))
 
-        come(*frame(Type.HELLO, msgspec.json.encode(leader.hello())))
-        come(*frame(Type.OPEN, place, encode_held(0, 2, 0, [])))
+        come(*frame(ReplicaFrame.HELLO, msgspec.json.encode(leader.hello())))
+        come(*frame(ReplicaFrame.OPEN, place, encode_leader_log(0, 2, 0, [])))
         for number in range(2):
             records = bytearray(batch(number, bytes(100)))
             records[100] ^= number
-            come(*frame(Type.RECORDS, place, encode_follows(number, 0), records))
+            come(*frame(ReplicaFrame.RECORDS, place, encode_follows(number, 0), records))
             assert (log.end, transport.is_aborted) == (1, number == 1)
 
     lives.run(program)
@@ -108,28 +108,28 @@ def test_what_a_connection_has_damaged_is_not_taken(lives: Lives) -> None:
 
 @pytest.mark.parametrize("length", [-12, 0, (1 << 31) - 1])
 def test_a_length_that_lies_is_found(lives: Lives, length: int) -> None:
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         for number in range(3):
             append(log, bytes(100), time_ms=number)
         await flushed(log)
         segments(lives)[0].data[161 + 8 : 161 + 12] = length.to_bytes(4, "big", signed=True)
         for reading in (log.read(1, 1_000, 3), log.offset_at(2, 3)):
-            with pytest.raises(BadRecords):
+            with pytest.raises(CorruptRecordsError):
                 await reading
 
     lives.run(program)
 
 
 def test_damage_in_the_middle_is_no_torn_end(lives: Lives) -> None:
-    async def write(store: Store) -> None:
+    async def write(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         log.settings = TopicSettings(segment_bytes=300)
         for _ in range(10):
             append(log, bytes(100))
             await flushed(log)
 
-    async def look(store: Store) -> None:
+    async def look(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         assert (log.end, len(await on_disk(log))) == (2, 2)
         append(log, b"copied")
@@ -144,7 +144,7 @@ def test_damage_in_the_middle_is_no_torn_end(lives: Lives) -> None:
 
 
 def test_a_journal_with_a_gap_is_given_up(lives: Lives) -> None:
-    async def write(store: Store) -> None:
+    async def write(store: PartitionStore) -> None:
         logs = [store.log(TOPIC, number) for number in range(3)]
         for _ in range(5):
             for log in logs:
@@ -152,18 +152,18 @@ def test_a_journal_with_a_gap_is_given_up(lives: Lives) -> None:
             await flushed(logs[0])
         await store.close()
 
-    async def look(store: Store) -> None:
+    async def look(store: PartitionStore) -> None:
         logs = [store.log(TOPIC, number) for number in range(3)]
         assert [log.end for log in logs] == [0, 0, 0]
         for log in logs:
             append(log, b"copied")
         await flushed(logs[2])
 
-    async def look_again(store: Store) -> None:
+    async def look_again(store: PartitionStore) -> None:
         assert [store.log(TOPIC, number).end for number in range(3)] == [1, 1, 1]
 
     lives.run(write)
-    [journal] = [node for path, node in all_files(lives.host.platter.root) if path.endswith("journal.0")]
+    [journal] = [node for path, node in all_files(lives.host.device.root) if path.endswith("journal.0")]
     journal.data[:600] = bytes(600)
     assert lives.repair() == "the end of the journal is missing"
     lives.run(look, survival="none")

@@ -9,49 +9,49 @@ from typing import Any, cast
 import pytest
 
 from loggos.base.errors import OutOfSpaceError
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from loggos.streams.errors import Code
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.segments import Segments
-from loggos.streams.log.store import Store
-from loggos.streams.replicas.partition import ALL, Appended, Partition
-from loggos.streams.topics.records import Partition as Row
+from loggos.streams.log.segments import SegmentManager
+from loggos.streams.log.store import PartitionStore
+from loggos.streams.replicas.partition import ACKS_ALL, AppendResult, LocalReplica
+from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica
 from tests.streams.log.lives import TOPIC, Home, Lives, append, flushed, on_disk
 from tests.streams.log.test_compaction import batch_of
 
 
 def test_writes_return_with_the_space() -> None:
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         lives = Lives(world, journal_bytes=64 << 10)
 
-        async def first(store: Store) -> list[list[bytes]]:
+        async def first(store: PartitionStore) -> list[list[bytes]]:
             logs = [store.log(TOPIC, number) for number in range(3)]
             written = [[append(log, bytes(1_000)) for _ in range(5)] for log in logs]
             for log in logs:
                 await flushed(log)
-            lives.host.platter.faults.quota_bytes = 20_000
+            lives.host.device.faults.quota_bytes = 20_000
             refused = []
             for log in logs:
-                log.on_refusing = partial(refused.append, log)
-            while not all(log.refusing for log in logs):
+                log.on_write_error = partial(refused.append, log)
+            while not all(log.write_error for log in logs):
                 for number, log in enumerate(logs):
-                    if not log.refusing:
+                    if not log.write_error:
                         written[number].append(append(log, bytes(1_000)))
                 await asyncio.sleep(0.01)
-            assert set(refused) == set(logs) and "space" in logs[0].refusing
+            assert set(refused) == set(logs) and "space" in logs[0].write_error
             ends = [log.flushed for log in logs]
             await asyncio.sleep(5)
-            assert [log.flushed for log in logs] == ends and all(log.refusing for log in logs)
+            assert [log.flushed for log in logs] == ends and all(log.write_error for log in logs)
             assert [await on_disk(log) for log in logs] == [each[:end] for each, end in zip(written, ends, strict=True)]
-            lives.host.platter.faults.quota_bytes = 1 << 40
+            lives.host.device.faults.quota_bytes = 1 << 40
             for log in logs:
                 await flushed(log)
-            assert not any(log.refusing for log in logs)
+            assert not any(log.write_error for log in logs)
             assert [await on_disk(log) for log in logs] == written
             return written
 
-        async def second(store: Store) -> None:
+        async def second(store: PartitionStore) -> None:
             assert [await on_disk(store.log(TOPIC, number)) for number in range(3)] == written
 
         written = lives.run(first, survival="none")
@@ -59,22 +59,22 @@ def test_writes_return_with_the_space() -> None:
 
 
 def test_the_last_of_the_disk_is_not_for_records() -> None:
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         lives = Lives(world)
 
-        async def program(store: Store) -> None:
+        async def program(store: PartitionStore) -> None:
             log = store.log(TOPIC, 0)
             append(log)
             await flushed(log)
-            lives.host.platter.faults.quota_bytes = 1 << 29  # free; the volume is much larger
+            lives.host.device.faults.quota_bytes = 1 << 29  # free; the volume is much larger
             await asyncio.sleep(2)
             append(log)
             await asyncio.sleep(2)
-            assert "nearly full" in log.refusing and log.flushed == 1
-            log.cut(1)
-            lives.host.platter.faults.quota_bytes = 1 << 31
+            assert "nearly full" in log.write_error and log.flushed == 1
+            log.truncate(1)
+            lives.host.device.faults.quota_bytes = 1 << 31
             await asyncio.sleep(2)
-            assert not log.refusing
+            assert not log.write_error
             append(log)
             await flushed(log)
 
@@ -82,28 +82,28 @@ def test_the_last_of_the_disk_is_not_for_records() -> None:
 
 
 def test_producers_hear_that_there_is_no_room() -> None:
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         lives = Lives(world)
 
-        async def program(store: Store) -> None:
+        async def program(store: PartitionStore) -> None:
             row = Row(TOPIC, 0, (1,), (Replica(1, 1),), leader=1, leader_part=1, leader_epoch=1)
-            partition = Partition(Home(), row, store.log(TOPIC, 0), 1)
-            partition.changed(row, 1)
+            partition = LocalReplica(Home(), row, store.log(TOPIC, 0), 1)
+            partition.update(row, 1)
 
-            async def produce() -> Appended:
-                told: asyncio.Future[Appended] = asyncio.get_running_loop().create_future()
-                partition.produce(memoryview(batch_of([("key", "x" * 1_000)])), ALL, told.set_result)
+            async def produce() -> AppendResult:
+                told: asyncio.Future[AppendResult] = asyncio.get_running_loop().create_future()
+                partition.produce(memoryview(batch_of([("key", "x" * 1_000)])), ACKS_ALL, told.set_result)
                 return await told
 
-            assert await produce() == Appended(Code.NONE, 0)
-            lives.host.platter.faults.quota_bytes = 0
+            assert await produce() == AppendResult(Code.NONE, 0)
+            lives.host.device.faults.quota_bytes = 0
             assert (await produce()).error == Code.KAFKA_STORAGE_ERROR
             refused = await produce()
-            assert refused.error == Code.KAFKA_STORAGE_ERROR and "free space" in refused.why
+            assert refused.error == Code.KAFKA_STORAGE_ERROR and "free space" in refused.reason
             assert (await partition.read(0, 1, 1)).end == 1
-            lives.host.platter.faults.quota_bytes = 1 << 40
+            lives.host.device.faults.quota_bytes = 1 << 40
             await asyncio.sleep(1)
-            assert await produce() == Appended(Code.NONE, 2)
+            assert await produce() == AppendResult(Code.NONE, 2)
 
         lives.run(program)
 
@@ -133,5 +133,5 @@ def test_a_segment_that_nobody_writes_to_does_not_stay() -> None:
     files: Any = Files()
     logs = [PartitionLog(f"topics/{name}", files, lambda log: None) for name in ("a", "b")]
     with pytest.raises(OutOfSpaceError):
-        asyncio.run(Segments(cast(Any, Disk()), "topics", files, cast(Any, None)).begin(logs))
+        asyncio.run(SegmentManager(cast(Any, Disk()), "topics", files, cast(Any, None)).roll(logs))
     assert not there and not any(log.segments for log in logs)

@@ -9,9 +9,9 @@ import cramjam
 import pytest
 
 from loggos.base.limits import CHECKED_RECORDS_MAX
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, check, header, seal
-from loggos.streams.log.incoming import incoming, packed
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, check_crc, header, write_crc
+from loggos.streams.log.incoming import validate_batch, recompress_for_topic
 from loggos.streams.topics.settings import COMPACT, TopicSettings
 
 KEYED = b"\x10\0\0\0\x02k\x02v\0"  # one record: its length, attributes, time, offset, key, value, no headers
@@ -25,21 +25,21 @@ def batch(body: bytes = KEYED, **other: int) -> bytearray:
     told |= {"sequence": -1, "length": HEADER_BYTES - 12 + len(body), **other}
     fields = (told["last_delta"], 0, 0, told["producer"], told["epoch"], told["sequence"], told["records"])
     whole = bytearray(HEADER.pack(0, told["length"], 0, told["magic"], 0, told["attributes"], *fields) + body)
-    seal(whole)
+    write_crc(whole)
     return whole
 
 
 def refusal(records: bytes | bytearray, settings: TopicSettings = PLAIN) -> Code:
-    with pytest.raises(Wrong) as caught:
-        incoming(memoryview(records), settings)
-    assert caught.value.why
+    with pytest.raises(KafkaError) as caught:
+        validate_batch(memoryview(records), settings)
+    assert caught.value.reason
     return caught.value.code
 
 
 @pytest.mark.parametrize("settings", [PLAIN, COMPACTED])
 def test_a_whole_batch_is_taken(settings: TopicSettings) -> None:
-    assert incoming(memoryview(batch()), settings).records == 1
-    assert incoming(memoryview(batch(KEYED * 3, records=3)), settings).records == 3
+    assert validate_batch(memoryview(batch()), settings).records == 1
+    assert validate_batch(memoryview(batch(KEYED * 3, records=3)), settings).records == 3
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def test_what_is_wrong_is_refused(wrong: bytes, code: Code) -> None:
 
 
 def test_a_record_without_a_key_is_not_for_a_compacted_topic() -> None:
-    assert incoming(memoryview(batch(KEYLESS)), PLAIN).records == 1
+    assert validate_batch(memoryview(batch(KEYLESS)), PLAIN).records == 1
     assert refusal(batch(KEYLESS), COMPACTED) == Code.INVALID_RECORD
     assert refusal(batch(KEYED + KEYLESS, records=2), COMPACTED) == Code.INVALID_RECORD
 
@@ -85,7 +85,7 @@ CODECS: list[tuple[int, Callable[[bytes], Any]]] = [
 
 @pytest.mark.parametrize("codec, compress", CODECS)
 def test_compressed_batches_are_looked_into_as_far_as_the_topic_allows(codec: int, compress: Callable[[bytes], Any]) -> None:
-    assert incoming(memoryview(batch(bytes(compress(KEYED)), attributes=codec)), COMPACTED).codec == codec
+    assert validate_batch(memoryview(batch(bytes(compress(KEYED)), attributes=codec)), COMPACTED).codec == codec
     assert refusal(batch(bytes(compress(KEYLESS)), attributes=codec), COMPACTED) == Code.INVALID_RECORD
     bomb = bytes(compress(KEYED + bytes(4 << 20)))
     assert refusal(batch(bomb, attributes=codec), COMPACTED) == Code.INVALID_RECORD
@@ -100,16 +100,16 @@ def test_a_batch_of_very_many_records_is_not_looked_into() -> None:
 
 def test_a_batch_is_packed_as_its_topic_wants_it_or_refused() -> None:
     plain = batch(KEYED * 500, records=500)
-    zipped, found = packed(memoryview(plain), header(plain), TopicSettings(compression_type="zstd"))
-    check(zipped, 0, found)
+    zipped, found = recompress_for_topic(memoryview(plain), header(plain), TopicSettings(compression_type="zstd"))
+    check_crc(zipped, 0, found)
     assert found.codec == 4 and len(zipped) < len(plain) / 5
-    unzipped, _ = packed(zipped, found, TopicSettings(compression_type="uncompressed"))
+    unzipped, _ = recompress_for_topic(zipped, found, TopicSettings(compression_type="uncompressed"))
     assert bytes(unzipped) == plain
-    assert packed(unzipped, header(plain), TopicSettings(compression_type="uncompressed"))[0] is unzipped
+    assert recompress_for_topic(unzipped, header(plain), TopicSettings(compression_type="uncompressed"))[0] is unzipped
     for settings, code in (
         (TopicSettings(compression_type="uncompressed", max_message_bytes=len(zipped)), Code.MESSAGE_TOO_LARGE),
         (TopicSettings(compression_type="lz4", max_decompressed_message_bytes=1_000), Code.INVALID_RECORD),
     ):
-        with pytest.raises(Wrong) as caught:
-            packed(zipped, found, settings)
-        assert caught.value.code == code and caught.value.why
+        with pytest.raises(KafkaError) as caught:
+            recompress_for_topic(zipped, found, settings)
+        assert caught.value.code == code and caught.value.reason

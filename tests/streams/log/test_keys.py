@@ -3,10 +3,10 @@ each key stays."""
 
 from __future__ import annotations
 
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from loggos.streams.log.compaction import Compaction
 from loggos.streams.log.segment import Segment
-from loggos.streams.log.store import Store
+from loggos.streams.log.store import PartitionStore
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Lives, flushed, on_disk
 from tests.streams.log.test_compaction import put, read
@@ -18,10 +18,10 @@ SEEDS = range(10)
 def lost(seed: int, kind: type[Lives] = Lives) -> dict[str, str]:
     """The keys whose newest value, once flushed, is not there after all lives."""
     newest: dict[str, str] = {}
-    with SimWorld(seed) as world:
-        lives, draws = kind(world), world.draws("keys")
+    with SimEnvironment(seed) as world:
+        lives, draws = kind(world), world.rng("keys")
 
-        async def live(store: Store) -> dict[str, str]:
+        async def live(store: PartitionStore) -> dict[str, str]:
             log = store.log(TOPIC, 0)
             log.settings = SETTINGS
             for _ in range(draws.randint(5, 20)):
@@ -41,13 +41,13 @@ def lost(seed: int, kind: type[Lives] = Lives) -> dict[str, str]:
 class Careless(Compaction):
     """The newest record of a key is taken for an older one."""
 
-    async def _learn(self, segment: Segment) -> None:
-        await super()._learn(segment)
+    async def _index_keys(self, segment: Segment) -> None:
+        await super()._index_keys(segment)
         self._newest = {key: offset + 1 for key, offset in self._newest.items()}
 
 
 class DropsLiveKeys(Lives):
-    STORE = type("Planted", (Store,), {"COMPACTION": Careless})
+    STORE = type("Planted", (PartitionStore,), {"COMPACTION": Careless})
 
 
 def test_the_newest_of_each_key_stays_through_all_lives() -> None:

@@ -8,29 +8,29 @@ from collections.abc import Iterator
 import pytest
 
 from loggos.sim.inodes import all_files
-from loggos.sim.world import SimWorld
-from loggos.streams.log.batch import BadRecords
-from loggos.streams.log.store import Store
-from loggos.streams.replicas.rules import Epoch
+from loggos.sim.world import SimEnvironment
+from loggos.streams.log.batch import CorruptRecordsError
+from loggos.streams.log.store import PartitionStore
+from loggos.streams.replicas.rules import LeaderEpoch
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Lives, append, bases, flushed, on_disk
 
 
 @pytest.fixture
 def lives() -> Iterator[Lives]:
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         yield Lives(world)
 
 
 def test_what_was_appended_is_read_from_memory_and_from_disk(lives: Lives) -> None:
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         written = [append(log, b"x" * number, records=3) for number in range(50)]
         assert (log.start, log.end, log.flushed) == (0, 150, 0)
         await flushed(log)
         assert await on_disk(log) == written
         for offset in range(150):
-            recent = log.newest(offset, 1, 150)
+            recent = log.read_cached(offset, 1, 150)
             assert recent is not None and recent.end == offset // 3 * 3 + 3
             assert recent == await log.read(offset, 1, 150)
             assert bases(recent.chunks) == [offset // 3 * 3]
@@ -39,12 +39,12 @@ def test_what_was_appended_is_read_from_memory_and_from_disk(lives: Lives) -> No
 
 
 def test_a_read_ends_where_it_was_told_to(lives: Lives) -> None:
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         sizes = [len(append(log, bytes(100), records=2)) for _ in range(10)]
         await flushed(log)
         for until, size_max, ends in ((20, 10_000, 20), (7, 10_000, 6), (20, sizes[0] * 3 + 5, 6), (4, 1, 2), (1, 1_000, 0)):
-            recent = log.newest(0, size_max, until)
+            recent = log.read_cached(0, size_max, until)
             assert recent is not None and recent.end == ends
             assert (await log.read(0, size_max, until)).end == ends
 
@@ -52,7 +52,7 @@ def test_a_read_ends_where_it_was_told_to(lives: Lives) -> None:
 
 
 def test_what_other_replicas_lack_stays_in_memory_for_them() -> None:
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         log, safe = store.log(TOPIC, 0), 0
         log.safe_end = lambda: safe
 
@@ -60,7 +60,7 @@ def test_what_other_replicas_lack_stays_in_memory_for_them() -> None:
             for _ in range(batches):
                 append(log, bytes(200))
                 await flushed(log)
-            return next(offset for offset in range(log.end) if log.newest(offset, 1, log.end) is not None)
+            return next(offset for offset in range(log.end) if log.read_cached(offset, 1, log.end) is not None)
 
         assert await oldest(30) == 0
         assert await oldest(10) == 40 - 8_000 // 261, "not more than there is room for"
@@ -69,21 +69,21 @@ def test_what_other_replicas_lack_stays_in_memory_for_them() -> None:
         safe, log.is_read = 0, False
         assert await oldest(10) == 51 - 1_000 // 261, "a follower feeds nobody"
 
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         Lives(world, recent_bytes=1_000).run(program)
 
 
 def test_the_next_life_finds_what_was_flushed(lives: Lives) -> None:
-    async def first(store: Store) -> list[bytes]:
+    async def first(store: PartitionStore) -> list[bytes]:
         log = store.log(TOPIC, 3)
         written = [append(log, b"x" * number, epoch=1 + number // 4) for number in range(10)]
         await flushed(log)
         return written
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         log = store.log(TOPIC, 3)
         assert (log.start, log.end, log.flushed) == (0, 10, 10)
-        assert log.epochs == [Epoch(1, 0), Epoch(2, 4), Epoch(3, 8)]
+        assert log.epochs == [LeaderEpoch(1, 0), LeaderEpoch(2, 4), LeaderEpoch(3, 8)]
         assert await on_disk(log) == written
         written.append(append(log, b"later", epoch=4))
         await flushed(log)
@@ -94,22 +94,22 @@ def test_the_next_life_finds_what_was_flushed(lives: Lives) -> None:
 
 
 def test_a_cut_holds_at_once_and_on_disk_before_what_comes_after(lives: Lives) -> None:
-    async def first(store: Store) -> list[bytes]:
+    async def first(store: PartitionStore) -> list[bytes]:
         log = store.log(TOPIC, 0)
         written = [append(log, b"old") for _ in range(10)]
         await flushed(log)
-        log.cut(4)
+        log.truncate(4)
         assert (log.end, log.flushed) == (4, 4)
-        recent = log.newest(0, 10_000, log.end)
+        recent = log.read_cached(0, 10_000, log.end)
         assert recent is not None and recent.end == 4
         written[4:] = [append(log, b"new", epoch=2)]
         await flushed(log)
         assert await on_disk(log) == written
         return written
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
-        assert (log.end, log.epochs) == (5, [Epoch(1, 0), Epoch(2, 4)])
+        assert (log.end, log.epochs) == (5, [LeaderEpoch(1, 0), LeaderEpoch(2, 4)])
         assert await on_disk(log) == written
 
     written = lives.run(first, survival="none")
@@ -117,19 +117,19 @@ def test_a_cut_holds_at_once_and_on_disk_before_what_comes_after(lives: Lives) -
 
 
 def test_what_begins_elsewhere_is_found_there(lives: Lives) -> None:
-    async def first(store: Store) -> list[bytes]:
+    async def first(store: PartitionStore) -> list[bytes]:
         log = store.log(TOPIC, 0)
         for _ in range(5):
             append(log, b"old")
         await flushed(log)
-        log.begin_at(100)
+        log.reset(100)
         assert (log.start, log.end, log.flushed) == (100, 100, 100)
         written = [append(log, b"new", epoch=2)]
         await flushed(log)
         assert await on_disk(log) == written
         return written
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         assert (log.start, log.end) == (100, 101)
         assert await on_disk(log) == written
@@ -139,7 +139,7 @@ def test_what_begins_elsewhere_is_found_there(lives: Lives) -> None:
 
 
 def test_a_segment_ends_in_time_for_its_records_to_be_compacted(lives: Lives) -> None:
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         log.settings = TopicSettings(max_compaction_lag_ms=50)
         for time_ms in (1_000, 1_050, 1_051, 1_060):
@@ -151,7 +151,7 @@ def test_a_segment_ends_in_time_for_its_records_to_be_compacted(lives: Lives) ->
 
 
 def test_segments_roll_and_are_read_as_one_log(lives: Lives) -> None:
-    async def first(store: Store) -> list[bytes]:
+    async def first(store: PartitionStore) -> list[bytes]:
         log = store.log(TOPIC, 0)
         log.settings = TopicSettings(segment_bytes=1_000, segment_ms=50)
         written = [append(log, bytes(100), time_ms=1_000) for _ in range(20)]
@@ -165,14 +165,14 @@ def test_segments_roll_and_are_read_as_one_log(lives: Lives) -> None:
         await flushed(log)
         assert [segment.base for segment in log.segments] == [0, 6, 12, 18, 21, 22, 23]
         assert await on_disk(log) == written
-        log.cut(8)
+        log.truncate(8)
         del written[8:]
         written.append(append(log, b"new", epoch=2))
         await flushed(log)
         assert [segment.base for segment in log.segments] == [0, 6, 8]
         return written
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         assert await on_disk(store.log(TOPIC, 0)) == written
 
     written = lives.run(first, survival="none")
@@ -180,16 +180,16 @@ def test_segments_roll_and_are_read_as_one_log(lives: Lives) -> None:
 
 
 def test_after_a_clean_stop_a_start_reads_no_records(lives: Lives) -> None:
-    async def first(store: Store) -> list[bytes]:
+    async def first(store: PartitionStore) -> list[bytes]:
         logs = [store.log(TOPIC, number) for number in range(20)]
         written = [append(log, bytes(50_000), epoch=3, time_ms=number) for log in logs for number in range(5)]
         await store.close()
         return written
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         assert store.files.count == 0
         logs = [store.log(TOPIC, number) for number in range(20)]
-        assert [(log.end, log.epochs) for log in logs] == [(5, [Epoch(3, 0)])] * 20
+        assert [(log.end, log.epochs) for log in logs] == [(5, [LeaderEpoch(3, 0)])] * 20
         assert [whole for log in logs for whole in await on_disk(log)] == written
         assert store.files.count == 40
 
@@ -198,7 +198,7 @@ def test_after_a_clean_stop_a_start_reads_no_records(lives: Lives) -> None:
 
 
 def test_what_comes_after_a_stop_is_never_flushed(lives: Lives) -> None:
-    async def first(store: Store) -> bytes:
+    async def first(store: PartitionStore) -> bytes:
         log = store.log(TOPIC, 0)
         written = append(log)
         closing = asyncio.create_task(store.close())
@@ -209,7 +209,7 @@ def test_what_comes_after_a_stop_is_never_flushed(lives: Lives) -> None:
         assert log.flushed < log.end
         return written
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         assert (await on_disk(store.log(TOPIC, 0)))[0] == written
 
     written = lives.run(first)
@@ -217,30 +217,30 @@ def test_what_comes_after_a_stop_is_never_flushed(lives: Lives) -> None:
 
 
 def test_after_a_crash_a_start_reads_what_came_since_the_last_checkpoint(lives: Lives) -> None:
-    async def first(store: Store) -> list[bytes]:
+    async def first(store: PartitionStore) -> list[bytes]:
         log = store.log(TOPIC, 0)
         written = [append(log, bytes(60_000)) for _ in range(5)]
         await flushed(log)
-        await store.remember()
+        await store.write_checkpoint()
         written.append(append(log, b"since"))
         await flushed(log)
         return written
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         assert log.end == 6
-        with pytest.raises(BadRecords):
+        with pytest.raises(CorruptRecordsError):
             await on_disk(log)
 
     written = lives.run(first, survival="none")
-    [node] = [node for path, node in all_files(lives.host.platter.root) if path.endswith(".log")]
+    [node] = [node for path, node in all_files(lives.host.device.root) if path.endswith(".log")]
     node.data[:100] = bytes(100)  # nobody looks there at a start
     lives.run(second)
     node.data[:100] = written[0][:100]
 
 
 def test_offsets_by_time(lives: Lives) -> None:
-    async def program(store: Store) -> None:
+    async def program(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         log.settings = TopicSettings(segment_bytes=300_000)
         for number in range(20):
@@ -256,48 +256,48 @@ def test_offsets_by_time(lives: Lives) -> None:
 
 
 def test_old_segments_go_by_age_and_by_size(lives: Lives) -> None:
-    async def first(store: Store) -> None:
+    async def first(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         log.settings = TopicSettings(segment_bytes=1_000, retention_ms=500)
         for number in range(30):
             append(log, bytes(100), time_ms=100 * number)
         await flushed(log)
         log.safe_end = lambda: 17
-        await store.tidy(1_200)
+        await store.delete_expired(1_200)
         assert (log.start, [segment.base for segment in log.segments]) == (6, [6, 12, 18, 24])
-        await store.tidy(9_000)
+        await store.delete_expired(9_000)
         assert log.start == 12  # the next segment is not safe to its end
         log.safe_end = lambda: log.flushed
         log.settings = TopicSettings(segment_bytes=1_000, retention_ms=-1, retention_bytes=1_500)
-        await store.tidy(9_000)
+        await store.delete_expired(9_000)
         assert (log.start, log.size) == (18, 12 * 161)
         log.settings = TopicSettings(segment_bytes=1_000, retention_ms=500)
-        await store.tidy(9_000)
+        await store.delete_expired(9_000)
         assert (log.start, log.end, log.size) == (30, 30, 0)
         append(log, b"next", time_ms=9_000)
         await flushed(log)
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         assert (log.start, log.end, len(await on_disk(log))) == (30, 31, 1)
 
     lives.run(first, survival="none")
-    assert len([path for path, _ in all_files(lives.host.platter.root) if path.endswith(".log")]) == 1
+    assert len([path for path, _ in all_files(lives.host.device.root) if path.endswith(".log")]) == 1
     lives.run(second)
 
 
 def test_records_are_deleted_before_an_offset(lives: Lives) -> None:
-    async def first(store: Store) -> None:
+    async def first(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         for number in range(10):
             append(log, epoch=number // 3)
         await flushed(log)
         store.delete_before(log, 5)
         store.delete_before(log, 4)
-        assert (log.start, log.epochs) == (5, [Epoch(1, 3), Epoch(2, 6), Epoch(3, 9)])
+        assert (log.start, log.epochs) == (5, [LeaderEpoch(1, 3), LeaderEpoch(2, 6), LeaderEpoch(3, 9)])
         await store.close()
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         assert store.log(TOPIC, 0).start == 5
 
     lives.run(first)
@@ -305,7 +305,7 @@ def test_records_are_deleted_before_an_offset(lives: Lives) -> None:
 
 
 def test_a_partition_that_is_gone_leaves_no_files(lives: Lives) -> None:
-    async def first(store: Store) -> None:
+    async def first(store: PartitionStore) -> None:
         logs = [store.log(TOPIC, number) for number in range(2)]
         for log in logs:
             log.settings = TopicSettings(segment_bytes=300)
@@ -318,7 +318,7 @@ def test_a_partition_that_is_gone_leaves_no_files(lives: Lives) -> None:
         await store.remove(TOPIC, 2)
         assert store.partitions() == [(TOPIC, 0)]
 
-    async def second(store: Store) -> None:
+    async def second(store: PartitionStore) -> None:
         assert store.partitions() == [(TOPIC, 0)]
         log = store.log(TOPIC, 1)
         written = append(log, b"new")
@@ -326,5 +326,5 @@ def test_a_partition_that_is_gone_leaves_no_files(lives: Lives) -> None:
         assert await on_disk(log) == [written]
 
     lives.run(first, survival="none")
-    assert not [path for path, _ in all_files(lives.host.platter.root) if f"{TOPIC.hex()}-1" in path]
+    assert not [path for path, _ in all_files(lives.host.device.root) if f"{TOPIC.hex()}-1" in path]
     lives.run(second)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.sim.world import SimWorld
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, PREFIX, TRANSACTIONAL, header, seal, stamp
+from loggos.sim.world import SimEnvironment
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, PREFIX, TRANSACTIONAL, header, write_crc, set_offset_and_epoch
 from loggos.streams.log.markers import Marker, marker_batch
-from loggos.streams.log.producers import Misplaced, Producers
+from loggos.streams.log.producers import SequenceError, Producers
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Lives, append, flushed
 
@@ -17,14 +17,14 @@ SETTINGS = TopicSettings(retention_ms=5_000, segment_ms=1_000)
 
 @pytest.fixture
 def lives():
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         yield Lives(world)
 
 
 def data(sequence, epoch=0):
     fields = (TRANSACTIONAL, 0, 1_000, 1_000, PRODUCER, epoch, sequence, 1)
     batch = bytearray(HEADER.pack(0, HEADER_BYTES - PREFIX, 0, MAGIC, 0, *fields))
-    seal(batch)
+    write_crc(batch)
     return batch
 
 
@@ -33,7 +33,7 @@ def abort(time_ms, epoch=0):
 
 
 async def write(log, batch):
-    stamp(batch, 0, log.end, 1)
+    set_offset_and_epoch(batch, 0, log.end, 1)
     log.append(batch, header(batch))
     await flushed(log)
 
@@ -46,12 +46,12 @@ def test_a_producer_continues_after_its_batches_expired_and_the_broker_crashed(l
         log.settings = SETTINGS
         await write(log, data(0))
         if has_checkpoint:
-            await store.remember()
+            await store.write_checkpoint()
         await write(log, data(1))
         await write(log, abort(1_000 if is_marker_deleted else 6_000))
         append(log, time_ms=6_000)
         await flushed(log)
-        await store.tidy(7_000)
+        await store.delete_expired(7_000)
         assert log.start == (3 if is_marker_deleted else 2)
 
     async def after(store):
@@ -59,7 +59,7 @@ def test_a_producer_continues_after_its_batches_expired_and_the_broker_crashed(l
         assert log.producers.stable_end(log.end) == log.end
         assert log.producers.repeated(header(data(2))) is None
         await write(log, data(2))
-        with pytest.raises(Misplaced):
+        with pytest.raises(SequenceError):
             log.producers.repeated(header(data(4)))
 
     lives.run(before, survival="none")
@@ -73,5 +73,5 @@ def test_a_sequence_that_must_start_at_zero_is_still_checked_after_a_marker(has_
         producers.begin()
         producers.appended(header(abort(0)), abort(0))
     producers.appended(header(abort(0, epoch=1)), abort(0, epoch=1))
-    with pytest.raises(Misplaced):
+    with pytest.raises(SequenceError):
         producers.repeated(header(data(1, epoch=1)))

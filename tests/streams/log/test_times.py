@@ -6,9 +6,9 @@ import cramjam
 import pytest
 
 from loggos.base.limits import CHECKED_RECORDS_MAX
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.log.batch import HEADER, Batch, check, header, seal
-from loggos.streams.log.times import Times
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.log.batch import HEADER, BatchHeader, check_crc, header, write_crc
+from loggos.streams.log.times import TimestampValidator
 from loggos.streams.topics.settings import LOG_APPEND_TIME, TopicSettings
 from tests.streams.log.test_incoming import batch
 
@@ -35,18 +35,18 @@ class Clock:
 def timed(first_ms: int, last_ms: int, body: bytes = LATER, **other: int) -> memoryview:
     whole = batch(body, **other)
     HEADER.pack_into(whole, 0, *header(whole)._replace(first_ms=first_ms, last_ms=last_ms))
-    seal(whole)
+    write_crc(whole)
     return memoryview(whole)
 
 
-def settle(records: memoryview, settings: TopicSettings) -> Batch:
-    return Times(Clock()).settle(records, header(records), settings)
+def settle(records: memoryview, settings: TopicSettings) -> BatchHeader:
+    return TimestampValidator(Clock()).validate(records, header(records), settings)
 
 
 def refused(records: memoryview, settings: TopicSettings) -> Code:
-    with pytest.raises(Wrong) as caught:
+    with pytest.raises(KafkaError) as caught:
         settle(records, settings)
-    assert caught.value.why
+    assert caught.value.reason
     return caught.value.code
 
 
@@ -55,7 +55,7 @@ def test_the_log_gives_its_own_time() -> None:
     settled = settle(records, LOGGED)
     assert settled.has_log_time and (settled.first_ms, settled.last_ms) == (5, NOW_MS)
     assert settled == header(records)
-    check(records, 0, settled)
+    check_crc(records, 0, settled)
     assert refused(records, LOGGED) == Code.INVALID_TIMESTAMP, "a producer cannot say that the log gave it"
 
 
@@ -63,7 +63,7 @@ def test_a_missing_max_timestamp_is_computed_from_the_records() -> None:
     records = timed(NOW_MS, -1)
     settled = settle(records, TopicSettings())
     assert settled == header(records) and settled.last_ms == NOW_MS + 1
-    check(records, 0, settled)
+    check_crc(records, 0, settled)
     assert refused(timed(NOW_MS + HOUR_MS, -1), TopicSettings()) == Code.INVALID_TIMESTAMP
 
 
@@ -95,13 +95,13 @@ def test_what_looking_at_each_takes_is_bounded() -> None:
 
 def test_the_clock_is_left_alone_as_long_as_it_cannot_matter() -> None:
     clock, settings = Clock(), TopicSettings(message_timestamp_after_max_ms=1_000)
-    times = Times(clock)
+    times = TimestampValidator(clock)
     for time_ms in (NOW_MS, NOW_MS + 500, NOW_MS + 1_000):
-        times.settle(memoryview(b""), header(timed(time_ms, time_ms)), settings)
+        times.validate(memoryview(b""), header(timed(time_ms, time_ms)), settings)
     assert clock.looks == 1
-    with pytest.raises(Wrong):
-        times.settle(memoryview(b""), header(timed(NOW_MS + 1_001, NOW_MS + 1_001)), settings)
-    with pytest.raises(Wrong):
-        times.settle(memoryview(b""), header(timed(NOW_MS + 10, NOW_MS + 10)), TopicSettings(message_timestamp_after_max_ms=9))
+    with pytest.raises(KafkaError):
+        times.validate(memoryview(b""), header(timed(NOW_MS + 1_001, NOW_MS + 1_001)), settings)
+    with pytest.raises(KafkaError):
+        times.validate(memoryview(b""), header(timed(NOW_MS + 10, NOW_MS + 10)), TopicSettings(message_timestamp_after_max_ms=9))
     clock.now_ms += 1
-    assert times.settle(memoryview(b""), header(timed(NOW_MS + 1_001, NOW_MS + 1_001)), settings).records == 1
+    assert times.validate(memoryview(b""), header(timed(NOW_MS + 1_001, NOW_MS + 1_001)), settings).records == 1

@@ -7,37 +7,37 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from loggos.app.build import Node, Parts
-from loggos.app.services import DataSite
-from loggos.app.streaming import Streams
+from loggos.app.build import Node, Components
+from loggos.app.services import DataServiceContext
+from loggos.app.streaming import StreamsNodeService
 from loggos.base.limits import STREAMS_RETENTION_MS
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.node.config import NodeConfig, Ports
-from loggos.sim.world import SimHost, SimWorld
+from loggos.sim.world import SimHost, SimEnvironment
 from loggos.streams.broker import Broker
-from loggos.streams.log.store import Store
+from loggos.streams.log.store import PartitionStore
 from tests.streams.model.cluster import BACKGROUND_MS
 
 PORT, PEER_PORT = 9092, 2185
 
 
-class BusyStore(Store):
+class BusyStore(PartitionStore):
     """Runs retention and compaction as often as the Kafka broker of these tests does."""
 
     async def _repeat(self, every_ms: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         await super()._repeat(BACKGROUND_MS if every_ms == STREAMS_RETENTION_MS else every_ms, work)
 
 
-class BusyStreams(Streams):
+class BusyStreams(StreamsNodeService):
     @classmethod
-    def broker(cls, site: DataSite) -> Broker:
-        broker = super().broker(site)
-        broker.store = BusyStore(site.world)
+    def broker(cls, context: DataServiceContext) -> Broker:
+        broker = super().broker(context)
+        broker.store = BusyStore(context.env)
         return broker
 
 
 class SimulatedConnection(asyncio.Protocol):
-    def __init__(self, world: SimWorld) -> None:
+    def __init__(self, world: SimEnvironment) -> None:
         self._world = world
         self._received = bytearray()
         self._responses: asyncio.Queue[bytes | None] = asyncio.Queue()
@@ -73,7 +73,7 @@ class SimulatedCluster:
     system = "loggos"
     patience_s = 20.0
 
-    def __init__(self, world: SimWorld, size: int, disk_latency_ms: float) -> None:
+    def __init__(self, world: SimEnvironment, size: int, disk_latency_ms: float) -> None:
         self.size = size
         self._world = world
         self._hosts = {node: world.host(f"n{node}") for node in range(1, size + 1)}
@@ -81,7 +81,7 @@ class SimulatedCluster:
         self._client = world.host("client")
         self._client.start(lambda ports: asyncio.sleep(0))
         for node, host in self._hosts.items():
-            host.platter.faults.latency_s = disk_latency_ms / 1000
+            host.device.faults.latency_s = disk_latency_ms / 1000
             self.start(node)
 
     def start(self, node: int) -> None:
@@ -94,13 +94,13 @@ class SimulatedCluster:
             host=host.address,
             ports=Ports(zookeeper=2181, console=8080, peer=PEER_PORT),
             insecure=True,
-            services={Streams.NAME: {"port": PORT, "replica_port": PORT + 1, "first_rebalance_ms": 0}},
+            services={StreamsNodeService.NAME: {"port": PORT, "replica_port": PORT + 1, "first_rebalance_ms": 0}},
         )
         host.start(lambda ports: self._run_node(host, config, ports))
 
-    async def _run_node(self, host: SimHost, config: NodeConfig, ports: World) -> None:
+    async def _run_node(self, host: SimHost, config: NodeConfig, ports: Environment) -> None:
         fatal = lambda error: host.task_failed("node", error)
-        node = Node(config, ports, lambda event, **fields: None, fatal, Parts(services=(BusyStreams,)))
+        node = Node(config, ports, lambda event, **fields: None, fatal, Components(services=(BusyStreams,)))
         self._nodes[config.id] = node
         await node.start()
 
@@ -117,7 +117,7 @@ class SimulatedCluster:
 
     def connect(self, node: int) -> SimulatedConnection:
         connection = SimulatedConnection(self._world)
-        connecting = self._client.ports().network.connect(self._hosts[node].address, PORT, lambda: connection)
+        connecting = self._client.process_env().network.connect(self._hosts[node].address, PORT, lambda: connection)
         self._world.run(asyncio.wait_for(connecting, self.patience_s))
         return connection
 
@@ -134,5 +134,5 @@ class SimulatedCluster:
 
 @contextmanager
 def simulated_loggos(seed: int, size: int, disk_latency_ms: float) -> Iterator[SimulatedCluster]:
-    with SimWorld(seed) as world:
+    with SimEnvironment(seed) as world:
         yield SimulatedCluster(world, size, disk_latency_ms)

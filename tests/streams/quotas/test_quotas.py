@@ -8,13 +8,13 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.limits import QUOTA_CLIENTS_MAX
 from loggos.node.levels import NEWEST_LEVEL
 from loggos.streams.machine import StreamsMachine
-from loggos.streams.quotas.rules import ChangeQuota, Entity, Limit, Quotas, Who
-from loggos.streams.quotas.throttle import Throttle
+from loggos.streams.quotas.rules import ChangeQuota, Entity, QuotaType, Quotas, ClientIdentity
+from loggos.streams.quotas.throttle import QuotaThrottle
 
-ANN = Who("ann", "app", "10.0.0.1")
+ANN = ClientIdentity("ann", "app", "10.0.0.1")
 
 
-def quotas(*told: tuple[Entity, float], limit: Limit = Limit.PRODUCED) -> Quotas:
+def quotas(*told: tuple[Entity, float], limit: QuotaType = QuotaType.PRODUCED) -> Quotas:
     machine = StreamsMachine()
     for index, (entity, value) in enumerate(told, 1):
         command = ChangeQuota(entity, ((limit, str(value)),))
@@ -37,30 +37,30 @@ IN_ORDER: list[Entity] = [
 @pytest.mark.parametrize("first", range(len(IN_ORDER)))
 def test_the_nearest_quota_counts(first: int) -> None:
     told = list(enumerate(IN_ORDER, 1))[first:]
-    found = quotas(*[(entity, value) for value, entity in told]).limit(Limit.PRODUCED, ANN)
+    found = quotas(*[(entity, value) for value, entity in told]).limit(QuotaType.PRODUCED, ANN)
     assert found is not None and found[0] == first + 1
 
 
 def test_each_client_has_the_common_quota_for_itself() -> None:
-    throttle = Throttle(quotas(((("client-id", ""),), 100)))
-    assert throttle.charge(Limit.PRODUCED, ANN, 1_100, 0.0) == 1_000
-    assert throttle.charge(Limit.PRODUCED, ANN._replace(client="other"), 1_000, 0.0) == 0
-    assert throttle.charge(Limit.CONSUMED, ANN, 10**9, 0.0) == 0, "that is not limited"
+    throttle = QuotaThrottle(quotas(((("client-id", ""),), 100)))
+    assert throttle.charge(QuotaType.PRODUCED, ANN, 1_100, 0.0) == 1_000
+    assert throttle.charge(QuotaType.PRODUCED, ANN._replace(client="other"), 1_000, 0.0) == 0
+    assert throttle.charge(QuotaType.CONSUMED, ANN, 10**9, 0.0) == 0, "that is not limited"
 
 
 def test_who_had_too_much_waits_until_it_is_forgiven() -> None:
-    throttle = Throttle(quotas(((("user", "ann"),), 100)))
-    assert throttle.charge(Limit.PRODUCED, ANN, 1_000, 50.0) == 0
-    assert throttle.charge(Limit.PRODUCED, ANN, 200, 50.0) == 2_000
-    assert throttle.charge(Limit.PRODUCED, ANN, 0, 51.0) == 1_000
-    assert throttle.charge(Limit.PRODUCED, ANN, 0, 52.0) == 0
-    assert throttle.charge(Limit.PRODUCED, ANN, 1_000, 1_000.0) == 0
+    throttle = QuotaThrottle(quotas(((("user", "ann"),), 100)))
+    assert throttle.charge(QuotaType.PRODUCED, ANN, 1_000, 50.0) == 0
+    assert throttle.charge(QuotaType.PRODUCED, ANN, 200, 50.0) == 2_000
+    assert throttle.charge(QuotaType.PRODUCED, ANN, 0, 51.0) == 1_000
+    assert throttle.charge(QuotaType.PRODUCED, ANN, 0, 52.0) == 0
+    assert throttle.charge(QuotaType.PRODUCED, ANN, 1_000, 1_000.0) == 0
 
 
 def test_connections_are_limited_by_address() -> None:
-    found = quotas(((("ip", ""),), 2), ((("ip", "10.0.0.1"),), 5), limit=Limit.CONNECTIONS)
-    assert found.limit(Limit.CONNECTIONS, ANN) == (5.0, (("ip", "10.0.0.1"),))
-    assert found.limit(Limit.CONNECTIONS, ANN._replace(address="10.0.0.2")) == (2.0, (("ip", "10.0.0.2"),))
+    found = quotas(((("ip", ""),), 2), ((("ip", "10.0.0.1"),), 5), limit=QuotaType.CONNECTIONS)
+    assert found.limit(QuotaType.CONNECTIONS, ANN) == (5.0, (("ip", "10.0.0.1"),))
+    assert found.limit(QuotaType.CONNECTIONS, ANN._replace(address="10.0.0.2")) == (2.0, (("ip", "10.0.0.2"),))
 
 
 def test_a_quota_without_limits_is_none() -> None:
@@ -72,7 +72,7 @@ def test_a_quota_without_limits_is_none() -> None:
 
 
 def test_only_so_many_clients_are_remembered() -> None:
-    throttle = Throttle(quotas(((("client-id", ""),), 1)))
+    throttle = QuotaThrottle(quotas(((("client-id", ""),), 1)))
     for number in range(QUOTA_CLIENTS_MAX + 10):
-        throttle.charge(Limit.PRODUCED, ANN._replace(client=str(number)), 1e9, 0.0)
-    assert len(throttle._had) == QUOTA_CLIENTS_MAX
+        throttle.charge(QuotaType.PRODUCED, ANN._replace(client=str(number)), 1e9, 0.0)
+    assert len(throttle._usage) == QUOTA_CLIENTS_MAX

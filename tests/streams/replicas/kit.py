@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, cast
 
-from loggos.base.events import PartLive
+from loggos.base.events import RegistrationLive
 from loggos.base.machine import Command, Outcome
 from loggos.streams.log.batch import header
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.replicas.copy import Copy
-from loggos.streams.replicas.link import Link
-from loggos.streams.replicas.partition import ALL, Appended, Partition
-from loggos.streams.topics.records import Partition as Row
+from loggos.streams.replicas.copy import RemoteReplica
+from loggos.streams.replicas.link import ReplicaLink
+from loggos.streams.replicas.partition import ACKS_ALL, AppendResult, LocalReplica
+from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica, Topic
 from loggos.streams.topics.rules import DATA, Topics
 from tests.streams.log.lives import Noon, batch
@@ -24,7 +24,7 @@ TOPIC = bytes(16)
 class Away:
     """The way to a node that does not answer."""
 
-    def add(self, copy: Copy) -> None:
+    def add(self, copy: RemoteReplica) -> None:
         copy.sent = None
 
     drop = add
@@ -36,12 +36,12 @@ class Node:
     def __init__(self) -> None:
         self.node, self.clock, self.topics, self.proposed = 1, Noon(), Topics(), list[Command]()
         self.full: list[int] = []
-        self.links = cast(dict[int, Link], {node: Away() for node in (2, 3)})
+        self.links = cast(dict[int, ReplicaLink], {node: Away() for node in (2, 3)})
         self.topics.topics.put(Topic(TOPIC, "kept", 1))
         for node in (1, 2, 3):
-            self.topics.hear(PartLive(node, DATA, 10 * node, 10 * node))
+            self.topics.hear(RegistrationLive(node, DATA, 10 * node, 10 * node))
         log = PartitionLog("kept", cast(Any, None), lambda log: None)
-        self.partition = Partition(self, Row(TOPIC, 0, (1, 2, 3), ()), log, 2)
+        self.partition = LocalReplica(self, Row(TOPIC, 0, (1, 2, 3), ()), log, 2)
 
     def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None:
         self.proposed.append(command)
@@ -54,7 +54,7 @@ class Node:
     def when_current(self, then: Callable[[bool], None]) -> None:
         self.learn = then
 
-    def feed_soon(self, partition: Partition) -> None:
+    def feed_soon(self, partition: LocalReplica) -> None:
         pass
 
     def told(self, *in_sync: int, leader: int = 1, epoch: int = 1, change: int = 1) -> None:
@@ -62,17 +62,17 @@ class Node:
         isr = tuple([Replica(node, 10 * node) for node in in_sync])
         row = Row(TOPIC, 0, (1, 2, 3), isr, leader, 10 * leader, epoch, change)
         self.topics.partitions.put(row)
-        self.partition.changed(row, 10)
+        self.partition.update(row, 10)
 
-    def produce(self, producer: tuple[int, int] = (-1, -1), sequence: int = -1) -> list[Appended]:
+    def produce(self, producer: tuple[int, int] = (-1, -1), sequence: int = -1) -> list[AppendResult]:
         """What the producer of a batch hears, once it does."""
-        heard = list[Appended]()
-        self.partition.produce(memoryview(sent([b"one"], 0, producer, sequence)), ALL, heard.append)
+        heard = list[AppendResult]()
+        self.partition.produce(memoryview(sent([b"one"], 0, producer, sequence)), ACKS_ALL, heard.append)
         return heard
 
     def flush(self) -> None:
-        self.partition.log.handed = self.partition.log.end
-        self.partition.log.reached(self.partition.log.end)
+        self.partition.log.submitted = self.partition.log.end
+        self.partition.log.mark_flushed(self.partition.log.end)
 
     def append(self, epoch: int) -> None:
         """As from its leader."""

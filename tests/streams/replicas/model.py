@@ -1,7 +1,7 @@
 """The protocol of one partition as a small model, to be searched through all orders of events (search.py).
 
 What is decided, the shipped code decides: who leads and who is in sync (`Topics`), what a leader takes for safe and whom it
-proposes (`Leading`), what a follower cuts (`shared_end`). The model adds what lies between: each node sees the cell's log late,
+proposes (`Leading`), what a follower cuts (`truncation_offset`). The model adds what lies between: each node sees the cell's log late,
 what a leader has reaches a follower one batch at a time or never, disks keep what was flushed and perhaps more, a proposal is
 taken late or never, and what a follower said is heard late or never.
 
@@ -14,14 +14,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from loggos.base.events import Event, PartFenced, PartLive
+from loggos.base.events import Event, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Refused
-from loggos.streams.replicas.leading import Leading
-from loggos.streams.replicas.rules import Epoch, shared_end
-from loggos.streams.topics.changes import AcceptLoss, Changes, Move
-from loggos.streams.topics.records import Broker, Partition, Replica, Topic
-from loggos.streams.topics.rules import DATA, IN_MEMORY, ChangeIsr, Elect, Offer, Topics
+from loggos.base.machine import CommandRejectedError
+from loggos.streams.replicas.leading import LeaderState
+from loggos.streams.replicas.rules import LeaderEpoch, truncation_offset
+from loggos.streams.topics.changes import ElectUnclean, TopicChanges, ReassignPartition
+from loggos.streams.topics.records import BrokerRow, PartitionRow, Replica, Topic
+from loggos.streams.topics.rules import DATA, IN_MEMORY, ChangeIsr, ElectLeaders, ReportLogEnd, Topics
 from tests.streams.replicas.search import Broken
 
 NODES = (1, 2, 3)
@@ -35,10 +35,10 @@ Value = TypeVar("Value")
 class Cell(NamedTuple):
     """What the cell's log says at one index."""
 
-    brokers: tuple[Broker, ...]
-    row: Partition
+    brokers: tuple[BrokerRow, ...]
+    row: PartitionRow
 
-    def broker(self, node: int) -> Broker | None:
+    def broker(self, node: int) -> BrokerRow | None:
         return next((broker for broker in self.brokers if broker.node == node), None)
 
 
@@ -114,11 +114,11 @@ class Pool(Generic[Value]):
         return value
 
 
-def epochs(log: Log) -> list[Epoch]:
-    return [Epoch(epoch, at) for at, epoch in enumerate(log) if at == 0 or log[at - 1] != epoch]
+def epochs(log: Log) -> list[LeaderEpoch]:
+    return [LeaderEpoch(epoch, at) for at, epoch in enumerate(log) if at == 0 or log[at - 1] != epoch]
 
 
-def freeze(leading: Leading) -> tuple[tuple[str, Any], ...]:
+def freeze(leading: LeaderState) -> tuple[tuple[str, Any], ...]:
     """All that it knows, as a value."""
     order = lambda item: (item[0].node, item[0].directory)
     values = vars(leading).items()
@@ -131,7 +131,7 @@ class Model:
     """`topics`, `leading`: the shipped ones, or some with a bug. `replicas`, `in_sync`: at first. `targets`: of moves."""
 
     topics: type[Topics] = Topics
-    leading: type[Leading] = Leading
+    leading: type[LeaderState] = LeaderState
     replicas: tuple[int, ...] = NODES
     in_sync: tuple[int, ...] = NODES
     in_memory = False  # is what the others have there acknowledged? Then nothing counts as flushed
@@ -176,27 +176,27 @@ class Model:
     def _elect(self, cell: int) -> int:
         topics = self._tables(self._cells[cell])
         row = self._cells[cell].row
-        topics.rules[Elect](Elect(((TOPIC, 0, row.epoch),)), Index(1), NOW)
+        topics.rules[ElectLeaders](ElectLeaders(((TOPIC, 0, row.epoch),)), Index(1), NOW)
         return self._after(topics)
 
     def _decide(self, cell: int, command: int) -> int:
         topics = self._tables(self._cells[cell])
         try:
             topics.rules[ChangeIsr](self._commands[command], Index(1), NOW)
-        except Refused:
+        except CommandRejectedError:
             return cell
         return self._after(topics)
 
-    def _change(self, cell: int, kind: type[Move] | type[AcceptLoss], *given: Any) -> int:
+    def _change(self, cell: int, kind: type[ReassignPartition] | type[ElectUnclean], *given: Any) -> int:
         topics = self._tables(self._cells[cell])
         command = kind(TOPIC, 0, self._cells[cell].row.epoch, *given)
         try:
-            Changes(topics).rules[kind](command, Index(1), NOW)
-        except Refused:
+            TopicChanges(topics).rules[kind](command, Index(1), NOW)
+        except CommandRejectedError:
             return cell
         return self._after(topics)
 
-    def _thaw(self, lead: int) -> Leading:
+    def _thaw(self, lead: int) -> LeaderState:
         leading = self.leading.__new__(self.leading)
         for name, value in self._leads[lead]:
             setattr(leading, name, dict(value) if name in ("_ends", "_pending") else value)
@@ -204,22 +204,22 @@ class Model:
 
     def _begin(self, node: int, cell: int, end: int, flushed: int) -> int:
         leading = self.leading(node, self._cells[cell].row, end, 0)
-        leading.flushed(leading.own, flushed)
+        leading.on_flushed(leading.own, flushed)
         return self._leads.put(freeze(leading))
 
     def _changed(self, lead: int, cell: int) -> int:
         leading = self._thaw(lead)
-        leading.changed(self._cells[cell].row)
+        leading.update(self._cells[cell].row)
         return self._leads.put(freeze(leading))
 
     def _flushed(self, lead: int, replica: tuple[int, int, int] | None, end: int) -> int:
         leading = self._thaw(lead)
-        leading.flushed(Replica(*replica) if replica else leading.own, end)
+        leading.on_flushed(Replica(*replica) if replica else leading.own, end)
         return self._leads.put(freeze(leading))
 
     def _wanted(self, lead: int, cell: int, full: tuple[int, ...] = ()) -> tuple[int, int]:
         leading = self._thaw(lead)
-        command = leading.wanted(self._tables(self._cells[cell]), full)
+        command = leading.next_isr(self._tables(self._cells[cell]), full)
         return self._leads.put(freeze(leading)), self._commands.put(command) if command is not None else 0
 
     def _facts(self, lead: int) -> Mapping[str, Any]:
@@ -231,10 +231,10 @@ class Model:
         """All three are there, and the first leads."""
         topics = self._empty()
         for node in NODES:
-            topics.hear(PartLive(node, DATA, 10 * node, 10 * node))
+            topics.hear(RegistrationLive(node, DATA, 10 * node, 10 * node))
         isr = tuple([Replica(node, 10 * node, 10 * node if self.in_memory else 0) for node in self.in_sync])
-        row = Partition(TOPIC, 0, self.replicas, isr)
-        topics.partitions.put(topics.elected(row) or row)
+        row = PartitionRow(TOPIC, 0, self.replicas, isr)
+        topics.partitions.put(topics.elect(row) or row)
         cell = self._after(topics)
         nodes = tuple([Node(0, 10 * node, 10 * node, (), 0, (), 0, 0, ()) for node in NODES])
         state = State((cell,), nodes, (), (), (), self._left)
@@ -267,11 +267,11 @@ class Model:
         """What somebody asks for."""
         left = state.left
         for nodes in self.targets if left.moves else ():
-            cell = self._once(self._change, newest, Move, nodes)
+            cell = self._once(self._change, newest, ReassignPartition, nodes)
             if cell != newest:
                 yield f"it is to move to {nodes}", self._told(state, cell, left=left._replace(moves=left.moves - 1))
         if left.accepted:
-            cell = self._once(self._change, newest, AcceptLoss)
+            cell = self._once(self._change, newest, ElectUnclean)
             if cell != newest:
                 left, since = left._replace(accepted=left.accepted - 1), self._cells[cell].row.leader_epoch
                 yield "what is lost is given up", self._told(state, cell, left=left, safe=(), since=since)
@@ -285,12 +285,12 @@ class Model:
         if node.seen + 1 < len(state.cells):
             yield f"{name} sees more of the cell's log", self._look(state, at, node.seen + 1)
         if broker is not None and (broker.epoch != node.part or left.fences):
-            fenced = self._once(self._hear, state.cells[-1], PartFenced(name, DATA, broker.epoch))
+            fenced = self._once(self._hear, state.cells[-1], RegistrationFenced(name, DATA, broker.epoch))
             fences = left.fences - (broker.epoch == node.part)
             yield f"{name} is fenced", self._told(state, fenced, left=left._replace(fences=fences))
         if broker is None:
             part = abs(node.part) + 1
-            live = self._once(self._hear, state.cells[-1], PartLive(name, DATA, part, node.directory))
+            live = self._once(self._hear, state.cells[-1], RegistrationLive(name, DATA, part, node.directory))
             yield f"{name} is live", self._told(self._put(state, at, self._registered(node, part)), live)
         if self.in_memory:
             yield from self._offers(state, at, node)
@@ -354,8 +354,8 @@ class Model:
             opened = node._replace(log=node.log[:end], flushed=min(node.flushed, end), fed=epoch)
             yield f"{name} is opened in epoch {epoch}", self._put(state, at, self.says(opened))
 
-    def shared(self, own: Sequence[Epoch], own_end: int, leaders: Sequence[Epoch], leaders_end: int) -> int:
-        return shared_end(own, own_end, leaders, leaders_end)
+    def shared(self, own: Sequence[LeaderEpoch], own_end: int, leaders: Sequence[LeaderEpoch], leaders_end: int) -> int:
+        return truncation_offset(own, own_end, leaders, leaders_end)
 
     def says(self, node: Node) -> Node:
         """A follower tells its leader how far it has the same on its disk."""
@@ -377,7 +377,7 @@ class Model:
         if node.part < 0 or not self._once(self._may_offer, state.cells[node.seen], NODES[at], node.part):
             return
         row, last = self._cells[state.cells[node.seen]].row, node.log[-1] if node.log else 0
-        offer = Offer(TOPIC, 0, row.leader_epoch, NODES[at], node.part, last, len(node.log))
+        offer = ReportLogEnd(TOPIC, 0, row.leader_epoch, NODES[at], node.part, last, len(node.log))
         cell = self._once(self._after_offer, state.cells[-1], offer)
         if cell != state.cells[-1]:
             leader = self._cells[cell].row.leader
@@ -389,13 +389,13 @@ class Model:
         topics = self._tables(self._cells[cell])
         row = topics.partitions[TOPIC, 0]
         has_told = any((each.node, each.part) == (name, part) for each in row.offered)
-        return name in row.in_sync and not has_told and not any(map(topics.has_copy, row.isr))
+        return name in row.in_sync and not has_told and not any(map(topics.is_replica_live, row.isr))
 
-    def _after_offer(self, cell: int, offer: Offer) -> int:
+    def _after_offer(self, cell: int, offer: ReportLogEnd) -> int:
         topics = self._tables(self._cells[cell])
         try:
-            topics.rules[Offer](offer, Index(1), NOW)
-        except Refused:
+            topics.rules[ReportLogEnd](offer, Index(1), NOW)
+        except CommandRejectedError:
             return cell
         return self._after(topics)
 

@@ -6,9 +6,9 @@ from collections.abc import Collection, Container, Sequence
 
 from msgspec.structs import replace
 
-from loggos.streams.replicas.leading import Leading
-from loggos.streams.replicas.rules import Epoch
-from loggos.streams.topics.records import Partition, Replica, Topic
+from loggos.streams.replicas.leading import LeaderState
+from loggos.streams.replicas.rules import LeaderEpoch
+from loggos.streams.topics.records import PartitionRow, Replica, Topic
 from loggos.streams.topics.rules import ChangeIsr, Topics
 from tests.streams.replicas.model import Lone, Model, Moving, Node
 
@@ -16,8 +16,8 @@ from tests.streams.replicas.model import Lone, Model, Moving, Node
 class KeepsItsEpoch(Topics):
     """A leader that starts again leads on in the epoch that it had."""
 
-    def elected(self, partition: Partition) -> Partition | None:
-        elected = super().elected(partition)
+    def elect(self, partition: PartitionRow) -> PartitionRow | None:
+        elected = super().elect(partition)
         if elected is not None and elected.leader == partition.leader:
             return replace(elected, leader_epoch=partition.leader_epoch)
         return elected
@@ -26,54 +26,54 @@ class KeepsItsEpoch(Topics):
 class AnyDirectory(Topics):
     """Who was in sync may lead, whatever lies on its disk."""
 
-    def has_copy(self, replica: Replica) -> bool:
+    def is_replica_live(self, replica: Replica) -> bool:
         return replica.node in self.brokers
 
 
 class KeepsItsPlace(Topics):
     """Who was in sync may lead, though his process is another one."""
 
-    def has_copy(self, replica: Replica) -> bool:
-        return super().has_copy(replace(replica, life=0))
+    def is_replica_live(self, replica: Replica) -> bool:
+        return super().is_replica_live(replace(replica, life=0))
 
 
-class AloneIsEnough(Leading):
+class AloneIsEnough(LeaderState):
     """What the leader has is safe."""
 
-    def _move(self) -> None:
-        self.is_sure, self.watermark = True, max(self.watermark, self._ends.get(self.own, 0))
+    def _advance_watermark(self) -> None:
+        self.is_watermark_current, self.watermark = True, max(self.watermark, self._ends.get(self.own, 0))
 
 
-class LeavesSlowest(Leading):
+class LeavesSlowest(LeaderState):
     """The slowest of those in sync does not count, before the log has let it go."""
 
-    def _move(self) -> None:
-        ends = sorted([self._ends.get(replica, 0) for replica in self.maximal])
-        self.is_sure, self.watermark = True, max(self.watermark, ends[min(1, len(ends) - 1)])
+    def _advance_watermark(self) -> None:
+        ends = sorted([self._ends.get(replica, 0) for replica in self.maximal_isr])
+        self.is_watermark_current, self.watermark = True, max(self.watermark, ends[min(1, len(ends) - 1)])
 
 
-class ForgetsAdditions(Leading):
+class ForgetsAdditions(LeaderState):
     """Who is proposed does not count before the log is seen to have it."""
 
-    def wanted(self, topics: Topics, full: Collection[int] = (), stalled: Container[int] = ()) -> ChangeIsr | None:
-        command = super().wanted(topics, full, stalled)
+    def next_isr(self, topics: Topics, full: Collection[int] = (), stalled: Container[int] = ()) -> ChangeIsr | None:
+        command = super().next_isr(topics, full, stalled)
         self._pending.clear()
         return command
 
 
-class JoinsAnyTime(Leading):
+class JoinsAnyTime(LeaderState):
     """Who answers at all may join, however little it has."""
 
     def _may_join(self, replica: Replica) -> bool:
         return self._ends.get(replica, -1) >= 0
 
 
-class KnowsNodes(Leading):
+class KnowsNodes(LeaderState):
     """What a node said once holds for whatever it has later."""
 
-    def flushed(self, replica: Replica, end: int) -> None:
+    def on_flushed(self, replica: Replica, end: int) -> None:
         for directory in range(10 * replica.node, 10 * replica.node + 9):
-            super().flushed(Replica(replica.node, directory), end)
+            super().on_flushed(Replica(replica.node, directory), end)
 
 
 class SaysTooEarly(Model):
@@ -86,21 +86,21 @@ class SaysTooEarly(Model):
 class CutsByLength(Model):
     """A follower gives up what is longer than its leader's log, whatever the epochs are."""
 
-    def shared(self, own: Sequence[Epoch], own_end: int, leaders: Sequence[Epoch], leaders_end: int) -> int:
+    def shared(self, own: Sequence[LeaderEpoch], own_end: int, leaders: Sequence[LeaderEpoch], leaders_end: int) -> int:
         return min(own_end, leaders_end)
 
 
 class CutsByWatermark(Model):
     """A follower gives up what it does not know to be safe: nothing, after a start."""
 
-    def shared(self, own: Sequence[Epoch], own_end: int, leaders: Sequence[Epoch], leaders_end: int) -> int:
+    def shared(self, own: Sequence[LeaderEpoch], own_end: int, leaders: Sequence[LeaderEpoch], leaders_end: int) -> int:
         return 0
 
 
 class _Anybody(Topics):
     """Where nobody in sync is left, another one leads, and nobody was asked."""
 
-    def _may_lose(self, topic: Topic) -> bool:
+    def _allows_unclean(self, topic: Topic) -> bool:
         return True
 
 
@@ -113,9 +113,9 @@ class LeadsAnybody(Model):
 class _Hasty(Topics):
     """Replicas that are to come count as in sync."""
 
-    def elected(self, partition: Partition) -> Partition | None:
+    def elect(self, partition: PartitionRow) -> PartitionRow | None:
         coming = [Replica(node, self.brokers[node].directory) for node in partition.adding if node in self.brokers]
-        return super().elected(replace(partition, isr=tuple(dict.fromkeys((*partition.isr, *coming)))))
+        return super().elect(replace(partition, isr=tuple(dict.fromkeys((*partition.isr, *coming)))))
 
 
 class MovesAtOnce(Moving):
@@ -127,8 +127,8 @@ class MovesAtOnce(Moving):
 class _SameEpoch(Topics):
     """Who leads by a loss that was accepted goes on in the epoch before."""
 
-    def led_by_node(self, partition: Partition, node: int, isr: Sequence[Replica]) -> Partition:
-        led = super().led_by_node(partition, node, isr)
+    def with_leader(self, partition: PartitionRow, node: int, isr: Sequence[Replica]) -> PartitionRow:
+        led = super().with_leader(partition, node, isr)
         return led if isr else replace(led, leader_epoch=partition.leader_epoch)
 
 
@@ -142,5 +142,5 @@ def with_topics(topics: type[Topics], model: type[Model] = Model) -> type[Model]
     return type(topics.__name__, (model,), {"topics": topics})
 
 
-def with_leading(leading: type[Leading]) -> type[Model]:
+def with_leading(leading: type[LeaderState]) -> type[Model]:
     return type(leading.__name__, (Model,), {"leading": leading})

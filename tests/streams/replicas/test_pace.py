@@ -7,15 +7,15 @@ from typing import Any, cast
 
 import msgspec
 
-from loggos.base.limits import REPLICA_CATCH_UP_PARTITIONS, REPLICA_IDLE_LOOKS_MAX, REPLICA_PIECE_BYTES
+from loggos.base.limits import REPLICA_CATCH_UP_PARTITIONS, REPLICA_STALL_CHECKS_MAX, REPLICA_PIECE_BYTES
 from loggos.node.wire import FrameReader, frame
-from loggos.sim.world import SimWorld
-from loggos.streams.log.store import Store
-from loggos.streams.replicas.copy import Copy
-from loggos.streams.replicas.link import Link
-from loggos.streams.replicas.pace import FOLLOWERS, LEADERS, Pace, Rate, rates
-from loggos.streams.replicas.wire import COUNT, Place, Type, encode_end, place_of
-from loggos.streams.topics.records import BrokerSettings, Partition, Replica, Setting
+from loggos.sim.world import SimEnvironment
+from loggos.streams.log.store import PartitionStore
+from loggos.streams.replicas.copy import RemoteReplica
+from loggos.streams.replicas.link import ReplicaLink
+from loggos.streams.replicas.pace import FOLLOWER_RATE, LEADER_RATE, ReplicationThrottle, ThrottleRate, throttle_rates
+from loggos.streams.replicas.wire import COUNT, PartitionId, ReplicaFrame, encode_end, decode_partition
+from loggos.streams.topics.records import BrokerSettings, PartitionRow, Replica, Setting
 from loggos.streams.topics.rules import Topics
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Home, Lives, append, flushed
@@ -24,42 +24,42 @@ from tests.streams.log.lives import TOPIC, Home, Lives, append, flushed
 def test_a_rate_holds_for_the_replicas_that_their_topic_names() -> None:
     topics, in_sync = Topics(), (Replica(1, 10), Replica(2, 20))
     for number, leader in enumerate((1, 2, 2)):
-        topics.partitions.put(Partition(TOPIC, number, (1, 2, 3), in_sync, leader=leader))
-    topics.told.put(BrokerSettings(0, (Setting(FOLLOWERS, "600"), Setting(LEADERS, "100"))))
-    topics.told.put(BrokerSettings(2, (Setting(LEADERS, "50"),)))
+        topics.partitions.put(PartitionRow(TOPIC, number, (1, 2, 3), in_sync, leader=leader))
+    topics.broker_settings.put(BrokerSettings(0, (Setting(FOLLOWER_RATE, "600"), Setting(LEADER_RATE, "100"))))
+    topics.broker_settings.put(BrokerSettings(2, (Setting(LEADER_RATE, "50"),)))
     named = TopicSettings(leader_replication_throttled_replicas=("0:1", "1:2"), follower_replication_throttled_replicas=("0:3",))
     first, second, third = (topics.partitions[TOPIC, number] for number in range(3))
-    assert rates(topics, named, first, 3) == [Rate(LEADERS, 1, 100), Rate(FOLLOWERS, 3, 300)], "two leaders feed node 3"
-    assert rates(topics, named, second, 3) == [Rate(LEADERS, 2, 50)]
-    assert rates(topics, named, third, 3) == rates(topics, TopicSettings(), first, 3) == []
+    assert throttle_rates(topics, named, first, 3) == [ThrottleRate(LEADER_RATE, 1, 100), ThrottleRate(FOLLOWER_RATE, 3, 300)], "two leaders feed node 3"
+    assert throttle_rates(topics, named, second, 3) == [ThrottleRate(LEADER_RATE, 2, 50)]
+    assert throttle_rates(topics, named, third, 3) == throttle_rates(topics, TopicSettings(), first, 3) == []
 
 
 def test_what_was_sent_is_forgiven_with_the_time() -> None:
-    pace, limits = Pace(), [Rate(LEADERS, 1, 100)]
+    pace, limits = ReplicationThrottle(), [ThrottleRate(LEADER_RATE, 1, 100)]
     assert pace.wait_s(limits, 0, 5.0) == 0
     assert pace.wait_s(limits, 200, 5.0) == 2
     assert pace.wait_s(limits, 100, 6.0) == 2
-    assert pace.wait_s([Rate(LEADERS, 1, 100), Rate(FOLLOWERS, 3, 10)], 0, 7.5) == 0.5
+    assert pace.wait_s([ThrottleRate(LEADER_RATE, 1, 100), ThrottleRate(FOLLOWER_RATE, 3, 10)], 0, 7.5) == 0.5
     assert pace.wait_s(limits, 0, 9.0) == 0
 
 
 class Way:
     """To a copy; counts what comes."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: ReplicaLink) -> None:
         self._link, self.ends = link, list[int]()
 
-    def open(self, copy: Copy) -> None:
+    def open(self, remote: RemoteReplica) -> None:
         pass
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return True
 
-    def send(self, copy: Copy, follows: int, chunks: list[Any], end: int) -> None:
+    def send(self, remote: RemoteReplica, follows: int, chunks: list[Any], end: int) -> None:
         self.ends.append(end)
 
-    def read_later(self, copy: Copy) -> None:
-        self._link.read_later(copy)
+    def read_later(self, remote: RemoteReplica) -> None:
+        self._link.read_later(remote)
 
 
 class Follower(asyncio.Protocol):
@@ -67,7 +67,7 @@ class Follower(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.records = 0
-        self._reader = FrameReader(self._received, Type)
+        self._reader = FrameReader(self._received, ReplicaFrame)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -75,35 +75,35 @@ class Follower(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._reader.feed(data)
 
-    def _received(self, kind: Type, body: bytes) -> None:
-        if kind is Type.HELLO:
-            self._say(Type.WELCOME, msgspec.json.encode(Home(2).hello()))
-        elif kind is Type.OPEN:
-            self._say(Type.OPENED, place_of(body)[0].packed() + encode_end(0))
+    def _received(self, kind: ReplicaFrame, body: bytes) -> None:
+        if kind is ReplicaFrame.HELLO:
+            self._say(ReplicaFrame.WELCOME, msgspec.json.encode(Home(2).hello()))
+        elif kind is ReplicaFrame.OPEN:
+            self._say(ReplicaFrame.OPENED, decode_partition(body)[0].packed() + encode_end(0))
         else:
             self.records += 1
 
     def flushed(self) -> None:
-        self._say(Type.FLUSHED, COUNT.pack(self.records))
+        self._say(ReplicaFrame.FLUSHED, COUNT.pack(self.records))
 
-    def _say(self, kind: Type, body: bytes) -> None:
+    def _say(self, kind: ReplicaFrame, body: bytes) -> None:
         self._transport.writelines(frame(kind, body))
 
 
 def test_few_pieces_from_files_are_on_their_way_at_a_time() -> None:
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         lives = Lives(world, recent_bytes=0)
 
-        async def program(store: Store) -> None:
-            ports, follower = lives.host.ports(), Follower()
+        async def program(store: PartitionStore) -> None:
+            ports, follower = lives.host.process_env(), Follower()
             server = await ports.network.listen(lives.host.address, 9, lambda: follower)
-            link = Link(ports, 2, lambda: (lives.host.address, 9), Home().hello, lambda *_: None, lambda _: None)
+            link = ReplicaLink(ports, 2, lambda: (lives.host.address, 9), Home().hello, lambda *_: None, lambda _: None)
             for number in range(5):
                 log = store.log(TOPIC, number)
                 append(log, bytes(100))
                 await flushed(log)
-                log.forget(1)
-                link.add(Copy(Place((TOPIC, number), 1), log, link))
+                log.evict_before(1)
+                link.add(RemoteReplica(PartitionId((TOPIC, number), 1), log, link))
             for most in (2, 4, 5):
                 await asyncio.sleep(2)
                 assert follower.records == most
@@ -115,29 +115,29 @@ def test_few_pieces_from_files_are_on_their_way_at_a_time() -> None:
 
 def test_catching_up_works_on_few_partitions_at_a_time() -> None:
     class Prompt(Follower):
-        def _received(self, kind: Type, body: bytes) -> None:
+        def _received(self, kind: ReplicaFrame, body: bytes) -> None:
             super()._received(kind, body)
-            if kind is Type.RECORDS:
-                order.append(place_of(body)[0].key[1])
+            if kind is ReplicaFrame.RECORDS:
+                order.append(decode_partition(body)[0].key[1])
                 self.flushed()
 
-    async def program(store: Store) -> None:
-        ports = lives.host.ports()
+    async def program(store: PartitionStore) -> None:
+        ports = lives.host.process_env()
         server = await ports.network.listen(lives.host.address, 9, Prompt)
-        link = Link(ports, 2, lambda: (lives.host.address, 9), Home().hello, lambda *_: None, lambda _: None)
+        link = ReplicaLink(ports, 2, lambda: (lives.host.address, 9), Home().hello, lambda *_: None, lambda _: None)
         logs = [store.log(TOPIC, number) for number in range(6)]
         for log in logs:
             for _ in range(3):
                 append(log, bytes(REPLICA_PIECE_BYTES // 2))
             await flushed(log)
-            log.forget(log.end)
+            log.evict_before(log.end)
         for number, log in enumerate(logs):
-            link.add(Copy(Place((TOPIC, number), 1), log, link))
+            link.add(RemoteReplica(PartitionId((TOPIC, number), 1), log, link))
         await asyncio.sleep(5)
         server.close()
 
     order = list[int]()
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         lives = Lives(world, recent_bytes=0)
         lives.run(program)
     assert sorted(order) == sorted(list(range(6)) * 3)
@@ -146,36 +146,36 @@ def test_catching_up_works_on_few_partitions_at_a_time() -> None:
 
 
 def test_a_follower_whose_disk_hangs_is_told_from_a_slow_one() -> None:
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         lives = Lives(world)
 
-        async def program(store: Store) -> None:
-            ports, follower, told = lives.host.ports(), Follower(), list[bool]()
+        async def program(store: PartitionStore) -> None:
+            ports, follower, told = lives.host.process_env(), Follower(), list[bool]()
             server = await ports.network.listen(lives.host.address, 9, lambda: follower)
             at = lives.host.address, 9
-            link = Link(ports, 2, lambda: at, Home().hello, lambda *_: None, lambda link: told.append(link.is_full))
+            link = ReplicaLink(ports, 2, lambda: at, Home().hello, lambda *_: None, lambda link: told.append(link.is_full))
             log = store.log(TOPIC, 0)
-            copy = Copy(Place((TOPIC, 0), 1), log, link)
+            copy = RemoteReplica(PartitionId((TOPIC, 0), 1), log, link)
             link.add(copy)
             await asyncio.sleep(1)
             for _ in range(3):
                 append(log)
                 copy.feed()
                 await asyncio.sleep(1)
-                for _ in range(REPLICA_IDLE_LOOKS_MAX):
-                    link.look()
+                for _ in range(REPLICA_STALL_CHECKS_MAX):
+                    link.tick()
                 follower.flushed()
                 await asyncio.sleep(1)
             assert told == [False], "it says that it has room, and is slow"
             append(log)
             copy.feed()
-            for _ in range(REPLICA_IDLE_LOOKS_MAX + 1):
-                link.look()
+            for _ in range(REPLICA_STALL_CHECKS_MAX + 1):
+                link.tick()
             assert told == [False, True]
             await asyncio.sleep(1)
             follower.flushed()
             await asyncio.sleep(1)
-            link.look()
+            link.tick()
             assert told == [False, True, False]
             server.close()
 
@@ -183,19 +183,19 @@ def test_a_follower_whose_disk_hangs_is_told_from_a_slow_one() -> None:
 
 
 def test_what_is_read_from_files_waits_until_it_may_be_sent() -> None:
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         lives = Lives(world, recent_bytes=0)
 
-        async def program(store: Store) -> None:
+        async def program(store: PartitionStore) -> None:
             log, waits_s = store.log(TOPIC, 0), [3.0]
             append(log, bytes(100))
             await flushed(log)
-            log.forget(1)
+            log.evict_before(1)
             pace = lambda node, copy, size: waits_s[0]
-            link = Link(lives.host.ports(), 2, lambda: None, Home().hello, lambda *_: None, lambda _: None, pace)
+            link = ReplicaLink(lives.host.process_env(), 2, lambda: None, Home().hello, lambda *_: None, lambda _: None, pace)
             way = Way(link)
-            copy = Copy(Place((TOPIC, 0), 1), log, way)
-            copy.opened(0)
+            copy = RemoteReplica(PartitionId((TOPIC, 0), 1), log, way)
+            copy.on_opened(0)
             await asyncio.sleep(5)
             assert way.ends == []
             waits_s[0] = 0.0

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 
-from loggos.base.events import PartFenced
+from loggos.base.events import RegistrationFenced
 from loggos.base.limits import UNSYNCED_BATCHES_MAX
 from loggos.streams.errors import Code
-from loggos.streams.kafka.consuming import EARLIEST, LATEST, _offset
-from loggos.streams.replicas.rules import Epoch
-from loggos.streams.replicas.wire import Held
+from loggos.streams.kafka.consuming import EARLIEST, LATEST, _find_offset
+from loggos.streams.replicas.rules import LeaderEpoch
+from loggos.streams.replicas.wire import LeaderLog
 from loggos.streams.topics.records import Replica
 from loggos.streams.topics.rules import DATA, ChangeIsr
 from loggos.streams.topics.settings import LOG_APPEND_TIME, REPLICATED, SYNCED, TopicSettings
@@ -43,7 +43,7 @@ def test_who_dies_before_it_joins_holds_up_nothing() -> None:
     node.flush()
     node.partition.reached(Replica(2, 20), 1)
     assert heard == [], "the log may have taken node 3"
-    node.topics.hear(PartFenced(3, DATA, 30))
+    node.topics.hear(RegistrationFenced(3, DATA, 30))
     node.answer()
     node.partition.reached(Replica(2, 20), 1)
     assert [each.error for each in heard] == [Code.NONE], "the log takes it no more"
@@ -54,27 +54,27 @@ def test_an_opening_that_comes_late_cuts_nothing_that_the_leader_counts() -> Non
     """It was sent over an earlier connection, which broke, and is read after what came over the next one."""
     node = Node()
     node.told(1, 2, leader=2)
-    late = Held(0, 0, 0, ())
-    assert node.partition.follow(late) == 0
+    late = LeaderLog(0, 0, 0, ())
+    assert node.partition.truncate_to_leader(late) == 0
     node.append(epoch=1)
     node.flush()
-    assert node.partition.follow(late) == 1, "the leader has heard that it is on this disk"
+    assert node.partition.truncate_to_leader(late) == 1, "the leader has heard that it is on this disk"
     node.told(1, 2, leader=2, epoch=2, change=2)
-    assert node.partition.follow(Held(0, 1, 1, (Epoch(2, 0),))) == 0, "another leader's log is another one"
+    assert node.partition.truncate_to_leader(LeaderLog(0, 1, 1, (LeaderEpoch(2, 0),))) == 0, "another leader's log is another one"
 
 
 def test_a_follower_deletes_nothing_for_what_may_be_cut() -> None:
     node = Node()
     node.told(1, 2, leader=2)
-    node.partition.follow(Held(0, 0, 0, ()))
+    node.partition.truncate_to_leader(LeaderLog(0, 0, 0, ()))
     node.append(epoch=1)
     node.append(epoch=1)
     node.flush()
     assert node.partition.log.safe_end() == 0
-    node.partition.heard_safe(1)
+    node.partition.update_watermark(1)
     assert node.partition.log.safe_end() == 1
     node.told(1, epoch=2, change=2)
-    assert node.partition.leading is not None and node.partition.leading.watermark == 2, "it is in sync alone"
+    assert node.partition.leader_state is not None and node.partition.leader_state.watermark == 2, "it is in sync alone"
 
 
 def test_a_producer_hears_the_time_that_the_log_gave_also_when_it_asks_twice() -> None:
@@ -95,7 +95,7 @@ def test_a_follower_without_room_holds_up_nobody() -> None:
     node.partition.reached(Replica(2, 20), 0)
     node.partition.reached(Replica(3, 30), 0)
     node.full = [3]
-    node.partition.review()
+    node.partition.review_isr()
     assert node.proposed == [], "it has all that the others have"
     heard = node.produce()
     node.flush()
@@ -107,7 +107,7 @@ def test_a_follower_without_room_holds_up_nobody() -> None:
     node.partition.reached(Replica(3, 30), 1)
     assert len(node.proposed) == 1, "it would leave again with the next record"
     node.full = []
-    node.partition.review()
+    node.partition.review_isr()
     assert node.proposed[1:] == [ChangeIsr(TOPIC, 0, 2, 1, ((1, 10), (2, 20), (3, 30)))]
 
 
@@ -119,7 +119,7 @@ def test_a_leader_without_room_makes_way_for_one_who_has() -> None:
     node.partition.reached(Replica(2, 20), 1)
     assert node.proposed == [], "nobody could take more than it does"
     node.full = [1, 3]
-    node.partition.review()
+    node.partition.review_isr()
     assert node.proposed == [ChangeIsr(TOPIC, 0, 1, 1, ((2, 20),))]
 
 
@@ -155,7 +155,7 @@ def test_memory_does_where_the_topic_says_so_as_long_as_the_disk_keeps_up() -> N
 def test_list_offsets_returns_the_leader_epoch_in_which_an_offset_was_written() -> None:
     def position(timestamp: int) -> tuple[int, int]:
         asked = SimpleNamespace(partition_index=0, current_leader_epoch=-1, timestamp=timestamp)
-        answer = asyncio.run(_offset(node.partition, asked, False))
+        answer = asyncio.run(_find_offset(node.partition, asked, False))
         return answer["offset"], answer["leader_epoch"]
 
     node = Node()

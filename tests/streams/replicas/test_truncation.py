@@ -8,13 +8,13 @@ import msgspec
 import pytest
 
 from loggos.node.wire import frame
-from loggos.sim.world import SimWorld
-from loggos.streams.log.batch import header, stamp
-from loggos.streams.replicas.following import Following
-from loggos.streams.replicas.partition import Partition
-from loggos.streams.replicas.rules import Epoch, shared_end
-from loggos.streams.replicas.wire import Held, Place, Type, encode_follows, encode_held
-from loggos.streams.topics.records import Partition as Row
+from loggos.sim.world import SimEnvironment
+from loggos.streams.log.batch import header, set_offset_and_epoch
+from loggos.streams.replicas.following import FollowerConnection
+from loggos.streams.replicas.partition import LocalReplica
+from loggos.streams.replicas.rules import LeaderEpoch, truncation_offset
+from loggos.streams.replicas.wire import LeaderLog, PartitionId, ReplicaFrame, encode_follows, encode_leader_log
+from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica
 from tests.streams.log.lives import TOPIC, Home, Lives, batch, flushed, on_disk
 from tests.streams.log.test_compacted_for_long import compacted, fill
@@ -23,16 +23,16 @@ from tests.streams.log.test_compaction import batch_of, put
 
 @pytest.fixture
 def lives():
-    with SimWorld(7) as world:
+    with SimEnvironment(7) as world:
         yield Lives(world)
 
 
 def follower(log, isr=()):
-    return Partition(Home(), Row(TOPIC, 0, (1, 2), isr, 2, 1, 2, 1), log, 1)
+    return LocalReplica(Home(), Row(TOPIC, 0, (1, 2), isr, 2, 1, 2, 1), log, 1)
 
 
 def leader_ends_at(log, end):
-    return Held(0, end, end, (Epoch(log.epochs[0].number, 0),))
+    return LeaderLog(0, end, end, (LeaderEpoch(log.epochs[0].number, 0),))
 
 
 async def overwrite_and_compact(store):
@@ -49,7 +49,7 @@ async def overwrite_and_compact(store):
 def test_a_follower_that_compacted_beyond_the_leader_copies_the_log_again(lives, has_crashed):
     async def follow(store):
         log = compacted(store) if has_crashed else await overwrite_and_compact(store)
-        return follower(log).follow(leader_ends_at(log, 1))  # the leader has only the old value
+        return follower(log).truncate_to_leader(leader_ends_at(log, 1))  # the leader has only the old value
 
     if has_crashed:
         lives.run(overwrite_and_compact)
@@ -61,8 +61,8 @@ def test_a_follower_that_copied_a_compacted_log_does_too(lives):
         log = compacted(store)
         partition = follower(log)
         await fill(log)
-        partition.heard_safe(log.end)
-        return partition.follow(leader_ends_at(log, 1))
+        partition.update_watermark(log.end)
+        return partition.truncate_to_leader(leader_ends_at(log, 1))
 
     assert lives.run(follow) == 0
 
@@ -71,18 +71,18 @@ def test_a_follower_loses_only_its_uncommitted_records_after_a_clean_election(li
     async def follow(store):
         log = await overwrite_and_compact(store)
         partition, committed = follower(log), log.end
-        partition.heard_safe(committed)
+        partition.update_watermark(committed)
         put(log, [("key", "uncommitted")])
-        assert partition.follow(leader_ends_at(log, committed)) == committed
+        assert partition.truncate_to_leader(leader_ends_at(log, committed)) == committed
 
     lives.run(follow)
 
 
 async def copy_from_leader(store, bases):
     """Receive committed batches at these offsets, each in a frame of its own."""
-    home, log, place = Home(), compacted(store), Place((TOPIC, 0), 2).packed()
+    home, log, place = Home(), compacted(store), PartitionId((TOPIC, 0), 2).packed()
     home.partitions[TOPIC, 0] = follower(log)
-    following, end = Following(home, lambda _: None), bases[-1] + 1
+    following, end = FollowerConnection(home, lambda _: None), bases[-1] + 1
     following.connection_made(SimpleNamespace(writelines=lambda chunks: None))
 
     def receive(*parts):
@@ -90,10 +90,10 @@ async def copy_from_leader(store, bases):
         following.get_buffer(-1)[: len(data)] = data
         following.buffer_updated(len(data))
 
-    receive(Type.HELLO, msgspec.json.encode(Home(2).hello()))
-    receive(Type.OPEN, place, encode_held(0, end, end, [Epoch(1, 0)]))
+    receive(ReplicaFrame.HELLO, msgspec.json.encode(Home(2).hello()))
+    receive(ReplicaFrame.OPEN, place, encode_leader_log(0, end, end, [LeaderEpoch(1, 0)]))
     for base in bases:
-        receive(Type.RECORDS, place, encode_follows(log.end, end), batch(base))
+        receive(ReplicaFrame.RECORDS, place, encode_follows(log.end, end), batch(base))
     await flushed(log)
     assert log.end == end
 
@@ -105,11 +105,11 @@ def test_a_follower_that_copied_a_compacted_log_knows_that_after_a_restart(lives
     async def copy(store):
         await copy_from_leader(store, [0, 10, 11, 12])
         if has_checkpoint:
-            await store.remember()
+            await store.write_checkpoint()
 
     async def follow(store):
         log = compacted(store)
-        return follower(log).follow(leader_ends_at(log, leader_end))
+        return follower(log).truncate_to_leader(leader_ends_at(log, leader_end))
 
     lives.run(copy)
     assert lives.run(follow) == 0
@@ -119,11 +119,11 @@ def test_a_restarted_follower_keeps_a_copied_log_after_a_clean_election(lives):
     async def copy(store):
         await copy_from_leader(store, [0, 10, 11])
         await fill(compacted(store), 2)
-        await store.remember()
+        await store.write_checkpoint()
 
     async def follow(store):
         log = compacted(store)
-        return follower(log).follow(leader_ends_at(log, 12))
+        return follower(log).truncate_to_leader(leader_ends_at(log, 12))
 
     lives.run(copy)
     assert lives.run(follow) == 12
@@ -134,7 +134,7 @@ def test_a_follower_in_the_isr_never_discards_its_log(lives):
         log = compacted(store)
         await fill(log)
         log.sparse_end = 100  # from a leader whose records an earlier unclean election has discarded
-        return follower(log, (Replica(1, 1), Replica(2, 1))).follow(leader_ends_at(log, 8))
+        return follower(log, (Replica(1, 1), Replica(2, 1))).truncate_to_leader(leader_ends_at(log, 8))
 
     assert lives.run(follow) == 8
 
@@ -146,13 +146,13 @@ def test_a_copy_of_a_compacted_log_has_the_same_leader_epochs(lives):
         log, copy = compacted(store), store.log(TOPIC, 1)
         for epoch in [1] * 3 + [2] * 3 + [3] * 20:
             records = batch_of([("key", "value")])
-            stamp(records, 0, log.end, epoch)
+            set_offset_and_epoch(records, 0, log.end, epoch)
             log.append(records, header(records))
             await flushed(log)
         await store.compact(2_000)
         for records in await on_disk(log):
             copy.append(records, header(records))
-        assert copy.epochs[-2:] == [Epoch(2, 3), Epoch(3, 6)]
-        assert shared_end([Epoch(1, 0), Epoch(2, 3)], 9, copy.epochs, copy.end) == 6
+        assert copy.epochs[-2:] == [LeaderEpoch(2, 3), LeaderEpoch(3, 6)]
+        assert truncation_offset([LeaderEpoch(1, 0), LeaderEpoch(2, 3)], 9, copy.epochs, copy.end) == 6
 
     lives.run(program)

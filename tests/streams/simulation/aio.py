@@ -11,7 +11,7 @@ from typing import Any, Final
 import aiokafka  # type: ignore[import-untyped]
 from aiokafka.errors import KafkaError, OutOfOrderSequenceNumber  # type: ignore[import-untyped]
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.check.history import Violation
 from tests.streams.simulation.client import PORT, Read
 from tests.streams.simulation.copies import Committed
@@ -32,10 +32,10 @@ class AioRun(Run):
             "metadata_max_age_ms": 5_000,
         }
 
-    def _producer(self, number: int) -> Callable[[World], Coroutine[Any, Any, None]]:
-        draws = self.world.draws(f"producer {number}")
+    def _producer(self, number: int) -> Callable[[Environment], Coroutine[Any, Any, None]]:
+        draws = self.world.rng(f"producer {number}")
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             await self.is_made.wait()
             make = lambda: aiokafka.AIOKafkaProducer(enable_idempotence=True, **self._options(f"p{number}"))
             producer, sent, is_stuck = await started(make), [0] * PARTITIONS, asyncio.Event()
@@ -66,8 +66,8 @@ class AioRun(Run):
             self.history.acked.append(Acked(place, future.result().offset, value))
             self.acked_s[place] = self.world.loop.time()
 
-    def _consumer(self, number: int) -> Callable[[World], Coroutine[Any, Any, None]]:
-        async def main(ports: World) -> None:
+    def _consumer(self, number: int) -> Callable[[Environment], Coroutine[Any, Any, None]]:
+        async def main(ports: Environment) -> None:
             await self.is_made.wait()
             options = {"auto_offset_reset": "none", "enable_auto_commit": False, **self._options(f"r{number}")}
             consumer = await started(lambda: aiokafka.AIOKafkaConsumer(**options))

@@ -5,37 +5,37 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from loggos.app.services import DataSite
-from loggos.app.streaming import Streams
-from loggos.streams.broker import Broker, Site
+from loggos.app.services import DataServiceContext
+from loggos.app.streaming import StreamsNodeService
+from loggos.streams.broker import Broker, BrokerContext
 from loggos.streams.errors import Code
-from loggos.streams.groups.rules import Commit, Groups
+from loggos.streams.groups.rules import OffsetCommit, Groups
 from loggos.streams.machine import StreamsMachine
-from loggos.streams.replicas.leading import Leading
-from loggos.streams.replicas.partition import ALL, Appended, Partition, Told
-from loggos.streams.topics.records import Partition as Row
+from loggos.streams.replicas.leading import LeaderState
+from loggos.streams.replicas.partition import ACKS_ALL, AppendResult, LocalReplica, AppendCallback
+from loggos.streams.topics.records import PartitionRow as Row
 from tests.streams.replicas import planted
 from tests.streams.simulation.copying import CopyRun
 from tests.streams.simulation.reading import SleeperRun
 from tests.streams.simulation.run import Run
 
 
-class _Planted(Streams):
+class _Planted(StreamsNodeService):
     """Its parts are those of `BROKER`."""
 
     BROKER: type[Broker] = Broker
 
     @classmethod
-    def broker(cls, site: DataSite) -> Broker:
-        return cls.BROKER(site)
+    def broker(cls, context: DataServiceContext) -> Broker:
+        return cls.BROKER(context)
 
 
-def _broker(partition: type[Partition]) -> type[Broker]:
+def _broker(partition: type[LocalReplica]) -> type[Broker]:
     return type("Planted", (Broker,), {"PARTITION": partition})
 
 
-def _leading(leading: type[Leading]) -> type[Partition]:
-    return type("Planted", (Partition,), {"LEADING": leading})
+def _leading(leading: type[LeaderState]) -> type[LocalReplica]:
+    return type("Planted", (LocalReplica,), {"LEADING": leading})
 
 
 def _machine(**parts: type) -> type[StreamsMachine]:
@@ -57,12 +57,12 @@ class LeavesLagging(_Planted):
     BROKER = _broker(_leading(planted.LeavesSlowest))
 
 
-class _Hasty(Partition):
-    def tell_later(self, base: int, end: int, acks: int, told: Told) -> None:
-        if acks == ALL:
-            told(Appended(Code.NONE, base))
+class _Hasty(LocalReplica):
+    def await_ack(self, base: int, end: int, acks: int, on_done: AppendCallback) -> None:
+        if acks == ACKS_ALL:
+            on_done(AppendResult(Code.NONE, base))
         else:
-            super().tell_later(base, end, acks, told)
+            super().await_ack(base, end, acks, on_done)
 
 
 class AnswersRepeatsAtOnce(_Planted):
@@ -71,11 +71,11 @@ class AnswersRepeatsAtOnce(_Planted):
     BROKER = _broker(_Hasty)
 
 
-class _Forgetful(Partition):
-    def changed(self, row: Row, part: int) -> None:
-        led = self.leading is not None
-        super().changed(row, part)
-        if self.leading is not None and not led:
+class _Forgetful(LocalReplica):
+    def update(self, row: Row, broker_epoch: int) -> None:
+        led = self.leader_state is not None
+        super().update(row, broker_epoch)
+        if self.leader_state is not None and not led:
             self.log.producers.begin()
 
 
@@ -85,10 +85,10 @@ class ForgetsProducers(_Planted):
     BROKER = _broker(_Forgetful)
 
 
-class _Open(Partition):
+class _Open(LocalReplica):
     @property
     def stable_end(self) -> int:
-        return self.leading.watermark if self.leading is not None else self.log.start
+        return self.leader_state.watermark if self.leader_state is not None else self.log.start
 
 
 class ReadsOpenTransactions(_Planted):
@@ -101,9 +101,9 @@ class ReadsOpenTransactions(_Planted):
 
 
 class _Leaving(Broker):
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: BrokerContext) -> None:
         super().__init__(site)
-        self.transactions.look_in = lambda partition: None
+        self.transactions.check_partition = lambda partition: None
 
 
 class LeavesMarkersMissing(_Planted):
@@ -116,7 +116,7 @@ class LeavesMarkersMissing(_Planted):
 
 
 class _Trusting(Groups):
-    def commit_error(self, commit: Commit, is_transactional: bool = False) -> Code:
+    def commit_error(self, commit: OffsetCommit, is_transactional: bool = False) -> Code:
         return Code.NONE
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from crc32c import crc32c
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.streams.kafka.codec import reader, writer
 from loggos.streams.kafka.schema import messages
 from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, batches
@@ -62,7 +62,7 @@ class Connection(asyncio.Protocol):
 class Client:
     """`nodes`: the brokers' addresses by their ids."""
 
-    def __init__(self, ports: World, nodes: Mapping[int, str]) -> None:
+    def __init__(self, ports: Environment, nodes: Mapping[int, str]) -> None:
         self._ports, self.nodes = ports, nodes
         self._connections: dict[int, Connection] = {}
 

@@ -13,7 +13,7 @@ from tests.streams.simulation.client import Read
 
 @dataclass(slots=True)
 class Transaction:
-    """Of whoever copies `place`. `token`: of his lock; 0: he has none. `asked_s`: when he asked for its commit."""
+    """Of whoever copies `place`. `token`: of his lock; 0: he has none. `sent_s`: when he asked for its commit."""
 
     place: int
     token: int

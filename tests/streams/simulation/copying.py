@@ -12,7 +12,7 @@ import aiokafka  # type: ignore[import-untyped]
 from aiokafka.errors import KafkaError  # type: ignore[import-untyped]
 
 from loggos.app.simulation.cluster import ZOOKEEPER_PORT
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.check.history import Violation
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
 from loggos.client.recipes.lock import AsyncLock
@@ -73,9 +73,9 @@ class CopyRun(AioRun):
 
     # --- copiers -------------------------------------------------------------------------------------------------------------
 
-    async def _copier(self, place: int, ports: World) -> None:
+    async def _copier(self, place: int, ports: Environment) -> None:
         await self.is_made.wait()
-        draws = self.world.draws(f"copier {place} {ports.entropy.below(1 << 32)}")
+        draws = self.world.rng(f"copier {place} {ports.entropy.below(1 << 32)}")
         servers = ",".join(f"{address}:{ZOOKEEPER_PORT}" for address in self.nodes.values())
         lock = AsyncLock(make_ground(servers, SESSION_S, ports), f"/copier{place}", b"") if place == LOCKED else None
         while not self.is_copied:
@@ -127,7 +127,7 @@ class CopyRun(AioRun):
 
     # --- those who look ------------------------------------------------------------------------------------------------------
 
-    async def _reader(self, ports: World) -> None:
+    async def _reader(self, ports: Environment) -> None:
         """Reads what was committed, at first while it comes, and then all of it."""
         await self.is_made.wait()
         places = [aiokafka.TopicPartition(COPIES, copy) for copy in range(PARTITIONS)]
@@ -145,7 +145,7 @@ class CopyRun(AioRun):
                     found[place.partition] += reads
         self.copied = found
 
-    async def _watcher(self, ports: World) -> None:
+    async def _watcher(self, ports: Environment) -> None:
         """Asks how far the copiers are."""
         await self.is_made.wait()
         await self.watch(GROUP, self.copies.committed, lambda: self.is_copied)

@@ -10,7 +10,7 @@ from typing import Any, Final
 import aiokafka  # type: ignore[import-untyped]
 from aiokafka.errors import IllegalStateError, KafkaError  # type: ignore[import-untyped]
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.check.history import Violation
 from tests.sim.services.faults import WITH_CLIENTS
 from tests.streams.simulation.aio import AioRun, opened
@@ -71,9 +71,9 @@ class GroupRun(AioRun):
 
     # --- members -------------------------------------------------------------------------------------------------------------
 
-    async def _member(self, number: int, ports: World) -> None:
+    async def _member(self, number: int, ports: Environment) -> None:
         await self.is_made.wait()
-        draws = self.world.draws(f"member {number} {ports.entropy.below(1 << 32)}")
+        draws = self.world.rng(f"member {number} {ports.entropy.below(1 << 32)}")
         options = {"group_id": GROUP, "enable_auto_commit": False, "auto_offset_reset": "earliest", **self._options(f"m{number}")}
         timing = {"session_timeout_ms": 6_000, "heartbeat_interval_ms": 500, "rebalance_timeout_ms": 3_000}
         while not self.is_read:
@@ -104,7 +104,7 @@ class GroupRun(AioRun):
                 continue
             self.committed.append(Committed(place.partition, asked_s, self.world.loop.time(), offset))
 
-    async def _watcher(self, ports: World) -> None:
+    async def _watcher(self, ports: Environment) -> None:
         """Asks how far they are."""
         await self.is_made.wait()
         await self.watch(GROUP, self.committed, lambda: self.is_read)

@@ -7,10 +7,10 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
-from loggos.app.streaming import Streams
-from loggos.base.ports import World
+from loggos.app.streaming import StreamsNodeService
+from loggos.base.ports import Environment
 from loggos.check.history import Violation
-from loggos.sim.trace import Draws
+from loggos.sim.trace import RandomStream
 from loggos.sim.world import SimHost
 from loggos.streams.errors import Code
 from loggos.streams.machine import StreamsMachine
@@ -29,14 +29,14 @@ GOES_ON: Final = {
 
 
 class StreamsCluster(ServiceCluster):
-    section = {Streams.NAME: {"port": PORT, "replica_port": PORT + 1, "first_rebalance_ms": 200}}
+    section = {StreamsNodeService.NAME: {"port": PORT, "replica_port": PORT + 1, "first_rebalance_ms": 200}}
 
 
 @dataclass
 class Run(ServiceRun):
     """`history`: of TOPIC. `final`: its partitions, from the first record to the last, after all faults."""
 
-    SERVICE = Streams
+    SERVICE = StreamsNodeService
     CLUSTER = StreamsCluster
     TOPICS: ClassVar[tuple[str, ...]] = (TOPIC,)
     PACE_S: ClassVar[float] = 0.03  # between two requests of a client
@@ -83,7 +83,7 @@ class Run(ServiceRun):
 
     # --- clients -------------------------------------------------------------------------------------------------------------
 
-    async def _first(self, ports: World) -> None:
+    async def _first(self, ports: Environment) -> None:
         """Makes the topics."""
         client = Client(ports, self.nodes)
         for name in self.TOPICS:
@@ -96,10 +96,10 @@ class Run(ServiceRun):
                     continue
         self.is_made.set()
 
-    def _producer(self, number: int) -> Callable[[World], Coroutine[Any, Any, None]]:
-        draws = self.world.draws(f"producer {number}")
+    def _producer(self, number: int) -> Callable[[Environment], Coroutine[Any, Any, None]]:
+        draws = self.world.rng(f"producer {number}")
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             client = Client(ports, self.nodes)
             producer = await self._producer_id(client, draws)
             places = {partition: _Place(partition) for partition in range(PARTITIONS)}
@@ -113,7 +113,7 @@ class Run(ServiceRun):
 
         return main
 
-    async def _producer_id(self, client: Client, draws: Draws) -> tuple[int, int]:
+    async def _producer_id(self, client: Client, draws: RandomStream) -> tuple[int, int]:
         while True:
             try:
                 answer = await client.ask(draws.randint(1, 3), "InitProducerId", {"transactional_id": None})
@@ -123,7 +123,7 @@ class Run(ServiceRun):
                 pass
             await asyncio.sleep(0.1)
 
-    async def _send(self, client: Client, place: _Place, producer: tuple[int, int], draws: Draws) -> None:
+    async def _send(self, client: Client, place: _Place, producer: tuple[int, int], draws: RandomStream) -> None:
         """The same batch until its fate is known."""
         try:
             leader, _ = (
@@ -153,10 +153,10 @@ class Run(ServiceRun):
         place.next += len(place.unsent)
         place.unsent = []
 
-    def _consumer(self, number: int) -> Callable[[World], Coroutine[Any, Any, None]]:
-        draws = self.world.draws(f"consumer {number}")
+    def _consumer(self, number: int) -> Callable[[Environment], Coroutine[Any, Any, None]]:
+        draws = self.world.rng(f"consumer {number}")
 
-        async def main(ports: World) -> None:
+        async def main(ports: Environment) -> None:
             client, offsets = Client(ports, self.nodes), [0] * PARTITIONS
             while not self.is_over:
                 partition = draws.randint(0, PARTITIONS - 1)
@@ -165,7 +165,7 @@ class Run(ServiceRun):
 
         return main
 
-    async def _fetch(self, client: Client, partition: int, offset: int, draws: Draws, whole: list[Read] | None) -> int:
+    async def _fetch(self, client: Client, partition: int, offset: int, draws: RandomStream, whole: list[Read] | None) -> int:
         """Gives the offset to go on from."""
         try:
             leader, epoch = (await client.leaders(draws.randint(1, 3), TOPIC))[partition]
@@ -204,9 +204,9 @@ class Run(ServiceRun):
                 self.final[partition] = whole
         return records[-1].offset + 1 if records else offset
 
-    async def _last(self, ports: World) -> None:
+    async def _last(self, ports: Environment) -> None:
         """Reads all that there is."""
-        client, draws = Client(ports, self.nodes), self.world.draws("last")
+        client, draws = Client(ports, self.nodes), self.world.rng("last")
         for partition in range(PARTITIONS):
             offset, whole = 0, list[Read]()
             while partition not in self.final:

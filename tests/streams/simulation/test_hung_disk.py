@@ -11,7 +11,7 @@ from tests.streams.simulation.run import Run
 
 
 async def hang_disk(run, host, for_s):
-    disk = run.cluster.hosts[run.seed].platter
+    disk = run.cluster.hosts[run.seed].device
     disk.hang()
     await asyncio.sleep(1)
     since_s = run.world.loop.time()

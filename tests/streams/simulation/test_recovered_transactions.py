@@ -7,8 +7,8 @@ import pytest
 from loggos.streams.log.batch import TRANSACTIONAL
 from loggos.streams.log.markers import Marker, marker_batch
 from loggos.streams.topics.records import RECOVERED_PRODUCERS, Counter
-from loggos.streams.transactions.records import Identity
-from loggos.streams.transactions.rules import End, Initialise, Join
+from loggos.streams.transactions.records import ProducerIdentity
+from loggos.streams.transactions.rules import EndTxn, InitProducer, AddToTxn
 from tests.streams.simulation.test_replication import Scene, until
 from tests.streams.transactions.test_wire import batch
 
@@ -29,8 +29,8 @@ def test_an_unknown_transaction_from_before_the_recovery_is_aborted():
 
     async def scenario():
         mark_recovered(scene)
-        await scene.brokers[1].site.ask(Initialise("listed", 600_000, OLD + 1))
-        await scene.brokers[1].site.ask(Join("listed", Identity(OLD + 1, 0), (scene.key,)))
+        await scene.brokers[1].context.ask(InitProducer("listed", 600_000, OLD + 1))
+        await scene.brokers[1].context.ask(AddToTxn("listed", ProducerIdentity(OLD + 1, 0), (scene.key,)))
         for producer in (OLD, OLD + 1, NEW):
             append(scene, batch(producer, 0, 0, TRANSACTIONAL))
         for node in (1, 2, 3):
@@ -47,13 +47,13 @@ def test_the_commit_of_one_transaction_does_not_commit_the_next():
 
     async def scenario():
         mark_recovered(scene)
-        ask, identity = scene.brokers[1].site.ask, Identity(OLD, 0)
-        await ask(Initialise("x", 600_000, OLD))
-        await ask(Join("x", identity, (scene.key,)))
+        ask, identity = scene.brokers[1].context.ask, ProducerIdentity(OLD, 0)
+        await ask(InitProducer("x", 600_000, OLD))
+        await ask(AddToTxn("x", identity, (scene.key,)))
         append(scene, batch(OLD, 0, 0, TRANSACTIONAL))
         append(scene, marker_batch(OLD, 0, Marker(True, 1), 1))
         append(scene, batch(OLD, 0, 1, TRANSACTIONAL))
-        await ask(End("x", identity, True))
+        await ask(EndTxn("x", identity, True))
         producers = scene.replica(1).log.producers
         await until(lambda: not producers.open)
         assert [(aborted.producer, aborted.first) for aborted in producers.aborted] == [(OLD, 2)]

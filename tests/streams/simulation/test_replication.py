@@ -12,19 +12,19 @@ from typing import ClassVar
 import pytest
 from msgspec.structs import replace
 
-from loggos.app.build import Parts
+from loggos.app.build import Components
 from loggos.app.simulation.cluster import SimCluster
 from loggos.app.simulation.recorder import LogRecorder
-from loggos.app.streaming import Streams
+from loggos.app.streaming import StreamsNodeService
 from loggos.base.limits import PEER_FRAME_BYTES_MAX, STREAMS_RETENTION_MS
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from loggos.streams import why
 from loggos.streams.broker import Broker
 from loggos.streams.errors import Code
-from loggos.streams.kafka.replicas import move_partitions
-from loggos.streams.replicas.partition import ALL
+from loggos.streams.kafka.replicas import alter_reassignments
+from loggos.streams.replicas.partition import ACKS_ALL
 from loggos.streams.topics.changes import DeleteBefore
-from loggos.streams.topics.planning import Wanted, more_partitions
+from loggos.streams.topics.planning import TopicSpec, plan_partitions
 from loggos.streams.topics.rules import DropTopic
 from tests.streams.log.test_compaction import batch_of
 from tests.streams.simulation.client import PORT
@@ -33,14 +33,14 @@ from tests.streams.simulation.run import StreamsCluster
 pytestmark = pytest.mark.slow
 
 
-class Observed(Streams):
+class Observed(StreamsNodeService):
     """Hands every broker to the scene that is being played. A data process imports its service by name."""
 
     started: ClassVar[Callable[[Broker], None]]
 
     @classmethod
-    def broker(cls, site):
-        broker = super().broker(site)
+    def broker(cls, context):
+        broker = super().broker(context)
         cls.started(broker)
         return broker
 
@@ -60,13 +60,13 @@ class Scene:
         def started(broker):
             brokers[broker.node] = broker
             if broker.node == 1:
-                broker.site.world.spawner.spawn(run(), "scenario")
+                broker.context.world.spawner.spawn(run(), "scenario")
 
         async def run():
             await until(lambda: len(brokers[1].topics.brokers) == 3)
             named = [(name.replace("_", "."), str(value)) for name, value in settings.items()]
-            self.key = (await brokers[1].create_topic(Wanted("t", assignment=((1, 2, 3),), settings=named))).id, 0
-            await until(lambda: self.key in brokers[1].partitions and self.replica(1).leading.is_sure)
+            self.key = (await brokers[1].create_topic(TopicSpec("t", assignment=((1, 2, 3),), settings=named))).id, 0
+            await until(lambda: self.key in brokers[1].partitions and self.replica(1).leader_state.is_watermark_current)
             await scenario()
             outcome.append("done")
 
@@ -78,9 +78,9 @@ class Scene:
                 await afterwards()
 
         Observed.started = started
-        self.world = SimWorld(1)
+        self.world = SimEnvironment(1)
         with self.world:
-            self.cluster = StreamsCluster(self.world, 3, Parts(services=(Observed,)), LogRecorder(self.world.loop.time))
+            self.cluster = StreamsCluster(self.world, 3, Components(services=(Observed,)), LogRecorder(self.world.loop.time))
             self.world.run(main(), limit_s=600)
         for failure in self.world.failures:
             raise failure.error
@@ -93,26 +93,26 @@ class Scene:
         return sorted(self.replica(1).row.in_sync)
 
     def why(self):
-        return "\n".join(why.of_partition(self.brokers[2].machine, "t", 0))
+        return "\n".join(why.explain_partition(self.brokers[2].machine, "t", 0))
 
     async def produce(self, pairs, age_ms=0):
         answers = []
         time_ms = self.brokers[1].clock.wall_ms() - age_ms
-        self.replica(1).produce(memoryview(batch_of(pairs, time_ms=time_ms)), ALL, answers.append)
+        self.replica(1).produce(memoryview(batch_of(pairs, time_ms=time_ms)), ACKS_ALL, answers.append)
         await until(lambda: answers)
         assert answers[0].error == Code.NONE
 
     async def reassign(self, *nodes):
         topic = SimpleNamespace(name="t", partitions=[SimpleNamespace(partition_index=0, replicas=nodes)])
         message = SimpleNamespace(allow_replication_factor_change=True, topics=[topic])
-        response = await move_partitions(self.brokers[1], SimpleNamespace(message=message))
+        response = await alter_reassignments(self.brokers[1], SimpleNamespace(message=message))
         return response["responses"][0]["partitions"][0]["error_code"]
 
     def block_replica_port(self, node, protocol):
         """Hand connections to this port to another protocol, and return a function that undoes that."""
         server = self.world.network.listener(self.cluster.hosts[node - 1].name, PORT + 1)
         factory, server.factory = server.factory, protocol
-        self.brokers[1].links[node]._break()
+        self.brokers[1].links[node]._disconnect()
         return lambda: setattr(server, "factory", factory)
 
 
@@ -162,7 +162,7 @@ def test_a_follower_that_is_stuck_in_one_partition_leaves_its_isr():
     scene = Scene()
 
     async def scenario():
-        scene.brokers[1].links[3].copies[scene.key].is_reading = True  # a read that never returns; the link stays healthy
+        scene.brokers[1].links[3].remotes[scene.key].is_reading = True  # a read that never returns; the link stays healthy
         await scene.produce([("key", "value")])
         await asyncio.sleep(1)
         assert scene.in_sync() == [1, 2] and "node 3 is not in sync: it has not caught up for 30 s" in scene.why()
@@ -180,7 +180,7 @@ def test_a_follower_catches_up_from_a_start_offset_inside_a_batch(is_old_release
             scene.brokers[3].hello = lambda: replace(hello(), starts_inside_batches=False)
         unblock = scene.block_replica_port(3, Closing)
         await scene.produce([("key", "value")] * 10)
-        await scene.brokers[1].do([DeleteBefore(*scene.key, scene.replica(1).leading.epoch, 5)], Code.NOT_LEADER_OR_FOLLOWER)
+        await scene.brokers[1].execute([DeleteBefore(*scene.key, scene.replica(1).leader_state.epoch, 5)], Code.NOT_LEADER_OR_FOLLOWER)
         unblock()
         await until(lambda: scene.in_sync() == [1, 2, 3])
         assert (scene.replica(3).log.start, scene.replica(3).log.flushed) == (5, 10)
@@ -206,12 +206,12 @@ def test_new_partitions_get_all_replicas_while_a_broker_is_down():
         broker = scene.brokers[1]
         scene.cluster.hosts[2].power_cut()
         await until(lambda: 3 not in broker.topics.brokers)
-        await broker.do(more_partitions(broker.topics, broker.racks(), broker.topics.named("t"), 3), Code.INVALID_PARTITIONS)
-        await broker.create_topic(Wanted("default", 3))
-        await broker.create_topic(Wanted("named", assignment=((3, 1, 2),)))
+        await broker.execute(plan_partitions(broker.topics, broker.racks(), broker.topics.named("t"), 3), Code.INVALID_PARTITIONS)
+        await broker.create_topic(TopicSpec("default", 3))
+        await broker.create_topic(TopicSpec("named", assignment=((3, 1, 2),)))
         assert [sorted(row.replicas) for row in broker.topics.partitions] == [[1, 2, 3]] * 7
         assert {row.leader for row in broker.topics.partitions} == {1, 2}
-        two = await broker.create_topic(Wanted("two", 4, 2))
+        two = await broker.create_topic(TopicSpec("two", 4, 2))
         assert {tuple(sorted(nodes)) for nodes in two.assignment} == {(1, 2)}
 
     scene.play(scenario)
@@ -245,7 +245,7 @@ def test_a_partition_with_one_replica_accepts_writes_while_it_is_reassigned():
         assert await scene.reassign(1) == Code.NONE
         scene.block_replica_port(3, Closing)
         assert await scene.reassign(3) == Code.NONE
-        await until(lambda: scene.replica(1).row.moves)
+        await until(lambda: scene.replica(1).row.is_reassigning)
         await scene.produce([("key", "value")])
 
     scene.play(scenario)
@@ -257,7 +257,7 @@ def test_a_deleted_topic_is_freed_without_the_garbage_collector():
     async def scenario():
         await scene.produce([("key", "value")])
         held = [weakref.ref(each) for node in (1, 2, 3) for each in (scene.replica(node), scene.replica(node).log)]
-        await scene.brokers[1].do([DropTopic(scene.key[0])], Code.UNKNOWN_TOPIC_OR_PARTITION)
+        await scene.brokers[1].execute([DropTopic(scene.key[0])], Code.UNKNOWN_TOPIC_OR_PARTITION)
         await until(lambda: not any(reference() for reference in held), 15)
 
     scene.play(scenario)

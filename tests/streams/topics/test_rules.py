@@ -5,26 +5,26 @@ from __future__ import annotations
 import pytest
 from hypothesis import strategies as st
 
-from loggos.base.events import PartDraining, PartFenced, PartLive
+from loggos.base.events import RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, NodeId, Stamps
 from loggos.base.limits import LEADERS_REVIEW_MS
 from loggos.base.machine import Command, Outcome
 from loggos.node.levels import NEWEST_LEVEL
 from loggos.streams.machine import StreamsMachine
 from loggos.streams.topics.changes import (
-    AcceptLoss,
+    ElectUnclean,
     AddPartitions,
-    ChangeBrokers,
+    ChangeBrokerSettings,
     ChangeSettings,
     DeleteBefore,
-    Move,
-    Prefer,
+    ReassignPartition,
+    ElectPreferred,
     ReportStalls,
 )
-from loggos.streams.topics.controller import Balancing, elections
+from loggos.streams.topics.controller import LeaderBalancer, elections
 from loggos.streams.topics.defaults import topic_defaults
-from loggos.streams.topics.records import Broker, Partition, Setting, Stall
-from loggos.streams.topics.rules import DATA, IN_MEMORY, UNCLEAN, ChangeIsr, CreateTopic, DropTopic, Elect, Offer
+from loggos.streams.topics.records import BrokerRow, PartitionRow, Setting, Stall
+from loggos.streams.topics.rules import DATA, IN_MEMORY, UNCLEAN, ChangeIsr, CreateTopic, DropTopic, ElectLeaders, ReportLogEnd
 from tests.base.machine_suite import CHECKS, Check, it_holds_nothing_at_first
 
 TOPIC = bytes(15) + b"t"
@@ -46,7 +46,7 @@ class Cell:
 
     def must(self, command: Command) -> None:
         outcome = self.run(command)
-        assert outcome.is_done, outcome.why
+        assert outcome.is_done, outcome.reason
 
     def _stamps(self) -> Stamps:
         return Stamps(10**12 + self.index, self.index, NEWEST_LEVEL)
@@ -57,28 +57,28 @@ class Cell:
     def start_together(self, *nodes: int, directory: int = 0) -> None:
         for node in nodes:
             self.index += 1
-            self.machine.hear(Index(self.index), self._stamps(), PartLive(NodeId(node), DATA, self.index, directory or node))
+            self.machine.handle_event(Index(self.index), self._stamps(), RegistrationLive(NodeId(node), DATA, self.index, directory or node))
         self.elect()
 
     def drain(self, node: int) -> None:
         epoch = self.topics.brokers[node].epoch
-        self.machine.hear(Index(self.index), self._stamps(), PartDraining(NodeId(node), DATA, epoch))
+        self.machine.handle_event(Index(self.index), self._stamps(), RegistrationDraining(NodeId(node), DATA, epoch))
         self.elect()
 
     def stop(self, node: int) -> None:
         epoch = self.topics.brokers[node].epoch
-        self.machine.hear(Index(self.index), self._stamps(), PartFenced(NodeId(node), DATA, epoch))
+        self.machine.handle_event(Index(self.index), self._stamps(), RegistrationFenced(NodeId(node), DATA, epoch))
         self.elect()
 
     def elect(self) -> None:
         """As the controller does."""
-        self.must(Elect(tuple([(one.topic, one.number, one.epoch) for one in self.topics.partitions])))
+        self.must(ElectLeaders(tuple([(one.topic, one.number, one.epoch) for one in self.topics.partitions])))
 
     def create(self, *nodes: int, settings: tuple[Setting, ...] = ()) -> None:
         self.must(CreateTopic(TOPIC, "t", (nodes,), settings))
 
     @property
-    def partition(self) -> Partition:
+    def partition(self) -> PartitionRow:
         return self.topics.partitions[TOPIC, 0]
 
     def in_sync(self, *nodes: int) -> Outcome:
@@ -88,7 +88,7 @@ class Cell:
         return self.run(ChangeIsr(one.topic, one.number, one.epoch, one.leader_epoch, members))
 
     def move(self, *nodes: int) -> Outcome:
-        return self.run(Move(TOPIC, 0, self.partition.epoch, nodes))
+        return self.run(ReassignPartition(TOPIC, 0, self.partition.epoch, nodes))
 
 
 def test_a_partition_moves_once_all_new_replicas_are_in_sync() -> None:
@@ -102,7 +102,7 @@ def test_a_partition_moves_once_all_new_replicas_are_in_sync() -> None:
     epoch = cell.partition.leader_epoch
     assert cell.in_sync(1, 2, 3, 4).is_done
     one = cell.partition
-    assert (one.replicas, one.in_sync, one.leader, one.moves) == ((3, 4), (3, 4), 3, False)
+    assert (one.replicas, one.in_sync, one.leader, one.is_reassigning) == ((3, 4), (3, 4), 3, False)
     assert one.leader_epoch == epoch + 1
 
 
@@ -128,8 +128,8 @@ def test_a_move_that_is_called_off_leaves_the_replicas_as_they_were() -> None:
     assert cell.in_sync(1, 2).is_done
     assert cell.move().is_done
     one = cell.partition
-    assert (one.replicas, one.in_sync, one.leader, one.moves) == ((2, 1), (1, 2), 1, False)
-    assert "does not move" in cell.move().why
+    assert (one.replicas, one.in_sync, one.leader, one.is_reassigning) == ((2, 1), (1, 2), 1, False)
+    assert "does not move" in cell.move().reason
 
 
 def test_another_move_takes_the_place_of_the_first() -> None:
@@ -139,7 +139,7 @@ def test_another_move_takes_the_place_of_the_first() -> None:
     assert cell.in_sync(1, 2, 3).is_done
     assert cell.move(1, 3).is_done
     one = cell.partition
-    assert (one.replicas, one.in_sync, one.moves) == ((1, 3), (1, 3), False), "3 was in sync already, 4 is forgotten"
+    assert (one.replicas, one.in_sync, one.is_reassigning) == ((1, 3), (1, 3), False), "3 was in sync already, 4 is forgotten"
 
 
 def test_fewer_replicas_leave_at_once() -> None:
@@ -171,7 +171,7 @@ def test_a_move_leaves_somebody_who_can_lead() -> None:
     cell.drain(1)
     cell.stop(1)
     assert (cell.partition.leader, cell.partition.in_sync) == (3, (1, 3)), "3 has not said yet that 1 is gone"
-    assert "none of the replicas that would be left can lead" in cell.move().why
+    assert "none of the replicas that would be left can lead" in cell.move().reason
 
 
 def test_a_move_is_not_called_off_when_only_new_replicas_are_in_sync() -> None:
@@ -181,7 +181,7 @@ def test_a_move_is_not_called_off_when_only_new_replicas_are_in_sync() -> None:
     assert cell.in_sync(1, 3).is_done
     cell.stop(1)
     assert cell.partition.in_sync == (3,)
-    assert "none of the replicas that would be left is in sync" in cell.move().why
+    assert "none of the replicas that would be left is in sync" in cell.move().reason
 
 
 def test_only_the_current_leader_reports_stalled_followers() -> None:
@@ -203,7 +203,7 @@ def test_a_leader_that_leaves_gives_the_partition_to_another_member() -> None:
     one, part = cell.partition, cell.topics.brokers[3].epoch
     cell.stop(3)
     alone = cell.run(ChangeIsr(TOPIC, 0, one.epoch, one.leader_epoch, ((3, part),)))
-    assert "only where another one can lead" in alone.why and cell.partition == one
+    assert "only where another one can lead" in alone.reason and cell.partition == one
 
 
 def test_only_a_topic_that_allows_it_is_led_by_who_lacks_records() -> None:
@@ -219,7 +219,7 @@ def test_only_a_topic_that_allows_it_is_led_by_who_lacks_records() -> None:
 def test_a_partition_without_a_leader_gets_one_once_its_records_may_be_lost() -> None:
     for command, changed in (
         (ChangeSettings(TOPIC, (), (UNCLEAN,)), ((), (), (TOPIC,), ())),
-        (ChangeBrokers(0, (), (UNCLEAN,)), ((), (), (), (0,))),
+        (ChangeBrokerSettings(0, (), (UNCLEAN,)), ((), (), (), (0,))),
     ):
         cell = Cell(2)
         cell.create(1, 2)
@@ -239,31 +239,31 @@ def test_when_all_have_lost_what_was_in_memory_the_longest_log_leads() -> None:
 
     def offer(node: int, last: int, end: int) -> Outcome:
         one = cell.partition
-        return cell.run(Offer(TOPIC, 0, one.leader_epoch, node, cell.topics.brokers[node].epoch, last, end))
+        return cell.run(ReportLogEnd(TOPIC, 0, one.leader_epoch, node, cell.topics.brokers[node].epoch, last, end))
 
-    assert "has a leader" in offer(1, 1, 9).why
+    assert "has a leader" in offer(1, 1, 9).reason
     cell.start_together(1, 2)
-    assert not cell.topics.is_led(cell.partition), "their processes are others"
+    assert not cell.topics.has_leader(cell.partition), "their processes are others"
     assert offer(3, 1, 99).is_done and offer(1, 1, 7).is_done
     cell.start(1)
     assert offer(2, 1, 5).is_done
-    assert not cell.topics.is_led(cell.partition), "node 1 has started once more, and may have less"
+    assert not cell.topics.has_leader(cell.partition), "node 1 has started once more, and may have less"
     assert offer(1, 1, 6).is_done
     assert (cell.partition.leader, cell.partition.in_sync, cell.partition.offered) == (1, (1,), ())
     cell.stop(1)
     cell.start(1, directory=77)
     assert offer(1, 0, 0).is_done
-    assert not cell.topics.is_led(cell.partition), "it has lost its disk, too: somebody has to accept the loss"
+    assert not cell.topics.has_leader(cell.partition), "it has lost its disk, too: somebody has to accept the loss"
 
 
 def test_a_loss_is_accepted_only_where_nobody_leads() -> None:
     cell = Cell(2)
     cell.create(1, 2)
     assert cell.in_sync(1).is_done
-    assert "has a leader" in cell.run(AcceptLoss(TOPIC, 0, cell.partition.epoch)).why
+    assert "has a leader" in cell.run(ElectUnclean(TOPIC, 0, cell.partition.epoch)).reason
     cell.stop(1)
     epoch = cell.partition.leader_epoch
-    assert cell.run(AcceptLoss(TOPIC, 0, cell.partition.epoch)).is_done
+    assert cell.run(ElectUnclean(TOPIC, 0, cell.partition.epoch)).is_done
     assert (cell.partition.leader, cell.partition.in_sync, cell.partition.leader_epoch) == (2, (2,), epoch + 1)
 
 
@@ -274,7 +274,7 @@ def test_the_preferred_leader_leads_when_it_is_in_sync() -> None:
     cell.start(1)
 
     def prefer() -> list[int]:
-        return cell.run(Prefer(((TOPIC, 0, cell.partition.epoch),))).marks
+        return cell.run(ElectPreferred(((TOPIC, 0, cell.partition.epoch),))).marks
 
     assert prefer() == [0], "1 is not in sync"
     assert cell.in_sync(2, 1).is_done
@@ -292,12 +292,12 @@ def test_changes_name_what_they_change() -> None:
     cell.create(1, 2)
     assert cell.run(AddPartitions(TOPIC, 1, ((2, 1), (1, 2)))).marks == [3]
     assert cell.topics.partitions[TOPIC, 2].leader == 1
-    assert "3 partitions by now" in cell.run(AddPartitions(TOPIC, 1, ((1,),))).why
+    assert "3 partitions by now" in cell.run(AddPartitions(TOPIC, 1, ((1,),))).reason
     told = (Setting("retention.ms", "1"),)
     assert cell.run(ChangeSettings(TOPIC, (), told)).is_done
     assert cell.topics.topics[TOPIC].settings == told
-    assert "changed since" in cell.run(ChangeSettings(TOPIC, (), ())).why
-    assert "changed since" in cell.run(Move(TOPIC, 0, 0, (1,))).why
+    assert "changed since" in cell.run(ChangeSettings(TOPIC, (), ())).reason
+    assert "changed since" in cell.run(ReassignPartition(TOPIC, 0, 0, (1,))).reason
 
 
 @pytest.mark.parametrize("assignment", [(), ((),), ((1, 1),), ((3,),)])
@@ -314,7 +314,7 @@ class Peopled(StreamsMachine):
     def __init__(self) -> None:
         super().__init__()
         for node in (1, 2, 3):
-            self.topics.brokers.put(Broker(node, node, node))
+            self.topics.brokers.put(BrokerRow(node, node, node))
 
 
 def commands() -> st.SearchStrategy[bytes]:
@@ -327,13 +327,13 @@ def commands() -> st.SearchStrategy[bytes]:
     one = st.one_of(
         st.builds(CreateTopic, st.just(TOPIC), st.just("t"), placed, told),
         st.builds(DropTopic, st.just(TOPIC)),
-        st.builds(Elect, named),
+        st.builds(ElectLeaders, named),
         st.builds(ChangeIsr, st.just(TOPIC), small, small, small, members),
         st.builds(AddPartitions, st.just(TOPIC), small, placed),
         st.builds(ChangeSettings, st.just(TOPIC), told, told),
-        st.builds(Move, st.just(TOPIC), small, small, nodes),
-        st.builds(Prefer, named),
-        st.builds(AcceptLoss, st.just(TOPIC), small, small),
+        st.builds(ReassignPartition, st.just(TOPIC), small, small, nodes),
+        st.builds(ElectPreferred, named),
+        st.builds(ElectUnclean, st.just(TOPIC), small, small),
         st.builds(DeleteBefore, st.just(TOPIC), small, small, small),
     )
     return one.map(lambda command: command.encoded())
@@ -347,7 +347,7 @@ def test_tables(check: Check) -> None:
 def test_partitions_go_back_to_their_preferred_leaders_from_time_to_time() -> None:
     cell = Cell(2)
     cell.create(1, 2)
-    balancing = Balancing(cell.topics)
+    balancing = LeaderBalancer(cell.topics)
     assert balancing.steps([], 1_000) == ([], 1_000 + LEADERS_REVIEW_MS)
     cell.stop(1)
     cell.start(1)
@@ -368,14 +368,14 @@ def test_records_are_deleted_under_their_leader_and_never_come_back() -> None:
     assert cell.run(DeleteBefore(TOPIC, 0, epoch, 10)).marks == [10]
     assert cell.run(DeleteBefore(TOPIC, 0, epoch, 5)).marks == [10]
     assert cell.partition.start == 10
-    assert "another leader" in cell.run(DeleteBefore(TOPIC, 0, epoch + 1, 20)).why
+    assert "another leader" in cell.run(DeleteBefore(TOPIC, 0, epoch + 1, 20)).reason
 
 
 def test_all_brokers_may_be_told_that_records_may_be_lost_and_a_topic_may_say_otherwise() -> None:
     careful = Setting(UNCLEAN.name, "false")
     for everywhere, own, leader in (((UNCLEAN,), (), 2), ((UNCLEAN,), (careful,), 1), ((careful,), (UNCLEAN,), 2), ((), (), 1)):
         cell = Cell()
-        cell.must(ChangeBrokers(0, (), everywhere))
+        cell.must(ChangeBrokerSettings(0, (), everywhere))
         cell.create(1, 2, settings=own)
         assert cell.in_sync(1).is_done
         cell.stop(1)
@@ -384,11 +384,11 @@ def test_all_brokers_may_be_told_that_records_may_be_lost_and_a_topic_may_say_ot
 
 def test_brokers_settings_are_changed_by_who_knows_them() -> None:
     cell, told = Cell(), (Setting("log.retention.ms", "5"),)
-    cell.must(ChangeBrokers(2, (), told))
-    assert not cell.run(ChangeBrokers(2, (), ())).is_done
-    assert topic_defaults(cell.topics.told, 2) == (Setting("retention.ms", "5"),) and topic_defaults(cell.topics.told, 1) == ()
-    cell.must(ChangeBrokers(2, told, ()))
-    assert len(cell.topics.told) == 0
+    cell.must(ChangeBrokerSettings(2, (), told))
+    assert not cell.run(ChangeBrokerSettings(2, (), ())).is_done
+    assert topic_defaults(cell.topics.broker_settings, 2) == (Setting("retention.ms", "5"),) and topic_defaults(cell.topics.broker_settings, 1) == ()
+    cell.must(ChangeBrokerSettings(2, told, ()))
+    assert len(cell.topics.broker_settings) == 0
 
 
 def test_a_replica_in_sync_is_elected_when_it_is_back_after_a_leader_that_lost_its_disk() -> None:
@@ -397,16 +397,16 @@ def test_a_replica_in_sync_is_elected_when_it_is_back_after_a_leader_that_lost_i
     cell.stop(2)
     cell.stop(1)
     cell.start(1, directory=77)
-    cell.topics.hear(PartLive(NodeId(2), DATA, 500, 2))
+    cell.topics.hear(RegistrationLive(NodeId(2), DATA, 500, 2))
     for command in elections(cell.topics, [[2], [], [], []]):
         cell.must(command)
-    assert cell.partition.leader == 2 and cell.topics.is_led(cell.partition)
+    assert cell.partition.leader == 2 and cell.topics.has_leader(cell.partition)
 
 
 def test_no_loss_is_accepted_while_a_replica_in_sync_is_about_to_be_elected() -> None:
     cell = Cell(3)
     cell.create(1, 2, 3)
     assert cell.in_sync(1, 3).is_done
-    cell.topics.hear(PartFenced(NodeId(1), DATA, cell.topics.brokers[1].epoch))
-    cell.must(AcceptLoss(TOPIC, 0, cell.partition.epoch))
+    cell.topics.hear(RegistrationFenced(NodeId(1), DATA, cell.topics.brokers[1].epoch))
+    cell.must(ElectUnclean(TOPIC, 0, cell.partition.epoch))
     assert cell.partition.leader == 3

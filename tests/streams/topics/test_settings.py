@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from loggos.streams.topics.records import Setting
-from loggos.streams.topics.settings import KNOWN, BadSetting, TopicSettings, checked, parsed, settings_of, shown
+from loggos.streams.topics.settings import KNOWN, InvalidSettingError, TopicSettings, check_settings, parse_value, settings_of, format_value
 
 
 def test_a_topic_that_was_told_nothing_has_the_defaults() -> None:
@@ -20,14 +20,14 @@ def test_what_was_told_is_there_as_its_type() -> None:
         ("min.cleanable.dirty.ratio", "0.1"),
         ("preallocate", "TRUE"),
     ]
-    settings = settings_of(checked(told))
+    settings = settings_of(check_settings(told))
     assert settings == TopicSettings(
         retention_ms=-1, cleanup_policy=("compact", "delete"), min_cleanable_dirty_ratio=0.1, preallocate=True
     )
 
 
 def test_settings_are_kept_sorted_and_in_one_form() -> None:
-    assert checked([("segment.ms", " 007 "), ("preallocate", "True")]) == (
+    assert check_settings([("segment.ms", " 007 "), ("preallocate", "True")]) == (
         Setting("preallocate", "true"),
         Setting("segment.ms", "7"),
     )
@@ -35,7 +35,7 @@ def test_settings_are_kept_sorted_and_in_one_form() -> None:
 
 def test_every_default_is_allowed_and_explained() -> None:
     for name, known in KNOWN.items():
-        assert shown(parsed(name, known.default)) == known.default
+        assert format_value(parse_value(name, known.default)) == known.default
         assert known.text.endswith(".") and len(known.text) > 20
 
 
@@ -60,11 +60,11 @@ def test_every_default_is_allowed_and_explained() -> None:
     ],
 )
 def test_a_wrong_one_is_refused_with_what_is_allowed(name: str, value: str | None, why: str) -> None:
-    with pytest.raises(BadSetting) as caught:
-        checked([(name, value)])
+    with pytest.raises(InvalidSettingError) as caught:
+        check_settings([(name, value)])
     assert str(caught.value) == why
 
 
 def test_a_setting_is_told_once() -> None:
-    with pytest.raises(BadSetting, match=r"segment\.ms is told twice"):
-        checked([("segment.ms", "1"), ("segment.ms", "2")])
+    with pytest.raises(InvalidSettingError, match=r"segment\.ms is told twice"):
+        check_settings([("segment.ms", "1"), ("segment.ms", "2")])

@@ -10,20 +10,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from loggos.base.events import LockBound, LockGone
+from loggos.base.events import LockBound, LockReleased
 from loggos.base.ids import Index, Stamps
 from loggos.base.machine import Command
-from loggos.streams.groups.rules import Commit, Groups, Position
-from loggos.streams.topics.records import Partition, Topic
+from loggos.streams.groups.rules import OffsetCommit, Groups, PartitionOffset
+from loggos.streams.topics.records import PartitionRow, Topic
 from loggos.streams.topics.rules import Topics
-from loggos.streams.transactions.records import Identity, State
-from loggos.streams.transactions.rules import HOLDER, LOCK, End, Initialise, Join, Marked, Promise, Transactions, unpacked
+from loggos.streams.transactions.records import ProducerIdentity, TransactionState
+from loggos.streams.transactions.rules import LOCK_HOLDER, LOCK_PREFIX, EndTxn, InitProducer, AddToTxn, MarkersWritten, TxnOffsetCommit, Transactions, unpack_identity
 from tests.streams.replicas.search import Broken
 
 SOURCE, COPY = bytes(16), b"\1" * 16
 PLACES = ((COPY, 0), (COPY, 1))
 GROUP, PATH = "copiers", "/copy"
-NAME = LOCK + PATH
+NAME = LOCK_PREFIX + PATH
 NOW = Stamps(0, 0, 4)
 Rows = tuple[tuple[Any, ...], ...]
 
@@ -32,7 +32,7 @@ class Copier(NamedTuple):
     """`offset`: the record that it copies. `step`: how far it is with that."""
 
     token: int
-    identity: Identity | None = None
+    identity: ProducerIdentity | None = None
     offset: int = 0
     step: int = 0
 
@@ -68,7 +68,7 @@ class CopyModel:
         topics = Topics()
         topics.topics.put(Topic(SOURCE, "source", 1))
         for place in PLACES:
-            topics.partitions.put(Partition(*place, (1,), ()))
+            topics.partitions.put(PartitionRow(*place, (1,), ()))
         groups = Groups(topics)
         machine = self.transactions(topics, groups)
         for table, found in zip((groups.groups, groups.offsets, *machine.tables), rows, strict=True):
@@ -91,7 +91,7 @@ class CopyModel:
 
     def start(self) -> Copying:
         machine = self._machine(((),) * 6)
-        machine.hear(LockBound(PATH.encode(), 1, HOLDER), NOW)
+        machine.hear(LockBound(PATH.encode(), 1, LOCK_HOLDER), NOW)
         return Copying(self._rows(machine), ((), ()), (Copier(1), Copier(0)), (), self._records, self._repeats)
 
     # --- events --------------------------------------------------------------------------------------------------------------
@@ -100,8 +100,8 @@ class CopyModel:
         """All that can happen next."""
         if not state.copiers[1].token:
             machine = self._machine(state.rows)
-            machine.hear(LockGone(PATH.encode(), 1), NOW)
-            machine.hear(LockBound(PATH.encode(), 2, HOLDER), NOW)
+            machine.hear(LockReleased(PATH.encode(), 1), NOW)
+            machine.hear(LockBound(PATH.encode(), 2, LOCK_HOLDER), NOW)
             yield "the second has the lock", self._with(state._replace(rows=self._rows(machine)), 1, Copier(2))
         for at, copier in enumerate(state.copiers):
             if copier.token:
@@ -110,7 +110,7 @@ class CopyModel:
         for place, log in enumerate(state.logs):
             yield from self._of_a_partition(state, machine, place, log)
         for place, number in state.told:
-            _, after = self._ask(state, Marked(((*PLACES[place], 1, number),)))
+            _, after = self._ask(state, MarkersWritten(((*PLACES[place], 1, number),)))
             told = tuple([each for each in state.told if each != (place, number)])
             yield f"the log hears of marker {number} in {place}", after._replace(told=told)
             if state.repeats:
@@ -122,11 +122,11 @@ class CopyModel:
     def _of_a_copier(self, state: Copying, at: int, copier: Copier) -> Iterator[tuple[str, Copying]]:
         who, me = f"copier {at + 1}", copier.identity
         if me is None:
-            mark, after = self._ask(state, Initialise(NAME, 1, 1, token=copier.token))
-            begun = copier._replace(identity=unpacked(mark), offset=self._offset(after)) if mark > 0 else copier
+            mark, after = self._ask(state, InitProducer(NAME, 1, 1, token=copier.token))
+            begun = copier._replace(identity=unpack_identity(mark), offset=self._offset(after)) if mark > 0 else copier
             yield f"{who} begins: {mark}", self._with(after, at, begun)
         elif copier.step == 0 and state.records:
-            mark, after = self._ask(state, Join(NAME, me, PLACES))
+            mark, after = self._ask(state, AddToTxn(NAME, me, PLACES))
             if mark == 0:
                 yield f"{who} joins", self._with(after._replace(records=state.records - 1), at, copier._replace(step=1))
         elif copier.step in (1, 2):
@@ -139,8 +139,8 @@ class CopyModel:
                     self._with(state._replace(logs=tuple(logs)), at, copier._replace(step=copier.step + 1)),
                 )
         elif copier.step == 3:
-            commit = Commit(GROUP, (Position(SOURCE, 0, copier.offset + 1),))
-            mark, after = self._ask(state, Promise(NAME, me, commit, joins=True))
+            commit = OffsetCommit(GROUP, (PartitionOffset(SOURCE, 0, copier.offset + 1),))
+            mark, after = self._ask(state, TxnOffsetCommit(NAME, me, commit, joins=True))
             if mark == 0:
                 yield f"{who} promises", self._with(after, at, copier._replace(step=4))
         elif copier.step == 4:
@@ -149,7 +149,7 @@ class CopyModel:
 
     def _ends(self, state: Copying, at: int, copier: Copier, is_commit: bool) -> Iterator[tuple[str, Copying]]:
         assert copier.identity is not None
-        mark, after = self._ask(state, End(NAME, copier.identity, is_commit))
+        mark, after = self._ask(state, EndTxn(NAME, copier.identity, is_commit))
         if mark != 0:
             return
         if copier.token < state.copiers[1].token:
@@ -166,7 +166,7 @@ class CopyModel:
             return
         if all(entry.number != row.number for entry in log):
             logs = list(state.logs)
-            logs[place] = (*log, Entry(0, row.number, row.state is State.COMMITTING))
+            logs[place] = (*log, Entry(0, row.number, row.state is TransactionState.COMMITTING))
             told = tuple(sorted({*state.told, (place, row.number)}))
             yield f"{place} gets marker {row.number}", state._replace(logs=tuple(logs), told=told)
 
@@ -179,7 +179,7 @@ class CopyModel:
         for offsets, _ in seen:
             if offsets != [*range(len(offsets))]:
                 raise Broken(f"the copy has records {offsets}")
-        if row is not None and row.state is not State.ONGOING and not row.state.is_decided:
+        if row is not None and row.state is not TransactionState.ONGOING and not row.state.is_decided:
             if any(is_open for _, is_open in seen):
                 raise Broken(f"transaction {row.number} is complete, and a partition lacks its marker")
             if {len(offsets) for offsets, _ in seen} != {self._offset(state)}:

@@ -4,29 +4,29 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from loggos.base.events import Event, LockGone
+from loggos.base.events import Event, LockReleased
 from loggos.base.ids import Index, Stamps
 from loggos.streams.errors import Code
-from loggos.streams.groups.rules import Position
-from loggos.streams.transactions.records import Identity, State, Transactional
-from loggos.streams.transactions.rules import Marked, Transactions
+from loggos.streams.groups.rules import PartitionOffset
+from loggos.streams.transactions.records import ProducerIdentity, TransactionState, TransactionRow
+from loggos.streams.transactions.rules import MarkersWritten, Transactions
 
 
 class LateMarkers(Transactions):
     """That a transaction has its marker is taken for the one that is there now."""
 
-    def _marked(self, command: Marked, index: Index, stamps: Stamps) -> int:
+    def _markers_written(self, command: MarkersWritten, index: Index, stamps: Stamps) -> int:
         told = []
         for topic, partition, producer, number in command.partitions:
             joined = self.joined.get((topic, partition, producer))
             told.append((topic, partition, producer, self.ids[joined.name].number if joined is not None else number))
-        return super()._marked(replace(command, partitions=tuple(told)), index, stamps)
+        return super()._markers_written(replace(command, partitions=tuple(told)), index, stamps)
 
 
 class FencedGoOn(Transactions):
     """Who was the id's producer once may still speak for it."""
 
-    def error(self, name: str, identity: Identity) -> Code:
+    def error(self, name: str, identity: ProducerIdentity) -> Code:
         error = super().error(name, identity)
         return Code.NONE if error == Code.PRODUCER_FENCED else error
 
@@ -34,10 +34,10 @@ class FencedGoOn(Transactions):
 class KeepsOffsets(Transactions):
     """A group goes on from the offsets of a transaction, however that ended."""
 
-    def _decide(self, row: Transactional, state: State, stamps: Stamps) -> None:
+    def _decide(self, row: TransactionRow, state: TransactionState, stamps: Stamps) -> None:
         for key in self.offsets_of.of((row.marker or row.identity).producer):
             each = self.pending[key]
-            self._groups.put_offsets(each.group, (Position(each.topic, each.partition, each.offset),), stamps)
+            self._groups.put_offsets(each.group, (PartitionOffset(each.topic, each.partition, each.offset),), stamps)
         super()._decide(row, state, stamps)
 
 
@@ -45,4 +45,4 @@ class IgnoresLocks(Transactions):
     """A producer may go on without its lock."""
 
     def hear(self, event: Event, stamps: Stamps) -> bool:
-        return not isinstance(event, LockGone) and super().hear(event, stamps)
+        return not isinstance(event, LockReleased) and super().hear(event, stamps)

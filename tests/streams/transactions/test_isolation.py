@@ -10,12 +10,12 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from loggos.streams.log.batch import CONTROL, TRANSACTIONAL, Batch, header
+from loggos.streams.log.batch import CONTROL, TRANSACTIONAL, BatchHeader, header
 from loggos.streams.log.markers import MARKER_NUMBERS, Marker, marker_batch, marker_of
 from loggos.streams.log.producers import Aborted, Producers
 from loggos.streams.topics.records import PartitionKey
-from loggos.streams.transactions.records import Identity, State
-from loggos.streams.transactions.rules import End, Join, Marked, Overrun
+from loggos.streams.transactions.records import ProducerIdentity, TransactionState
+from loggos.streams.transactions.rules import EndTxn, AddToTxn, MarkersWritten, AbortTimedOut
 from tests.streams.transactions.test_rules import P0, P1, Log
 
 PLACES: Final = (P0, P1)
@@ -31,11 +31,11 @@ class Place:
 
     def __init__(self, producers: Producers) -> None:
         self.producers = producers
-        self.batches: list[tuple[Batch, bytes]] = []
+        self.batches: list[tuple[BatchHeader, bytes]] = []
         self.wrote: list[Transaction | None] = []
         self.watermark = 0
 
-    def append(self, batch: Batch, records: bytes, transaction: Transaction | None) -> None:
+    def append(self, batch: BatchHeader, records: bytes, transaction: Transaction | None) -> None:
         batch = batch._replace(base=len(self.wrote))
         self.producers.appended(batch, records)
         self.batches.append((batch, records))
@@ -62,7 +62,7 @@ class Place:
 
 class Client:
     def __init__(self) -> None:
-        self.identity: Identity | None = None
+        self.identity: ProducerIdentity | None = None
         self.transaction = Transaction()
         self.sequences = dict.fromkeys(PLACES, 0)
 
@@ -71,20 +71,20 @@ class Fight:
     def __init__(self, producers: type[Producers] = Producers) -> None:
         self.log, self.clients = Log(), (Client(), Client())
         self.places = {key: Place(producers()) for key in PLACES}
-        self.told: list[Marked] = []
+        self.told: list[MarkersWritten] = []
 
     def begin(self, client: Client, key: PartitionKey) -> None:
         identity = self.log.begin()
-        if isinstance(identity, Identity):
+        if isinstance(identity, ProducerIdentity):
             client.__init__()  # type: ignore[misc]
             client.identity = identity
 
     def write(self, client: Client, key: PartitionKey) -> None:
         identity = client.identity
-        if identity is None or self.log.ask(Join("x", identity, (key,))) or not self.log.transactions.may_write(*key, identity):
+        if identity is None or self.log.ask(AddToTxn("x", identity, (key,))) or not self.log.transactions.may_write(*key, identity):
             return
         place, sequence = self.places[key], client.sequences[key]
-        batch = Batch(0, 100, 0, 2, 0, TRANSACTIONAL, 0, 0, 0, identity.producer, identity.epoch, sequence, 1)
+        batch = BatchHeader(0, 100, 0, 2, 0, TRANSACTIONAL, 0, 0, 0, identity.producer, identity.epoch, sequence, 1)
         assert place.producers.repeated(batch) is None
         place.append(batch, b"", client.transaction)
         client.sequences[key] += 1
@@ -96,15 +96,15 @@ class Fight:
         self._end(client, False)
 
     def _end(self, client: Client, is_commit: bool) -> None:
-        is_open = self.log.transactions.ids.get("x") is not None and self.log.state is State.ONGOING
-        if client.identity is not None and is_open and self.log.ask(End("x", client.identity, is_commit)) == 0:
+        is_open = self.log.transactions.ids.get("x") is not None and self.log.state is TransactionState.ONGOING
+        if client.identity is not None and is_open and self.log.ask(EndTxn("x", client.identity, is_commit)) == 0:
             client.transaction.is_committed = is_commit
             client.transaction = Transaction()
 
     def overrun(self, client: Client, key: PartitionKey) -> None:
         row = self.log.transactions.ids.get("x")
         if row is not None:
-            self.log.ask(Overrun((("x", row.number),)))
+            self.log.ask(AbortTimedOut((("x", row.number),)))
 
     def mark(self, client: Client, key: PartitionKey) -> None:
         """The leader writes a missing marker (closing.py)."""
@@ -114,11 +114,11 @@ class Fight:
                 continue
             known = place.producers.known.get(joined[2])
             if known is None or known.marked[0] != row.number or known.first >= 0:
-                marker = Marker(row.state is State.COMMITTING, row.number % MARKER_NUMBERS)
+                marker = Marker(row.state is TransactionState.COMMITTING, row.number % MARKER_NUMBERS)
                 batch = bytes(marker_batch(row.marker.producer, row.marker.epoch, marker, 0))
                 assert header(batch).attributes & CONTROL
                 place.append(header(batch), batch, None)
-            self.told.append(Marked(((*joined, row.number),)))
+            self.told.append(MarkersWritten(((*joined, row.number),)))
 
     def tell(self, client: Client, key: PartitionKey) -> None:
         """All that was ever said arrives, once more."""

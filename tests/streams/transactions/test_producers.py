@@ -4,12 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.sim.world import SimWorld
+from loggos.sim.world import SimEnvironment
 from loggos.streams.errors import Code
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, TRANSACTIONAL, Batch, header, seal
-from loggos.streams.log.learning import learn_producers
-from loggos.streams.log.producers import Kept, Misplaced, Producers
-from loggos.streams.log.store import Store
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, TRANSACTIONAL, BatchHeader, header, write_crc
+from loggos.streams.log.learning import rebuild_producers
+from loggos.streams.log.producers import BatchMetadata, SequenceError, Producers
+from loggos.streams.log.store import PartitionStore
 from tests.streams.log.lives import TOPIC, Lives, flushed
 
 
@@ -18,13 +18,13 @@ class Log:
 
     def __init__(self) -> None:
         self.producers = Producers()
-        self.batches: list[Batch] = []
+        self.batches: list[BatchHeader] = []
 
     @property
     def end(self) -> int:
         return self.batches[-1].end if self.batches else 0
 
-    def offer(self, sequence: int, records: int = 1, producer: int = 7, epoch: int = 0) -> Kept | None:
+    def offer(self, sequence: int, records: int = 1, producer: int = 7, epoch: int = 0) -> BatchMetadata | None:
         """As a leader takes a batch."""
         batch = batch_of(self.end, sequence, records, producer, epoch)
         repeated = self.producers.repeated(batch)
@@ -32,7 +32,7 @@ class Log:
             self.append(batch)
         return repeated
 
-    def append(self, batch: Batch) -> None:
+    def append(self, batch: BatchHeader) -> None:
         self.producers.appended(batch, b"")
         self.batches.append(batch)
 
@@ -41,12 +41,12 @@ class Log:
         self.producers.cut(end)
 
 
-def batch_of(base: int, sequence: int, records: int = 1, producer: int = 7, epoch: int = 0) -> Batch:
-    return Batch(base, 100, 0, 2, 0, 0, records - 1, 0, 0, producer, epoch, sequence, records)
+def batch_of(base: int, sequence: int, records: int = 1, producer: int = 7, epoch: int = 0) -> BatchHeader:
+    return BatchHeader(base, 100, 0, 2, 0, 0, records - 1, 0, 0, producer, epoch, sequence, records)
 
 
 def refusal(log: Log, sequence: int, records: int = 1, epoch: int = 0) -> Code:
-    with pytest.raises(Misplaced) as caught:
+    with pytest.raises(SequenceError) as caught:
         log.offer(sequence, records, epoch=epoch)
     return caught.value.code
 
@@ -55,15 +55,15 @@ def test_what_comes_again_has_the_offset_of_the_first_time() -> None:
     log = Log()
     for sequence in range(0, 18, 3):
         assert log.offer(sequence, 3) is None
-    assert log.offer(15, 3) == Kept(15, 17, 15, 18)
-    assert log.offer(3, 3) == Kept(3, 5, 3, 6), "the fifth last"
+    assert log.offer(15, 3) == BatchMetadata(15, 17, 15, 18)
+    assert log.offer(3, 3) == BatchMetadata(3, 5, 3, 6), "the fifth last"
     assert refusal(log, 0, 3) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER, "older than five batches"
     assert log.end == 18
 
 
 def test_a_gap_is_refused() -> None:
     log = Log()
-    with pytest.raises(Misplaced):  # the first batch of the transaction is missing
+    with pytest.raises(SequenceError):  # the first batch of the transaction is missing
         log.producers.repeated(batch_of(0, 1)._replace(attributes=TRANSACTIONAL))
     log.offer(0)
     assert refusal(log, 2) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -107,30 +107,30 @@ def test_what_is_cut_was_never_there(batches: list[tuple[int, int, int]], end: i
 
 
 def test_after_a_cut_too_deep_all_is_learnt_again() -> None:
-    with SimWorld(1) as world:
+    with SimEnvironment(1) as world:
         lives = Lives(world)
 
-        async def program(store: Store) -> None:
+        async def program(store: PartitionStore) -> None:
             log = store.log(TOPIC, 0)
 
             def append(sequence: int, epoch: int = 0) -> None:
                 batch = bytearray(HEADER.pack(log.end, HEADER_BYTES - 12, epoch, MAGIC, 0, 0, 0, 0, 0, 7, 0, sequence, 1))
-                seal(batch)
+                write_crc(batch)
                 log.append(batch, header(batch))
 
             for sequence in range(1_500):
                 append(sequence)
             await flushed(log)
-            log.cut(600)
+            log.truncate(600)
             assert log.producers.is_whole
-            log.cut(100)
-            with pytest.raises(Misplaced) as caught:
+            log.truncate(100)
+            with pytest.raises(SequenceError) as caught:
                 log.producers.repeated(batch_of(100, 100))
             assert caught.value.code == Code.LEADER_NOT_AVAILABLE
             for sequence in range(100, 103):
                 append(sequence, epoch=1)
-            await learn_producers(log)
-            assert log.producers.repeated(batch_of(103, 98)) == Kept(98, 98, 98, 99)
+            await rebuild_producers(log)
+            assert log.producers.repeated(batch_of(103, 98)) == BatchMetadata(98, 98, 98, 99)
             assert log.producers.repeated(batch_of(103, 103)) is None
 
         lives.run(program)

@@ -7,32 +7,32 @@ from itertools import product
 import pytest
 from hypothesis import strategies as st
 
-from loggos.base.events import Event, LockBound, LockGone, PartLive
+from loggos.base.events import Event, LockBound, LockReleased, RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import TRANSACTION_OFFSETS_MAX, TRANSACTIONAL_ID_IDLE_MS
 from loggos.base.machine import Command
 from loggos.streams.errors import Code
-from loggos.streams.groups.consumers.records import Consumer
-from loggos.streams.groups.consumers.rules import Reshape
-from loggos.streams.groups.rules import Commit, Position
+from loggos.streams.groups.consumers.records import ConsumerMember
+from loggos.streams.groups.consumers.rules import BumpGroupEpoch
+from loggos.streams.groups.rules import OffsetCommit, PartitionOffset
 from loggos.streams.machine import StreamsMachine
 from loggos.streams.topics.rules import DATA, CreateTopic, DropTopic
 from loggos.streams.transactions.controller import overdue
-from loggos.streams.transactions.records import Identity, Speaker, State, Transactional
+from loggos.streams.transactions.records import ProducerIdentity, ConnectionId, TransactionState, TransactionRow
 from loggos.streams.transactions.rules import (
     ABORTED_FIRST,
     EPOCH_LAST,
-    HOLDER,
-    OUTDATED,
-    End,
-    Forget,
-    Initialise,
-    Join,
-    Marked,
-    Overrun,
-    Promise,
+    LOCK_HOLDER,
+    STALE_CONNECTION,
+    EndTxn,
+    ExpireTransactionalIds,
+    InitProducer,
+    AddToTxn,
+    MarkersWritten,
+    AbortTimedOut,
+    TxnOffsetCommit,
     Transactions,
-    unpacked,
+    unpack_identity,
 )
 from tests.base.machine_suite import CHECKS, Check
 from tests.streams.groups.kit import TOPIC, driver, machine_of
@@ -42,20 +42,20 @@ P0, P1 = (TOPIC, 0), (TOPIC, 1)
 
 def commands() -> list[bytes]:
     """Of a few ids, epochs and places, so that many meet the same rows."""
-    names, identities, tops = ("x", "y"), [Identity(*each) for each in product(range(2), range(3))], range(3)
-    speakers = (None, Speaker(1, 1), Speaker(1, 2), Speaker(2, 1, is_known=True))
-    commits = [Commit(group, (Position(TOPIC, number, 5),)) for group, number in product("gh", range(2))]
+    names, identities, tops = ("x", "y"), [ProducerIdentity(*each) for each in product(range(2), range(3))], range(3)
+    speakers = (None, ConnectionId(1, 1), ConnectionId(1, 2), ConnectionId(2, 1, is_known=True))
+    commits = [OffsetCommit(group, (PartitionOffset(TOPIC, number, 5),)) for group, number in product("gh", range(2))]
     found: list[Command] = [CreateTopic(TOPIC, "t", ((1,), (1,))), DropTopic(TOPIC)]
-    found += [Initialise(*each) for each in product(names, (1,), range(2), (None, identities[0]), speakers)]
-    found += [Join(*each) for each in product(names, identities, ((), (P0,), (P0, P1)), ((), ("g",)), speakers[:2])]
-    found += [Promise(*each) for each in product(names, identities, commits, (True, False))]
-    found += [End(*each) for each in product(names, identities, (True, False), (-1, 1), speakers[:2])]
-    found += [Overrun(((name, number),)) for name, number in product(names, tops)]
+    found += [InitProducer(*each) for each in product(names, (1,), range(2), (None, identities[0]), speakers)]
+    found += [AddToTxn(*each) for each in product(names, identities, ((), (P0,), (P0, P1)), ((), ("g",)), speakers[:2])]
+    found += [TxnOffsetCommit(*each) for each in product(names, identities, commits, (True, False))]
+    found += [EndTxn(*each) for each in product(names, identities, (True, False), (-1, 1), speakers[:2])]
+    found += [AbortTimedOut(((name, number),)) for name, number in product(names, tops)]
     found += [
-        Marked(((*place, producer, number), (*P1, producer, number)))
+        MarkersWritten(((*place, producer, number), (*P1, producer, number)))
         for place, producer, number in product((P0,), range(2), tops)
     ]
-    found += [Forget(((name, 10 * number),)) for name, number in product(names, tops)]
+    found += [ExpireTransactionalIds(((name, 10 * number),)) for name, number in product(names, tops)]
     return [command.encoded() for command in found]
 
 
@@ -77,7 +77,7 @@ class Log:
         return self.machine.transactions
 
     @property
-    def state(self) -> State:
+    def state(self) -> TransactionState:
         return self.transactions.ids["x"].state
 
     def ask(self, command: Command) -> int:
@@ -85,91 +85,91 @@ class Log:
         assert outcome.is_done, outcome
         return outcome.marks[0]
 
-    def begin(self, expected: Identity | None = None, speaker: Speaker | None = None, token: int = 0) -> Identity | int:
+    def begin(self, expected: ProducerIdentity | None = None, speaker: ConnectionId | None = None, token: int = 0) -> ProducerIdentity | int:
         self.fresh += 1
-        mark = self.ask(Initialise("x", 60_000, self.fresh, expected, speaker, token))
-        return unpacked(mark) if mark > 0 else mark
+        mark = self.ask(InitProducer("x", 60_000, self.fresh, expected, speaker, token))
+        return unpack_identity(mark) if mark > 0 else mark
 
-    def producer(self) -> Identity:
+    def producer(self) -> ProducerIdentity:
         begun = self.begin()
-        assert isinstance(begun, Identity)
+        assert isinstance(begun, ProducerIdentity)
         return begun
 
     def marked(self, *keys: tuple[bytes, int]) -> None:
         row = self.transactions.ids["x"]
         assert row.marker is not None
         marks = [(*key, row.marker.producer, row.number) for key in keys]
-        assert self.ask(Marked(tuple(marks))) == 1
+        assert self.ask(MarkersWritten(tuple(marks))) == 1
 
 
 def test_a_transaction_is_complete_when_each_partition_has_its_marker() -> None:
     log = Log()
     me = log.producer()
-    assert me == Identity(101, 0)
+    assert me == ProducerIdentity(101, 0)
     assert not log.transactions.may_write(*P0, me)
-    assert log.ask(Join("x", me, (P0, P1))) == 0
-    assert log.transactions.may_write(*P0, me) and not log.transactions.may_write(*P0, Identity(101, 1))
-    assert log.ask(End("x", me, True)) == 0
+    assert log.ask(AddToTxn("x", me, (P0, P1))) == 0
+    assert log.transactions.may_write(*P0, me) and not log.transactions.may_write(*P0, ProducerIdentity(101, 1))
+    assert log.ask(EndTxn("x", me, True)) == 0
     assert not log.transactions.may_write(*P0, me)
     log.marked(P0)
-    assert log.ask(Join("x", me, (P0,))) == -Code.CONCURRENT_TRANSACTIONS
+    assert log.ask(AddToTxn("x", me, (P0,))) == -Code.CONCURRENT_TRANSACTIONS
     assert log.begin() == -Code.CONCURRENT_TRANSACTIONS
     log.marked(P1)
-    assert log.state is State.COMMITTED
-    assert log.ask(End("x", me, True)) == 0, "he has not heard the first answer"
-    assert log.ask(End("x", me, False)) == -Code.INVALID_TXN_STATE
+    assert log.state is TransactionState.COMMITTED
+    assert log.ask(EndTxn("x", me, True)) == 0, "he has not heard the first answer"
+    assert log.ask(EndTxn("x", me, False)) == -Code.INVALID_TXN_STATE
 
 
 def test_a_late_completion_does_not_end_the_next_transaction() -> None:
     log = Log()
     me = log.producer()
     for number in (1, 2):
-        log.ask(Join("x", me, (P0,)))
-        log.ask(End("x", me, True))
-        assert log.ask(Marked(((*P0, me.producer, number - 1),))) == 0
-        assert log.state is State.COMMITTING
+        log.ask(AddToTxn("x", me, (P0,)))
+        log.ask(EndTxn("x", me, True))
+        assert log.ask(MarkersWritten(((*P0, me.producer, number - 1),))) == 0
+        assert log.state is TransactionState.COMMITTING
         log.marked(P0)
 
 
 def test_who_begins_anew_ends_what_his_predecessor_began() -> None:
     log = Log()
     old = log.producer()
-    log.ask(Join("x", old, (P0,)))
+    log.ask(AddToTxn("x", old, (P0,)))
     assert log.begin() == ABORTED_FIRST
-    assert log.state is State.ABORTING
+    assert log.state is TransactionState.ABORTING
     log.marked(P0)
     new = log.producer()
-    assert new == Identity(old.producer, old.epoch + 2), "the one between is that of the marker"
-    assert log.ask(Join("x", old, (P0,))) == log.ask(End("x", old, True)) == -Code.PRODUCER_FENCED
+    assert new == ProducerIdentity(old.producer, old.epoch + 2), "the one between is that of the marker"
+    assert log.ask(AddToTxn("x", old, (P0,))) == log.ask(EndTxn("x", old, True)) == -Code.PRODUCER_FENCED
     assert log.begin(expected=old) == -Code.PRODUCER_FENCED
-    assert log.begin(expected=new) == Identity(new.producer, new.epoch + 1)
-    assert log.begin(expected=new) == Identity(new.producer, new.epoch + 1), "asked twice"
+    assert log.begin(expected=new) == ProducerIdentity(new.producer, new.epoch + 1)
+    assert log.begin(expected=new) == ProducerIdentity(new.producer, new.epoch + 1), "asked twice"
 
 
 def test_epochs_that_are_used_up_bring_another_producer() -> None:
     log = Log()
     row = log.producer()
-    log.transactions.ids.put(type(log.transactions.ids["x"])("x", Identity(row.producer, EPOCH_LAST), 60_000))
-    last = Identity(row.producer, EPOCH_LAST)
-    log.ask(Join("x", last, (P0,)))
-    next_one = unpacked(log.ask(End("x", last, True, fresh=500)))
-    assert next_one == Identity(500, 0)
-    assert log.transactions.ids["x"].marker == Identity(row.producer, EPOCH_LAST + 1)
+    log.transactions.ids.put(type(log.transactions.ids["x"])("x", ProducerIdentity(row.producer, EPOCH_LAST), 60_000))
+    last = ProducerIdentity(row.producer, EPOCH_LAST)
+    log.ask(AddToTxn("x", last, (P0,)))
+    next_one = unpack_identity(log.ask(EndTxn("x", last, True, fresh=500)))
+    assert next_one == ProducerIdentity(500, 0)
+    assert log.transactions.ids["x"].marker == ProducerIdentity(row.producer, EPOCH_LAST + 1)
     log.marked(P0)
-    assert log.state is State.COMMITTED
+    assert log.state is TransactionState.COMMITTED
 
 
 def test_each_transaction_has_its_own_epoch_for_clients_that_want_that() -> None:
     log = Log()
     me = log.producer()
-    log.ask(Join("x", me, (P0,)))
-    following = unpacked(log.ask(End("x", me, True, fresh=500)))
-    assert following == Identity(me.producer, me.epoch + 1)
-    assert unpacked(log.ask(End("x", me, True, fresh=501))) == following, "he has not heard the first answer"
-    assert log.ask(End("x", following, False, fresh=501)) == -Code.CONCURRENT_TRANSACTIONS
+    log.ask(AddToTxn("x", me, (P0,)))
+    following = unpack_identity(log.ask(EndTxn("x", me, True, fresh=500)))
+    assert following == ProducerIdentity(me.producer, me.epoch + 1)
+    assert unpack_identity(log.ask(EndTxn("x", me, True, fresh=501))) == following, "he has not heard the first answer"
+    assert log.ask(EndTxn("x", following, False, fresh=501)) == -Code.CONCURRENT_TRANSACTIONS
     log.marked(P0)
-    assert unpacked(log.ask(End("x", following, False, fresh=501))).epoch == following.epoch + 1, "nothing was written"
-    assert log.ask(End("x", me, True, fresh=501)) == -Code.PRODUCER_FENCED
+    assert unpack_identity(log.ask(EndTxn("x", following, False, fresh=501))).epoch == following.epoch + 1, "nothing was written"
+    assert log.ask(EndTxn("x", me, True, fresh=501)) == -Code.PRODUCER_FENCED
 
 
 def test_offsets_count_when_their_transaction_is_committed() -> None:
@@ -177,78 +177,78 @@ def test_offsets_count_when_their_transaction_is_committed() -> None:
     me = log.producer()
     groups = log.machine.groups
     for is_commit, offset in ((False, 5), (True, 6), (False, 7)):
-        promise = Promise("x", me, Commit("g", (Position(TOPIC, 0, offset),)))
+        promise = TxnOffsetCommit("x", me, OffsetCommit("g", (PartitionOffset(TOPIC, 0, offset),)))
         assert log.ask(promise) == -Code.INVALID_TXN_STATE, "the group does not belong to it"
-        log.ask(Join("x", me, groups=("g",)))
+        log.ask(AddToTxn("x", me, groups=("g",)))
         assert log.ask(promise) == 0
         assert log.transactions.offsets_for.count(("g", *P0)) == 1
-        log.ask(End("x", me, is_commit))
-        assert log.state is (State.COMMITTED if is_commit else State.ABORTED)
+        log.ask(EndTxn("x", me, is_commit))
+        assert log.state is (TransactionState.COMMITTED if is_commit else TransactionState.ABORTED)
         assert log.transactions.offsets_for.count(("g", *P0)) == 0
     assert [row.offset for row in groups.offsets_in("g")] == [6]
-    assert log.ask(Promise("x", me, Commit("g", (Position(TOPIC, 0, 8),), 3, "a"))) == -Code.INVALID_TXN_STATE
+    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", (PartitionOffset(TOPIC, 0, 8),), 3, "a"))) == -Code.INVALID_TXN_STATE
 
 
 def test_what_takes_too_long_is_ended_and_its_producer_fenced() -> None:
     log = Log()
     me = log.producer()
-    log.ask(Join("x", me, (P0,)))
-    assert log.ask(Overrun((("x", 0), ("y", 1)))) == 0, "another one is meant"
-    assert log.ask(Overrun((("x", 1),))) == 1
-    assert log.state is State.ABORTING
-    assert log.ask(End("x", me, True)) == -Code.PRODUCER_FENCED
+    log.ask(AddToTxn("x", me, (P0,)))
+    assert log.ask(AbortTimedOut((("x", 0), ("y", 1)))) == 0, "another one is meant"
+    assert log.ask(AbortTimedOut((("x", 1),))) == 1
+    assert log.state is TransactionState.ABORTING
+    assert log.ask(EndTxn("x", me, True)) == -Code.PRODUCER_FENCED
 
 
 @pytest.mark.parametrize("epoch", [0, EPOCH_LAST])
 def test_a_producer_can_abort_and_continue_after_a_timeout(epoch: int) -> None:
     log = Log()
-    me = Identity(log.producer().producer, epoch)
-    log.transactions.ids.put(Transactional("x", me, 60_000))
-    log.ask(Join("x", me, (P0,)))
-    log.ask(Overrun((("x", 1),)))
+    me = ProducerIdentity(log.producer().producer, epoch)
+    log.transactions.ids.put(TransactionRow("x", me, 60_000))
+    log.ask(AddToTxn("x", me, (P0,)))
+    log.ask(AbortTimedOut((("x", 1),)))
     log.marked(P0)
-    assert log.ask(End("x", me, True, 500)) < 0, "it cannot commit"
-    resumed = unpacked(log.ask(End("x", me, False, 500)))
-    assert resumed == (Identity(me.producer, 1) if epoch == 0 else Identity(500, 0))
+    assert log.ask(EndTxn("x", me, True, 500)) < 0, "it cannot commit"
+    resumed = unpack_identity(log.ask(EndTxn("x", me, False, 500)))
+    assert resumed == (ProducerIdentity(me.producer, 1) if epoch == 0 else ProducerIdentity(500, 0))
     log.producer()
-    assert log.ask(End("x", me, False, 501)) < 0, "a successor fences it"
+    assert log.ask(EndTxn("x", me, False, 501)) < 0, "a successor fences it"
 
 
 def test_a_topic_that_is_dropped_leaves_its_transactions() -> None:
     log = Log()
     me = log.producer()
-    log.ask(Join("x", me, (P0, P1)))
-    log.ask(End("x", me, True))
+    log.ask(AddToTxn("x", me, (P0, P1)))
+    log.ask(EndTxn("x", me, True))
     log.ask(DropTopic(TOPIC))
-    assert log.state is State.COMMITTED and not len(log.transactions.joined)
-    assert log.ask(Join("x", me, (P0,))) == 0 and not len(log.transactions.joined)
+    assert log.state is TransactionState.COMMITTED and not len(log.transactions.joined)
+    assert log.ask(AddToTxn("x", me, (P0,))) == 0 and not len(log.transactions.joined)
 
 
 def test_what_comes_late_on_an_older_connection_ends_nothing() -> None:
     log = Log()
-    old, new = Speaker(1, 1), Speaker(1, 2)
+    old, new = ConnectionId(1, 1), ConnectionId(1, 2)
     me = log.begin(speaker=old)
-    assert isinstance(me, Identity)
-    log.ask(Join("x", me, (P0,), speaker=old))
-    log.ask(End("x", me, True, speaker=new))  # the answer to the first End never came
+    assert isinstance(me, ProducerIdentity)
+    log.ask(AddToTxn("x", me, (P0,), speaker=old))
+    log.ask(EndTxn("x", me, True, speaker=new))  # the answer to the first End never came
     log.marked(P0)
-    log.ask(Join("x", me, (P0,), speaker=new))
-    assert log.ask(End("x", me, True, speaker=old)) == OUTDATED
-    assert log.ask(Join("x", me, (P1,), speaker=old)) == OUTDATED
-    assert log.ask(Join("x", me, (P0,), speaker=new)) == 0
-    assert log.state is State.ONGOING and (*P1, me.producer) not in log.transactions.joined
+    log.ask(AddToTxn("x", me, (P0,), speaker=new))
+    assert log.ask(EndTxn("x", me, True, speaker=old)) == STALE_CONNECTION
+    assert log.ask(AddToTxn("x", me, (P1,), speaker=old)) == STALE_CONNECTION
+    assert log.ask(AddToTxn("x", me, (P0,), speaker=new)) == 0
+    assert log.state is TransactionState.ONGOING and (*P1, me.producer) not in log.transactions.joined
     assert log.begin(speaker=old) == ABORTED_FIRST, "whoever begins anew is heard wherever he is"
 
 
 def test_nor_does_what_comes_late_from_another_broker() -> None:
     log = Log()
-    log.machine.hear(Index(1), Stamps(0, 0, 0), PartLive(2, DATA, 2, 2))
-    me = log.begin(speaker=Speaker(1, 5))
-    assert isinstance(me, Identity)
-    log.ask(Join("x", me, (P0,), speaker=Speaker(2, 1)))
-    assert log.ask(End("x", me, True, speaker=Speaker(1, 5, is_known=True))) == OUTDATED
-    assert log.ask(End("x", me, True, speaker=Speaker(3, 9))) == OUTDATED, "that broker is gone"
-    assert log.ask(End("x", me, True, speaker=Speaker(1, 6))) == 0
+    log.machine.handle_event(Index(1), Stamps(0, 0, 0), RegistrationLive(2, DATA, 2, 2))
+    me = log.begin(speaker=ConnectionId(1, 5))
+    assert isinstance(me, ProducerIdentity)
+    log.ask(AddToTxn("x", me, (P0,), speaker=ConnectionId(2, 1)))
+    assert log.ask(EndTxn("x", me, True, speaker=ConnectionId(1, 5, is_known=True))) == STALE_CONNECTION
+    assert log.ask(EndTxn("x", me, True, speaker=ConnectionId(3, 9))) == STALE_CONNECTION, "that broker is gone"
+    assert log.ask(EndTxn("x", me, True, speaker=ConnectionId(1, 6))) == 0
 
 
 def test_a_lost_lock_fences_its_producer_at_once() -> None:
@@ -256,30 +256,30 @@ def test_a_lost_lock_fences_its_producer_at_once() -> None:
     name = "lock:/jobs"
 
     def hear(event: Event) -> bool:
-        return log.machine.hear(Index(1), Stamps(0, 0, 0), event)
+        return log.machine.handle_event(Index(1), Stamps(0, 0, 0), event)
 
-    assert log.ask(Initialise(name, 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
-    assert hear(LockBound(b"/jobs", 7, HOLDER)) and not hear(LockBound(b"/jobs", 8, b"guest"))
-    assert log.ask(Initialise(name, 60_000, 1, token=8)) == -Code.PRODUCER_FENCED
-    assert log.ask(Initialise("lock:/others", 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
-    me = unpacked(log.ask(Initialise(name, 60_000, 1, token=7)))
-    log.ask(Join(name, me, (P0,)))
-    assert not hear(LockGone(b"/jobs/a", 6)) and hear(LockGone(b"/jobs/a", 7))
-    assert log.transactions.ids[name].state is State.ABORTING
-    assert log.ask(End(name, me, True)) == -Code.PRODUCER_FENCED
-    assert log.ask(Initialise(name, 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
+    assert log.ask(InitProducer(name, 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
+    assert hear(LockBound(b"/jobs", 7, LOCK_HOLDER)) and not hear(LockBound(b"/jobs", 8, b"guest"))
+    assert log.ask(InitProducer(name, 60_000, 1, token=8)) == -Code.PRODUCER_FENCED
+    assert log.ask(InitProducer("lock:/others", 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
+    me = unpack_identity(log.ask(InitProducer(name, 60_000, 1, token=7)))
+    log.ask(AddToTxn(name, me, (P0,)))
+    assert not hear(LockReleased(b"/jobs/a", 6)) and hear(LockReleased(b"/jobs/a", 7))
+    assert log.transactions.ids[name].state is TransactionState.ABORTING
+    assert log.ask(EndTxn(name, me, True)) == -Code.PRODUCER_FENCED
+    assert log.ask(InitProducer(name, 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
 
 
 def test_ids_that_do_nothing_are_forgotten() -> None:
     log = Log()
     me = log.producer()
     changed_ms = log.transactions.ids["x"].changed_ms
-    assert log.ask(Forget((("x", changed_ms - 1), ("y", 0)))) == 0
-    log.ask(Join("x", me))
-    assert log.ask(Forget((("x", log.transactions.ids["x"].changed_ms),))) == 0, "its transaction is open"
-    log.ask(End("x", me, False))
-    assert log.ask(Forget((("x", log.transactions.ids["x"].changed_ms),))) == 1
-    assert log.ask(Join("x", me)) == -Code.INVALID_PRODUCER_ID_MAPPING
+    assert log.ask(ExpireTransactionalIds((("x", changed_ms - 1), ("y", 0)))) == 0
+    log.ask(AddToTxn("x", me))
+    assert log.ask(ExpireTransactionalIds((("x", log.transactions.ids["x"].changed_ms),))) == 0, "its transaction is open"
+    log.ask(EndTxn("x", me, False))
+    assert log.ask(ExpireTransactionalIds((("x", log.transactions.ids["x"].changed_ms),))) == 1
+    assert log.ask(AddToTxn("x", me)) == -Code.INVALID_PRODUCER_ID_MAPPING
 
 
 def test_the_controller_ends_what_takes_too_long_and_looks_again_when_it_may_have_to() -> None:
@@ -291,36 +291,36 @@ def test_the_controller_ends_what_takes_too_long_and_looks_again_when_it_may_hav
 
     began_ms = log.transactions.ids["x"].changed_ms
     assert steps(began_ms) == ([], began_ms + TRANSACTIONAL_ID_IDLE_MS)
-    assert steps(began_ms + TRANSACTIONAL_ID_IDLE_MS) == ([Forget((("x", began_ms),))], None)
-    log.ask(Join("x", me, (P0,)))
+    assert steps(began_ms + TRANSACTIONAL_ID_IDLE_MS) == ([ExpireTransactionalIds((("x", began_ms),))], None)
+    log.ask(AddToTxn("x", me, (P0,)))
     began_ms = log.transactions.ids["x"].changed_ms
     assert steps(began_ms + 59_999) == ([], began_ms + 60_000)
-    assert steps(began_ms + 60_000) == ([Overrun((("x", 1),))], None)
-    log.ask(End("x", me, True))
+    assert steps(began_ms + 60_000) == ([AbortTimedOut((("x", 1),))], None)
+    log.ask(EndTxn("x", me, True))
     assert steps(began_ms + TRANSACTIONAL_ID_IDLE_MS) == ([], None), "it waits for a marker"
 
 
 def test_no_producer_gets_the_epoch_that_is_for_markers() -> None:
     log = Log()
-    last = Identity(log.producer().producer, EPOCH_LAST)
-    log.transactions.ids.put(Transactional("x", last, 60_000))
-    log.ask(Join("x", last, (P0,)))
+    last = ProducerIdentity(log.producer().producer, EPOCH_LAST)
+    log.transactions.ids.put(TransactionRow("x", last, 60_000))
+    log.ask(AddToTxn("x", last, (P0,)))
     assert log.begin(expected=last) == ABORTED_FIRST
     log.marked(P0)
-    assert log.begin(expected=last) == log.begin(expected=last) == Identity(103, 0)
+    assert log.begin(expected=last) == log.begin(expected=last) == ProducerIdentity(103, 0)
 
 
 def test_an_offset_that_is_promised_again_counts_once() -> None:
     log = Log()
-    positions = tuple([Position(TOPIC, number, 1) for number in range(TRANSACTION_OFFSETS_MAX)])
+    positions = tuple([PartitionOffset(TOPIC, number, 1) for number in range(TRANSACTION_OFFSETS_MAX)])
     me = log.producer()
-    assert log.ask(Promise("x", me, Commit("g", positions), joins=True)) == 0
-    assert log.ask(Promise("x", me, Commit("g", positions[:1]))) == 0
-    assert log.ask(Promise("x", me, Commit("h", positions[:1]), joins=True)) == -Code.INVALID_COMMIT_OFFSET_SIZE
+    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", positions), joins=True)) == 0
+    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", positions[:1]))) == 0
+    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("h", positions[:1]), joins=True)) == -Code.INVALID_COMMIT_OFFSET_SIZE
 
 
 def test_a_producer_hears_of_a_stale_member_in_words_that_it_knows() -> None:
     log = Log()
-    log.ask(Reshape("g", 0, "a joined", "uniform", (Consumer("g", "a", epoch=2),), (), (("a", ()),)))
-    stale = Commit("g", (Position(TOPIC, 0, 1),), 1, "a")
-    assert log.ask(Promise("x", log.producer(), stale, joins=True)) == -Code.ILLEGAL_GENERATION
+    log.ask(BumpGroupEpoch("g", 0, "a joined", "uniform", (ConsumerMember("g", "a", epoch=2),), (), (("a", ()),)))
+    stale = OffsetCommit("g", (PartitionOffset(TOPIC, 0, 1),), 1, "a")
+    assert log.ask(TxnOffsetCommit("x", log.producer(), stale, joins=True)) == -Code.ILLEGAL_GENERATION

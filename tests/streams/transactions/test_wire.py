@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from loggos.streams.errors import Code
-from loggos.streams.log.batch import CONTROL, HEADER, HEADER_BYTES, LENGTH_AT, MAGIC, TRANSACTIONAL, seal
+from loggos.streams.log.batch import CONTROL, HEADER, HEADER_BYTES, LENGTH_AT, MAGIC, TRANSACTIONAL, write_crc
 from loggos.testing import Cluster
 from tests.streams.kafka.raw import PATIENCE_S, Raw
 from tests.streams.kafka.running import catch_up
@@ -22,7 +22,7 @@ def batch(producer: int, epoch: int, sequence: int, attributes: int = 0) -> byte
     """Of one record."""
     length = HEADER_BYTES + len(RECORD) - LENGTH_AT - 4
     made = bytearray(HEADER.pack(0, length, 0, MAGIC, 0, attributes, 0, 1, 1, producer, epoch, sequence, 1) + RECORD)
-    seal(made)
+    write_crc(made)
     return bytes(made)
 
 

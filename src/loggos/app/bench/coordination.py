@@ -19,17 +19,17 @@ from typing import Any, Final
 import msgspec
 
 from loggos.app.bench import links, probe, workspace
-from loggos.app.bench.loadgen import LoadError, Plan
+from loggos.app.bench.loadgen import LoadError, LoadSpec
 from loggos.app.bench.peers import Cluster, ClusterError, child_environment
-from loggos.app.bench.population import all_populated, beside
+from loggos.app.bench.population import all_populated, title_suffix
 from loggos.app.bench.report import Report, Table
 from loggos.base.errors import ConfigError
 
-Figures = dict[str, float]
+Metrics = dict[str, float]
 
 
 @dataclass(frozen=True, slots=True)
-class Scenario:
+class Workload:
     """One row of the table. `goal`: Loggos's rate divided by the peer's, None where it is only reported."""
 
     key: str
@@ -43,16 +43,16 @@ class Scenario:
 
 
 SCENARIOS: Final = (
-    Scenario("set50", "setData, 50 clients one at a time", "setData", 50, goal=2.0),
-    Scenario("pipelined", "setData, 12 clients × 64 pipelined", "setData", 12, 64, goal=4.0),
-    Scenario("set1", "setData, 1 client", "setData", 1, goal=0.8),
-    Scenario("get50", "getData, 50 clients one at a time", "getData", 50, goal=2.0),
-    Scenario("create50", "create, 50 clients one at a time", "create", 50, grows=True),
-    Scenario("delayed", "setData, 50 clients, 1 ms added between nodes", "setData", 50, delay_ms=1.0),
-    Scenario("delayed3", "setData, a client at each node, 1 ms added between nodes", "setData", 3, delay_ms=1.0),
+    Workload("set50", "setData, 50 clients one at a time", "setData", 50, goal=2.0),
+    Workload("pipelined", "setData, 12 clients × 64 pipelined", "setData", 12, 64, goal=4.0),
+    Workload("set1", "setData, 1 client", "setData", 1, goal=0.8),
+    Workload("get50", "getData, 50 clients one at a time", "getData", 50, goal=2.0),
+    Workload("create50", "create, 50 clients one at a time", "create", 50, grows=True),
+    Workload("delayed", "setData, 50 clients, 1 ms added between nodes", "setData", 50, delay_ms=1.0),
+    Workload("delayed3", "setData, a client at each node, 1 ms added between nodes", "setData", 3, delay_ms=1.0),
 )
 # operation, clients, depth: what runs before anything is measured
-WARMING: Final = (("setData", 50, 1), ("setData", 12, 64), ("getData", 50, 1))
+WARM_UP_LOADS: Final = (("setData", 50, 1), ("setData", 12, 64), ("getData", 50, 1))
 LATENCIES: Final = ("p50 ms", "p99 ms", "p99.9 ms", "max ms")
 LOAD_COLUMNS: Final = ("scenario", "system", "ops/s", "range", *LATENCIES, "CPU µs/op", "ratio", "goal")
 COLD_START_GOAL_S: Final = 1.0  # Loggos, on a quiet machine
@@ -60,7 +60,7 @@ MEMORY_GOAL: Final = 3.0  # the peer's resident memory divided by Loggos's
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class CoordinationOptions:
     """`only`: keys of SCENARIOS (empty: all). `seconds`: measured per repeat. `size`: znodes that there are
     meanwhile. `say`: told of progress, line by line."""
 
@@ -72,45 +72,45 @@ class Options:
     only: tuple[str, ...] = ()
     size: int = 0
     data: Path | None = None
-    say: Callable[[str], None] = lambda line: None
+    progress: Callable[[str], None] = lambda line: None
 
 
 @dataclass(slots=True)
-class Measured:
+class CoordinationResult:
     """All that one system showed."""
 
     cluster: Cluster
     cold_start_s: list[float] = field(default_factory=list)
-    runs: dict[str, list[Figures]] = field(default_factory=dict)
+    runs: dict[str, list[Metrics]] = field(default_factory=dict)
     rss_bytes: list[int] = field(default_factory=list)  # both systems hold the same data
     rss_grown_bytes: list[int] = field(default_factory=list)  # each holds what it has managed to create
     fdatasync: dict[str, float] | None = None
 
-    def median(self, key: str, figure: str) -> float | None:
-        values = [run[figure] for run in self.runs.get(key, []) if figure in run]
+    def median(self, key: str, metric: str) -> float | None:
+        values = [run[metric] for run in self.runs.get(key, []) if metric in run]
         return statistics.median(values) if values else None
 
 
-def run(options: Options) -> Report:
+def run(options: CoordinationOptions) -> Report:
     """Measure and report. ConfigError when it cannot start at all; what fails later is a problem in the report."""
-    chosen = select(options.only)
+    chosen = select_workloads(options.only)
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
-    report = Report(f"coordination: three nodes, 100-byte values{beside(options.size)}")
+    report = Report(f"coordination: three nodes, 100-byte values{title_suffix(options.size)}")
     with workspace.directory(systems) as home:
-        measured = [Measured(cluster) for cluster in workspace.make(systems, home)]
+        measured = [CoordinationResult(cluster) for cluster in workspace.make_clusters(systems, home)]
         if near := [scenario for scenario in chosen if not scenario.delay_ms]:
             try:
-                measure_near(measured, near, options, report, home)
+                measure_loopback(measured, near, options, report, home)
             except (ClusterError, LoadError) as error:
                 report.problems.append(str(error))
         for scenario in chosen:
             if scenario.delay_ms:
                 measure_delayed(measured, scenario, systems, options, report, home)
-    present(report, measured, chosen, options)
+    fill_report(report, measured, chosen, options)
     return report
 
 
-def select(only: tuple[str, ...]) -> list[Scenario]:
+def select_workloads(only: tuple[str, ...]) -> list[Workload]:
     known = [scenario.key for scenario in SCENARIOS]
     unknown = [key for key in only if key not in known]
     if unknown:
@@ -118,22 +118,22 @@ def select(only: tuple[str, ...]) -> list[Scenario]:
     return [scenario for scenario in SCENARIOS if not only or scenario.key in only]
 
 
-def measure_near(measured: list[Measured], scenarios: list[Scenario], options: Options, report: Report, home: Path) -> None:
+def measure_loopback(measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report, home: Path) -> None:
     """All scenarios on the machine's own loopback, with one pair of clusters."""
     clusters = [item.cluster for item in measured]
     report.facts |= probe.machine_facts(home)
     report.notes += probe.warnings()
-    with workspace.stopped_at_the_end(clusters):
+    with workspace.cleanup_on_exit(clusters):
         for item in measured:
-            cold_starts(item, options)
+            measure_cold_starts(item, options)
         report.facts["systems"] = "; ".join(workspace.version_lines(clusters))
-        with all_populated(clusters, options.size, report, options.say):
+        with all_populated(clusters, options.size, report, options.progress):
             measure_warm(measured, scenarios, options, report)
 
 
-def measure_warm(measured: list[Measured], scenarios: list[Scenario], options: Options, report: Report) -> None:
+def measure_warm(measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report) -> None:
     for item in measured:
-        warm(item.cluster, options)
+        warm_up(item.cluster, options)
     measure_all(measured, [scenario for scenario in scenarios if not scenario.grows], options, report)
     for item in measured:
         item.rss_bytes = item.cluster.rss_bytes()
@@ -145,7 +145,7 @@ def measure_warm(measured: list[Measured], scenarios: list[Scenario], options: O
         item.fdatasync = item.cluster.fdatasync()
 
 
-def cold_starts(item: Measured, options: Options) -> None:
+def measure_cold_starts(item: CoordinationResult, options: CoordinationOptions) -> None:
     """Start on empty directories `repeats` times; the last one stays up."""
     for repeat in range(options.repeats):
         if repeat:
@@ -153,14 +153,14 @@ def cold_starts(item: Measured, options: Options) -> None:
             item.cluster.remove()
         item.cold_start_s.append(item.cluster.start())
         item.cluster.leader()
-    options.say(f"{item.cluster.label}: cold start {statistics.median(item.cold_start_s):.2f} s")
+    options.progress(f"{item.cluster.label}: cold start {statistics.median(item.cold_start_s):.2f} s")
 
 
-def warm(cluster: Cluster, options: Options) -> None:
+def warm_up(cluster: Cluster, options: CoordinationOptions) -> None:
     """The same loads for every system, never counted."""
-    options.say(f"{cluster.label}: warming up")
-    for number, (operation, clients, depth) in enumerate(WARMING):
-        plan = Plan(
+    options.progress(f"{cluster.label}: warming up")
+    for number, (operation, clients, depth) in enumerate(WARM_UP_LOADS):
+        plan = LoadSpec(
             addresses=cluster.addresses,
             operation=operation,
             clients=clients,
@@ -172,7 +172,7 @@ def warm(cluster: Cluster, options: Options) -> None:
         run_load(cluster, plan)
 
 
-def measure_all(measured: list[Measured], scenarios: list[Scenario], options: Options, report: Report) -> None:
+def measure_all(measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report) -> None:
     """Every scenario, every repeat, every system; who goes first alternates."""
     for scenario in scenarios:
         for repeat in range(options.repeats):
@@ -180,8 +180,8 @@ def measure_all(measured: list[Measured], scenarios: list[Scenario], options: Op
                 measure_once(item, scenario, repeat, options, report)
 
 
-def measure_once(item: Measured, scenario: Scenario, repeat: int, options: Options, report: Report) -> None:
-    plan = Plan(
+def measure_once(item: CoordinationResult, scenario: Workload, repeat: int, options: CoordinationOptions, report: Report) -> None:
+    plan = LoadSpec(
         addresses=item.cluster.addresses,
         operation=scenario.operation,
         clients=scenario.clients,
@@ -191,16 +191,16 @@ def measure_once(item: Measured, scenario: Scenario, repeat: int, options: Optio
         root=f"/bench-{scenario.key}-{repeat}",
     )
     try:
-        figures = run_load(item.cluster, plan)
+        metrics = run_load(item.cluster, plan)
     except LoadError as error:
         report.problems.append(f"{item.cluster.label}, {scenario.title}: {error}")
-        options.say(report.problems[-1])
+        options.progress(report.problems[-1])
         return
-    item.runs.setdefault(scenario.key, []).append(figures)
-    options.say(f"{item.cluster.label}, {scenario.title}: {figures['ops_per_s']:,.0f}/s, p99 {figures['p99_ms']:.1f} ms")
+    item.runs.setdefault(scenario.key, []).append(metrics)
+    options.progress(f"{item.cluster.label}, {scenario.title}: {metrics['ops_per_s']:,.0f}/s, p99 {metrics['p99_ms']:.1f} ms")
 
 
-def run_load(cluster: Cluster, plan: Plan) -> Figures:
+def run_load(cluster: Cluster, plan: LoadSpec) -> Metrics:
     """One load in a process of its own; its figures, and the CPU time per operation over all nodes. LoadError when it failed."""
     command = [sys.executable, "-m", "loggos.app.bench.loadgen"]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
@@ -222,33 +222,33 @@ def run_load(cluster: Cluster, plan: Plan) -> Figures:
         process.stdout.close()
     if last.get("event") != "result":
         raise LoadError(last.get("why", f"the load generator ended with {process.returncode}"))
-    figures = {name: float(value) for name, value in last.items() if name != "event"}
-    figures["cpu_us_per_op"] = (cpu["end"] - cpu["begin"]) / figures["operations"] * 1e6
-    return figures
+    metrics = {name: float(value) for name, value in last.items() if name != "event"}
+    metrics["cpu_us_per_op"] = (cpu["end"] - cpu["begin"]) / metrics["operations"] * 1e6
+    return metrics
 
 
 def measure_delayed(
-    measured: list[Measured], scenario: Scenario, systems: workspace.Systems, options: Options, report: Report, home: Path
+    measured: list[CoordinationResult], scenario: Workload, systems: workspace.Systems, options: CoordinationOptions, report: Report, home: Path
 ) -> None:
     """The same load with a delay between nodes, on clusters of their own in a network of their own."""
-    if why := links.unavailable():
-        report.notes.append(f"{scenario.title}: not measured ({why})")
+    if reason := links.unavailable_reason():
+        report.notes.append(f"{scenario.title}: not measured ({reason})")
         return
-    fresh = workspace.make(systems, home / scenario.key)
+    fresh = workspace.make_clusters(systems, home / scenario.key)
     try:
-        with links.Links(fresh, scenario.delay_ms), workspace.stopped_at_the_end(fresh):
+        with links.PeerNetwork(fresh, scenario.delay_ms), workspace.cleanup_on_exit(fresh):
             for cluster in fresh:
                 cluster.start()
-            with all_populated(fresh, options.size, report, options.say, f"The same for: {scenario.title}"):
+            with all_populated(fresh, options.size, report, options.progress, f"The same for: {scenario.title}"):
                 for cluster in fresh:
-                    warm(cluster, options)
-                doubles = [Measured(cluster, runs=item.runs) for item, cluster in zip(measured, fresh, strict=True)]
-                measure_all(doubles, [scenario], options, report)
+                    warm_up(cluster, options)
+                delayed = [CoordinationResult(cluster, runs=item.runs) for item, cluster in zip(measured, fresh, strict=True)]
+                measure_all(delayed, [scenario], options, report)
     except (ClusterError, LoadError) as error:
         report.problems.append(f"{scenario.title}: {error}")
 
 
-def present(report: Report, measured: list[Measured], scenarios: list[Scenario], options: Options) -> None:
+def fill_report(report: Report, measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions) -> None:
     """Fill in the tables and the JSON data."""
     report.data["size"] = options.size
     report.facts["settings"] = (
@@ -274,7 +274,7 @@ def present(report: Report, measured: list[Measured], scenarios: list[Scenario],
     }
 
 
-def scenario_rows(scenario: Scenario, measured: list[Measured]) -> list[tuple[str, ...]]:
+def scenario_rows(scenario: Workload, measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
     rates = [item.median(scenario.key, "ops_per_s") for item in measured]
     ratio, verdict = compare(rates, scenario.goal)
     rows: list[tuple[str, ...]] = []
@@ -300,7 +300,7 @@ def compare(values: list[float | None], goal: float | None) -> tuple[str, str]:
     return f"{ratio:.2f}×", "" if goal is None else f"≥ {goal:g}×: {'met' if ratio >= goal else 'MISSED'}"
 
 
-def node_rows(measured: list[Measured]) -> list[tuple[str, ...]]:
+def node_rows(measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
     """Cold start, memory and disk."""
     starts = [statistics.median(item.cold_start_s) if item.cold_start_s else None for item in measured]
     memory = [mean_mib(item.rss_bytes) for item in measured]
@@ -308,14 +308,14 @@ def node_rows(measured: list[Measured]) -> list[tuple[str, ...]]:
     less_time, quick = compare(list(reversed(starts)), None)[0], cold_start_verdict(measured, starts)
     less_memory, small = compare(list(reversed(memory)), MEMORY_GOAL) if len(measured) > 1 else ("", "")
     return [
-        ("cold start to three serving nodes, s", *(shown(value, ".2f") for value in starts), less_time, quick),
-        ("resident memory per node, before any create, MiB", *(shown(value, ".0f") for value in memory), less_memory, small),
-        ("resident memory per node, with what was created, MiB", *(shown(value, ".0f") for value in grown), "", ""),
-        ("journal sync as the leader reports it", *(shown_sync(item.fdatasync) for item in measured), "", ""),
+        ("cold start to three serving nodes, s", *(format_value(value, ".2f") for value in starts), less_time, quick),
+        ("resident memory per node, before any create, MiB", *(format_value(value, ".0f") for value in memory), less_memory, small),
+        ("resident memory per node, with what was created, MiB", *(format_value(value, ".0f") for value in grown), "", ""),
+        ("journal sync as the leader reports it", *(format_sync(item.fdatasync) for item in measured), "", ""),
     ]
 
 
-def cold_start_verdict(measured: list[Measured], starts: list[float | None]) -> str:
+def cold_start_verdict(measured: list[CoordinationResult], starts: list[float | None]) -> str:
     """The goal for Loggos's cold start, and whether it is met."""
     own = next((value for item, value in zip(measured, starts, strict=True) if item.cluster.name == "loggos"), None)
     goal = f"≤ {COLD_START_GOAL_S:g} s"
@@ -326,11 +326,11 @@ def mean_mib(sizes: list[int]) -> float | None:
     return statistics.mean(sizes) / 2**20 if sizes else None
 
 
-def shown(value: float | None, form: str) -> str:
+def format_value(value: float | None, form: str) -> str:
     return "not measured" if value is None else format(value, form)
 
 
-def shown_sync(figures: dict[str, float] | None) -> str:
-    if not figures:
+def format_sync(metrics: dict[str, float] | None) -> str:
+    if not metrics:
         return "not told"
-    return ", ".join(f"{name.removesuffix('_ms')} {value:.2f} ms" for name, value in figures.items() if name.endswith("_ms"))
+    return ", ".join(f"{name.removesuffix('_ms')} {value:.2f} ms" for name, value in metrics.items() if name.endswith("_ms"))

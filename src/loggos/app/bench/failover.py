@@ -24,7 +24,7 @@ import msgspec
 
 from loggos.app.bench import links, probe, workspace, writers
 from loggos.app.bench.loadgen import LoadError
-from loggos.app.bench.population import all_populated, beside
+from loggos.app.bench.population import all_populated, title_suffix
 from loggos.app.bench.report import Report, Table
 from loggos.app.clusters import Cluster, ClusterError
 from loggos.app.ports import KAFKA
@@ -36,14 +36,14 @@ STEADY_S: Final = 1.0  # of undisturbed load before each hit
 AFTER_KILL_S: Final = 2.0  # watched after a kill before the node is started again: longer than any good fail-over
 FAULTS: Final = ("kill", "pause", "cut")
 FLOODED: Final = ", while producers saturate its brokers"
-DONE: Final = {"kill": "killed", "pause": "paused", "cut": "cut off"}
+FAULT_PARTICIPLES: Final = {"kill": "killed", "pause": "paused", "cut": "cut off"}
 COLUMNS: Final = ("system", "rounds", "median ms", "worst ms", "best ms", "writes", "lost", "twice", "sessions expired", "goal")
 COUNTS: Final = ("acknowledged", "acknowledged_writes_lost", "writes_done_twice", "sessions_expired")  # of the writers' tally
 GOALS_MS: Final = {"kill": (200.0, 500.0), "pause": (1500.0, 1500.0), "cut": (1500.0, 1500.0)}  # fault → median, worst
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class FailoverOptions:
     """`rounds`: how often the leader is hit. `hold_s`: how long it stays paused or cut off. `size`: znodes that there are.
     `is_flooded`: a producer sends to Loggos' Kafka, in the same nodes, as fast as they take it."""
 
@@ -56,11 +56,11 @@ class Options:
     size: int = 0
     is_flooded: bool = False
     data: Path | None = None
-    say: Callable[[str], None] = lambda line: None
+    progress: Callable[[str], None] = lambda line: None
 
 
 @dataclass(slots=True)
-class Measured:
+class FailoverResult:
     """What one system showed: the longest gap (ms) of each round, and the writers' final tally."""
 
     cluster: Cluster
@@ -69,10 +69,10 @@ class Measured:
     version: str = ""
 
 
-class Load:
+class WritersProcess:
     """The writers' process, and the gaps it has told of so far."""
 
-    def __init__(self, plan: writers.Plan) -> None:
+    def __init__(self, plan: writers.WritersSpec) -> None:
         command = [sys.executable, "-m", "loggos.app.bench.writers"]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
         self.gaps: list[tuple[float, float]] = []
@@ -129,39 +129,39 @@ class Load:
         return self.last
 
 
-def run(options: Options) -> Report:
+def run(options: FailoverOptions) -> Report:
     """Measure and report. ConfigError when it cannot start at all; what fails later is a problem in the report."""
     if options.fault not in FAULTS:
         raise ConfigError(f"unknown fault {options.fault!r}: choose among {', '.join(FAULTS)}")
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
-    beside_that = f"{beside(options.size)}{FLOODED * options.is_flooded}"
-    report = Report(f"failover: the leader is {DONE[options.fault]} under load{beside_that}")
-    if options.fault == "cut" and (why := links.unavailable()):
-        report.notes.append(f"not measured: {why}")
+    conditions = f"{title_suffix(options.size)}{FLOODED * options.is_flooded}"
+    report = Report(f"failover: the leader is {FAULT_PARTICIPLES[options.fault]} under load{conditions}")
+    if options.fault == "cut" and (reason := links.unavailable_reason()):
+        report.notes.append(f"not measured: {reason}")
         return report
     with workspace.directory(systems) as home:
         report.facts |= probe.machine_facts(home)
         report.notes += probe.warnings()
-        measured = [Measured(cluster) for cluster in workspace.make(systems, home, revive=options.fault == "kill")]
+        measured = [FailoverResult(cluster) for cluster in workspace.make_clusters(systems, home, revive=options.fault == "kill")]
         for item in measured:
             try:
                 measure(item, options, report)
             except (ClusterError, LoadError) as error:
                 report.problems.append(f"{item.cluster.label}: {error}")
-    present(report, measured, options)
+    fill_report(report, measured, options)
     return report
 
 
-def measure(item: Measured, options: Options, report: Report) -> None:
+def measure(item: FailoverResult, options: FailoverOptions, report: Report) -> None:
     """All rounds of one system."""
     cluster = item.cluster
-    with links.Links([cluster] if options.fault == "cut" else [], 0.0) as net, workspace.stopped_at_the_end([cluster]):
+    with links.PeerNetwork([cluster] if options.fault == "cut" else [], 0.0) as net, workspace.cleanup_on_exit([cluster]):
         cluster.start()
         cluster.leader()
         item.version = workspace.version_lines([cluster])[0]
-        with all_populated([cluster], options.size, report, options.say), ExitStack() as stack:
+        with all_populated([cluster], options.size, report, options.progress), ExitStack() as stack:
             producer = stack.enter_context(_flooded(cluster)) if options.is_flooded and cluster.name == "loggos" else {}
-            all_rounds(item, net, options)
+            run_rounds(item, net, options)
         if producer:
             rate = producer["records"] / producer["seconds"]
             report.facts["beside Loggos' writers"] = f"a producer sent {rate:,.0f} records of 1 KB a second to the same nodes"
@@ -173,38 +173,38 @@ def _flooded(cluster: Cluster) -> AbstractContextManager[dict[str, float]]:
     return flooded(",".join(f"{host}:{port + KAFKA}" for host, port in cluster.addresses))
 
 
-def all_rounds(item: Measured, net: links.Links, options: Options) -> None:
-    load = Load(writers.Plan(addresses=item.cluster.addresses, writers=options.writers))
+def run_rounds(item: FailoverResult, net: links.PeerNetwork, options: FailoverOptions) -> None:
+    load = WritersProcess(writers.WritersSpec(addresses=item.cluster.addresses, writers=options.writers))
     try:
         for number in range(options.rounds):
-            gap_s = one_round(item.cluster, load, net, options)
+            gap_s = run_round(item.cluster, load, net, options)
             item.gaps_ms.append(gap_s * 1000)
-            said = f"round {number + 1} of {options.rounds}: no write acknowledged for {gap_s * 1000:.0f} ms"
-            options.say(f"{item.cluster.label}: {said}")
+            message = f"round {number + 1} of {options.rounds}: no write acknowledged for {gap_s * 1000:.0f} ms"
+            options.progress(f"{item.cluster.label}: {message}")
     finally:
         item.tally = load.finish()
 
 
-def one_round(cluster: Cluster, load: Load, net: links.Links, options: Options) -> float:
+def run_round(cluster: Cluster, load: WritersProcess, net: links.PeerNetwork, options: FailoverOptions) -> float:
     """Hit the leader once, see it mended. Gives the longest gap in seconds."""
     time.sleep(STEADY_S)
     leader = cluster.leader()
-    hit = time.monotonic()
-    HITS[options.fault](cluster, leader, net, options.hold_s)
+    injected_at = time.monotonic()
+    INJECTORS[options.fault](cluster, leader, net, options.hold_s)
     load.wait_acknowledged(time.monotonic())
     cluster.wait_caught_up(leader)
-    mended = time.monotonic()
-    load.wait_acknowledged(mended)
-    return load.longest_gap(hit, mended)
+    recovered_at = time.monotonic()
+    load.wait_acknowledged(recovered_at)
+    return load.longest_gap(injected_at, recovered_at)
 
 
-def hit_kill(cluster: Cluster, leader: int, net: links.Links, hold_s: float) -> None:
+def inject_kill(cluster: Cluster, leader: int, net: links.PeerNetwork, hold_s: float) -> None:
     cluster.kill(leader)
     time.sleep(AFTER_KILL_S)
     cluster.restart(leader)
 
 
-def hit_pause(cluster: Cluster, leader: int, net: links.Links, hold_s: float) -> None:
+def inject_pause(cluster: Cluster, leader: int, net: links.PeerNetwork, hold_s: float) -> None:
     cluster.pause(leader)
     try:
         time.sleep(hold_s)
@@ -212,7 +212,7 @@ def hit_pause(cluster: Cluster, leader: int, net: links.Links, hold_s: float) ->
         cluster.resume(leader)
 
 
-def hit_cut(cluster: Cluster, leader: int, net: links.Links, hold_s: float) -> None:
+def inject_partition(cluster: Cluster, leader: int, net: links.PeerNetwork, hold_s: float) -> None:
     net.cut(cluster, leader)
     try:
         time.sleep(hold_s)
@@ -220,11 +220,11 @@ def hit_cut(cluster: Cluster, leader: int, net: links.Links, hold_s: float) -> N
         net.heal()
 
 
-Hit = Callable[[Cluster, int, links.Links, float], None]
-HITS: Final[dict[str, Hit]] = {"kill": hit_kill, "pause": hit_pause, "cut": hit_cut}
+FaultInjector = Callable[[Cluster, int, links.PeerNetwork, float], None]
+INJECTORS: Final[dict[str, FaultInjector]] = {"kill": inject_kill, "pause": inject_pause, "cut": inject_partition}
 
 
-def present(report: Report, measured: list[Measured], options: Options) -> None:
+def fill_report(report: Report, measured: list[FailoverResult], options: FailoverOptions) -> None:
     """Fill in the table, the JSON data, and the problems that the writers saw."""
     held = "" if options.fault == "kill" else f", for {options.hold_s:g} s each time"
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
@@ -240,14 +240,14 @@ def present(report: Report, measured: list[Measured], options: Options) -> None:
         if options.fault != "kill" and item.gaps_ms and max(item.gaps_ms) >= options.hold_s * 1000:
             late = "did not always go on before the leader was back: its gaps may end with the fault (see --hold)"
             report.notes.append(f"{item.cluster.label} {late}")
-    rows = [row(item, options) for item in measured]
+    rows = [result_row(item, options) for item in measured]
     report.tables.append(Table("Longest gap between acknowledged writes", COLUMNS, rows))
     report.data["fault"] = options.fault
     report.data["size"] = options.size
     report.data["systems"] = {item.cluster.name: {"gaps_ms": item.gaps_ms, "writers": item.tally} for item in measured}
 
 
-def row(item: Measured, options: Options) -> tuple[str, ...]:
+def result_row(item: FailoverResult, options: FailoverOptions) -> tuple[str, ...]:
     counts = [str(item.tally.get(name, "")) for name in COUNTS]
     if not item.gaps_ms:
         return (item.cluster.label, "0", "not measured", "", "", *counts, "")

@@ -41,8 +41,8 @@ class Hadoop:
             raise ConfigError("there is no Apache Hadoop: unpack one and set HADOOP_HOME to its folder, or use --peer none")
         top = Path(home).absolute()
         shared = [top / "share/hadoop" / part / lib for part in ("common", "hdfs", "mapreduce", "yarn") for lib in ("", "lib")]
-        folders = [folder for folder in (top, *shared) if folder.is_dir()]
-        common = [jar for folder in folders for jar in folder.glob("hadoop-common-*[0-9].jar")]
+        jar_directories = [jar_directory for jar_directory in (top, *shared) if jar_directory.is_dir()]
+        common = [jar for jar_directory in jar_directories for jar in jar_directory.glob("hadoop-common-*[0-9].jar")]
         if not common:
             raise ConfigError(f"HADOOP_HOME is {home}, and neither that nor its share/hadoop/ holds Hadoop's jars: correct it")
         self.version = common[0].stem.removeprefix("hadoop-common-")
@@ -52,11 +52,11 @@ class Hadoop:
             (conf / "webapps" / name).mkdir(parents=True, exist_ok=True)
         (conf / "core-site.xml").write_text("<configuration/>\n")
         (conf / "log4j.properties").write_text(LOGGING)
-        self.class_path = ":".join([str(conf), *[f"{folder}/*" for folder in folders]])
+        self.class_path = ":".join([str(conf), *[f"{jar_directory}/*" for jar_directory in jar_directories]])
 
-    def command(self, main: str, *words: str, classes: Path | None = None, heap: str = HEAP) -> list[str]:
+    def command(self, main: str, *arguments: str, classes: Path | None = None, heap: str = HEAP) -> list[str]:
         """What runs one of its main classes, or one in the folder `classes`."""
-        return ["java", f"-Xmx{heap}", "-cp", f"{classes}:{self.class_path}" if classes else self.class_path, main, *words]
+        return ["java", f"-Xmx{heap}", "-cp", f"{classes}:{self.class_path}" if classes else self.class_path, main, *arguments]
 
 
 class Hdfs:
@@ -85,18 +85,18 @@ class Hdfs:
                 own[f"dfs.datanode.{name}"] = f"{HOST}:{port}"
             self._spawn(DATANODE, own)
         deadline_s = time.monotonic() + BENCH_START_DEADLINE_S * (1 + self._datanodes)
-        while self._bean("FSNamesystem").get("NumLiveDataNodes") != self._datanodes or self._bean("NameNodeInfo").get("Safemode"):
+        while self._jmx_bean("FSNamesystem").get("NumLiveDataNodes") != self._datanodes or self._jmx_bean("NameNodeInfo").get("Safemode"):
             if time.monotonic() > deadline_s or any(process.poll() is not None for process in self._processes):
                 raise self._failure("did not start")
             time.sleep(0.2)
 
-    def _spawn(self, main: str, own: dict[str, str], *words: str) -> None:
+    def _spawn(self, main: str, own: dict[str, str], *arguments: str) -> None:
         settings = {"fs.defaultFS": self.rpc, "dfs.replication": min(3, self._datanodes), "fs.trash.interval": 1440, **own}
-        command = self._hadoop.command(main, *[f"-D{name}={value}" for name, value in settings.items()], *words)
+        command = self._hadoop.command(main, *[f"-D{name}={value}" for name, value in settings.items()], *arguments)
         with self._log.open("ab") as log:
             self._processes.append(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0))
 
-    def _bean(self, name: str) -> dict[str, Any]:
+    def _jmx_bean(self, name: str) -> dict[str, Any]:
         try:
             with closing(HTTPConnection(HOST, self.base_port, timeout=5)) as connection:
                 connection.request("GET", f"/jmx?qry=Hadoop:service=NameNode,name={name}")

@@ -20,7 +20,7 @@ def bucket_of(value_us: int) -> int:
     return value_us if shift <= 0 else (shift << SUB_BITS) + (value_us >> shift)
 
 
-def highest_of(bucket: int) -> int:
+def bucket_upper_bound(bucket: int) -> int:
     """The highest value (µs) that falls into a bucket."""
     if bucket < 2 << SUB_BITS:
         return bucket
@@ -37,7 +37,7 @@ def percentile(counts: Sequence[int], quantile: float) -> int:
     for bucket, count in enumerate(counts):
         seen += count
         if count and seen >= wanted:
-            return highest_of(bucket)
+            return bucket_upper_bound(bucket)
     return 0
 
 

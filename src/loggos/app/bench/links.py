@@ -35,7 +35,7 @@ table ip loggos_bench {{
 """
 
 
-def unavailable() -> str:
+def unavailable_reason() -> str:
     """Why a private network cannot be had here; empty if it can."""
     if not sys.platform.startswith("linux") or os.geteuid() != 0:
         return "it needs root on Linux"
@@ -49,7 +49,7 @@ def unavailable() -> str:
     return f"this machine does not permit it: {(tried.stderr.splitlines() or ['unshare failed'])[0]}"
 
 
-class Links:
+class PeerNetwork:
     """While entered, this thread and what it starts live in a private network; the clusters' peer traffic goes through a relay.
 
     With no clusters it does nothing. Must be entered before the clusters are started, and left after they are stopped.
@@ -61,7 +61,7 @@ class Links:
         self.outside = -1
         self.libc = ctypes.CDLL(None, use_errno=True)
 
-    def __enter__(self) -> Links:
+    def __enter__(self) -> PeerNetwork:
         if self.clusters:
             self.outside = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
             self.check(self.libc.unshare(CLONE_NEWNET), "unshare")
@@ -88,7 +88,7 @@ class Links:
         subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True, capture_output=True)
         command = [sys.executable, "-m", "loggos.app.bench.relay"]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
-        self.order(msgspec.json.encode(relay.Plan(port=RELAY_PORT, delay_ms=self.delay_ms)), "ready")
+        self.send_command(msgspec.json.encode(relay.RelaySpec(port=RELAY_PORT, delay_ms=self.delay_ms)), "ready")
 
     def tear_down(self) -> None:
         if self.process is not None:
@@ -103,7 +103,7 @@ class Links:
         self.check(self.libc.setns(self.outside, CLONE_NEWNET), "setns")
         os.close(self.outside)
 
-    def order(self, line: bytes, wanted: str) -> None:
+    def send_command(self, line: bytes, wanted: str) -> None:
         """Tell the relay, and wait until it has done it."""
         assert self.process is not None and self.process.stdin is not None and self.process.stdout is not None
         self.process.stdin.write(line + b"\n")
@@ -115,7 +115,7 @@ class Links:
     def cut(self, cluster: Cluster, node: int) -> None:
         """Hold back all bytes between this node and the others; its clients still reach it."""
         pids = [process.pid for process in process_tree(cluster.pid_of(node))]
-        self.order(json.dumps({"cut": pids, "ports": list(cluster.peer_ports(node))}).encode(), "done")
+        self.send_command(json.dumps({"cut": pids, "ports": list(cluster.peer_ports(node))}).encode(), "done")
 
     def heal(self) -> None:
-        self.order(b'{"heal": true}', "done")
+        self.send_command(b'{"heal": true}', "done")

@@ -34,7 +34,7 @@ SUB_BITS: Final = histogram.SUB_BITS
 VALUE_SEED: Final = b"loggos-benchmark-value."
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True):
+class LoadSpec(msgspec.Struct, frozen=True, kw_only=True):
     """One load. Times in seconds."""
 
     addresses: tuple[wire.Address, ...]
@@ -51,7 +51,7 @@ class LoadError(Exception):
     """A wrong reply, a lost connection, or no reply at all: the load has failed and no figure of it may be used."""
 
 
-class Crowd:
+class LoadState:
     """What the clients of one load share: the histogram in use, and whether to go on."""
 
     def __init__(self) -> None:
@@ -60,29 +60,29 @@ class Crowd:
         self.in_flight = 0
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    def fail(self, why: str) -> None:
+    def fail(self, reason: str) -> None:
         self.sending = False
         if not self.done.done():
-            self.done.set_exception(LoadError(why))
+            self.done.set_exception(LoadError(reason))
 
     def drained(self) -> None:
         if not self.done.done():
             self.done.set_result(None)
 
-    def swap(self) -> list[int]:
+    def swap_histogram(self) -> list[int]:
         """Start a fresh histogram; gives the finished one."""
         finished, self.counts = self.counts, [0] * histogram.BUCKETS
         return finished
 
 
-class Client(asyncio.Protocol, ABC):
+class LoadClient(asyncio.Protocol, ABC):
     """One client: sends as many requests as replies arrive. What a request and a reply look like is the subclass's."""
 
     layout: struct.Struct
 
-    def __init__(self, crowd: Crowd, plan: Plan, path: bytes) -> None:
-        self.crowd, self.path, self.depth = crowd, path, plan.depth
-        self.value = value_of(plan.value_bytes)
+    def __init__(self, state: LoadState, spec: LoadSpec, path: bytes) -> None:
+        self.state, self.path, self.depth = state, path, spec.depth
+        self.value = make_value(spec.value_bytes)
         self.rest = b""
         self.position = 0  # in the ring: the next frame to send
         self.sent: deque[list[Any]] = deque()  # [time, how many] per write, oldest first
@@ -105,14 +105,14 @@ class Client(asyncio.Protocol, ABC):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self.sent:
-            self.crowd.fail(f"{self.name}: connection lost with requests in flight ({exc})")
+            self.state.fail(f"{self.name}: connection lost with requests in flight ({exc})")
 
     def start(self) -> None:
         self.send(self.depth, time.perf_counter())
 
     def send(self, count: int, now: float) -> None:
         self.sent.append([now, count])
-        self.crowd.in_flight += count
+        self.state.in_flight += count
         self.transport.write(self.frames(count))
 
     def data_received(self, data: bytes) -> None:
@@ -131,7 +131,7 @@ class Client(asyncio.Protocol, ABC):
         try:
             self.verify(data)
         except LoadError as error:
-            self.crowd.fail(str(error))
+            self.state.fail(str(error))
             return
         self.count(count, time.perf_counter())
 
@@ -140,34 +140,34 @@ class Client(asyncio.Protocol, ABC):
         if wire.FRAME_HEAD.unpack_from(partial)[0] == self.layout.size - 4:
             return
         whole_head = len(partial) >= wire.REPLY_HEAD_BYTES
-        why = f"error {wire.REPLY_HEAD.unpack_from(partial)[3]}" if whole_head else "a frame of another length"
-        self.crowd.fail(f"{self.name}: expected a reply of {self.layout.size} bytes, got {why}")
+        reason = f"error {wire.REPLY_HEAD.unpack_from(partial)[3]}" if whole_head else "a frame of another length"
+        self.state.fail(f"{self.name}: expected a reply of {self.layout.size} bytes, got {reason}")
 
     def count(self, count: int, now: float) -> None:
         """Put the latencies of `count` replies into the histogram and send as many requests anew."""
-        crowd, sent, left = self.crowd, self.sent, count
+        state, sent, left = self.state, self.sent, count
         while left:
             if not sent:
-                crowd.fail(f"{self.name}: more replies than requests")
+                state.fail(f"{self.name}: more replies than requests")
                 return
             first = sent[0]
             taken = first[1] if first[1] <= left else left
             value_us = int((now - first[0]) * 1e6)
             shift = value_us.bit_length() - SUB_BITS - 1
-            crowd.counts[value_us if shift <= 0 else (shift << SUB_BITS) + (value_us >> shift)] += taken
+            state.counts[value_us if shift <= 0 else (shift << SUB_BITS) + (value_us >> shift)] += taken
             left -= taken
             if taken == first[1]:
                 sent.popleft()
             else:
                 first[1] -= taken
-        crowd.in_flight -= count
-        if crowd.sending:
+        state.in_flight -= count
+        if state.sending:
             self.send(count, now)
-        elif not crowd.in_flight:
-            crowd.drained()
+        elif not state.in_flight:
+            state.drained()
 
 
-class RingClient(Client):
+class RingClient(LoadClient):
     """A client whose requests repeat: frames with xids 1..RING, encoded once."""
 
     operation: int
@@ -225,9 +225,9 @@ class GetDataClient(RingClient):
 
     operation = wire.OP_GET_DATA
 
-    def __init__(self, crowd: Crowd, plan: Plan, path: bytes) -> None:
-        super().__init__(crowd, plan, path)
-        self.layout = wire.get_data_reply(plan.value_bytes)
+    def __init__(self, state: LoadState, spec: LoadSpec, path: bytes) -> None:
+        super().__init__(state, spec, path)
+        self.layout = wire.get_data_reply(spec.value_bytes)
 
     def body(self) -> bytes:
         return wire.get_data(self.path)
@@ -241,11 +241,11 @@ class GetDataClient(RingClient):
         self.last_xid = last
 
 
-class CreateClient(Client):
+class CreateClient(LoadClient):
     """create of one new child after another, each with a name of its own."""
 
-    def __init__(self, crowd: Crowd, plan: Plan, path: bytes) -> None:
-        super().__init__(crowd, plan, path)
+    def __init__(self, state: LoadState, spec: LoadSpec, path: bytes) -> None:
+        super().__init__(state, spec, path)
         self.sample = wire.create(self.child(0), self.value)
         self.layout = wire.create_reply(len(self.child(0)))
         self.replied = 0
@@ -269,79 +269,79 @@ class CreateClient(Client):
             self.replied += 1
 
 
-CLIENTS: Final[dict[str, type[Client]]] = {"setData": SetDataClient, "getData": GetDataClient, "create": CreateClient}
+CLIENTS: Final[dict[str, type[LoadClient]]] = {"setData": SetDataClient, "getData": GetDataClient, "create": CreateClient}
 
 
-def value_of(size: int) -> bytes:
+def make_value(size: int) -> bytes:
     """The value every client writes: `size` bytes that are neither zero nor all the same."""
     return (VALUE_SEED * (size // len(VALUE_SEED) + 1))[:size]
 
 
-async def connect_clients(plan: Plan, crowd: Crowd) -> list[Client]:
+async def connect_clients(spec: LoadSpec, state: LoadState) -> list[LoadClient]:
     """All clients, prepared and connected, spread over the servers."""
     loop = asyncio.get_running_loop()
     clients = []
-    for number in range(plan.clients):
-        session = wire.Session(plan.addresses[number % len(plan.addresses)])
-        session.ensure(plan.root.encode())
-        client = CLIENTS[plan.operation](crowd, plan, b"%s/c%04d" % (plan.root.encode(), number))
+    for number in range(spec.clients):
+        session = wire.Session(spec.addresses[number % len(spec.addresses)])
+        session.ensure(spec.root.encode())
+        client = CLIENTS[spec.operation](state, spec, b"%s/c%04d" % (spec.root.encode(), number))
         client.prepare(session)
         await loop.create_connection(lambda client=client: client, sock=session.detach())  # type: ignore[misc]
         clients.append(client)
     return clients
 
 
-async def wait(crowd: Crowd, seconds: float) -> None:
+async def wait(state: LoadState, seconds: float) -> None:
     """Let the load run; LoadError as soon as it fails, or when nothing is answered for too long."""
     until = time.perf_counter() + seconds
     seen, seen_at = -1, time.perf_counter()
     while (left := until - time.perf_counter()) > 0:
-        finished, _ = await asyncio.wait([crowd.done], timeout=min(left, 1.0))
+        finished, _ = await asyncio.wait([state.done], timeout=min(left, 1.0))
         if finished:
-            crowd.done.result()
+            state.done.result()
             return
-        total = sum(crowd.counts)
+        total = sum(state.counts)
         if total != seen:
             seen, seen_at = total, time.perf_counter()
         elif time.perf_counter() - seen_at > BENCH_REPLY_DEADLINE_S:
             raise LoadError(f"no reply for {BENCH_REPLY_DEADLINE_S:.0f} s")
 
 
-async def drive(plan: Plan, tell: Callable[[dict[str, Any]], None]) -> None:
+async def run_load(spec: LoadSpec, emit: Callable[[dict[str, Any]], None]) -> None:
     """Run one load and tell its events, the result last. LoadError, WireError or OSError when it failed."""
-    crowd = Crowd()
-    clients = await connect_clients(plan, crowd)
+    state = LoadState()
+    clients = await connect_clients(spec, state)
     for client in clients:
         client.start()
-    await wait(crowd, plan.warmup_s)
-    crowd.swap()
+    await wait(state, spec.warmup_s)
+    state.swap_histogram()
     began, began_cpu = time.perf_counter(), time.process_time()
-    tell({"event": "begin"})
-    await wait(crowd, plan.seconds)
+    emit({"event": "begin"})
+    await wait(state, spec.seconds)
     elapsed, cpu = time.perf_counter() - began, time.process_time() - began_cpu
-    counts = crowd.swap()
-    tell({"event": "end"})
-    crowd.sending = False
-    await wait(crowd, BENCH_REPLY_DEADLINE_S)
-    if crowd.in_flight:
-        raise LoadError(f"{crowd.in_flight} requests were never answered")
+    counts = state.swap_histogram()
+    emit({"event": "end"})
+    state.sending = False
+    await wait(state, BENCH_REPLY_DEADLINE_S)
+    if state.in_flight:
+        raise LoadError(f"{state.in_flight} requests were never answered")
     for client in clients:
         client.transport.close()
-    tell(result_of(counts, elapsed, cpu))
+    emit(result_event(counts, elapsed, cpu))
 
 
-def result_of(counts: Sequence[int], elapsed_s: float, cpu_s: float) -> dict[str, Any]:
+def result_event(counts: Sequence[int], elapsed_s: float, cpu_s: float) -> dict[str, Any]:
     """The result line: operations, rate, latencies, and the generator's own CPU per operation."""
     operations = sum(counts)
     if not operations:
         raise LoadError("nothing was answered within the measured time")
-    figures = histogram.summary(counts)
+    metrics = histogram.summary(counts)
     return {
         "event": "result",
         "operations": operations,
         "seconds": elapsed_s,
         "ops_per_s": operations / elapsed_s,
-        **figures,
+        **metrics,
         "generator_cpu_us_per_op": cpu_s / operations * 1e6,
     }
 
@@ -352,9 +352,9 @@ def print_event(event: dict[str, Any]) -> None:
 
 
 def main() -> int:
-    plan = msgspec.json.decode(sys.stdin.buffer.read(), type=Plan)
+    spec = msgspec.json.decode(sys.stdin.buffer.read(), type=LoadSpec)
     try:
-        uvloop.run(drive(plan, print_event))
+        uvloop.run(run_load(spec, print_event))
     except (LoadError, wire.WireError, OSError) as error:
         print_event({"event": "failed", "why": str(error)})
         return 1

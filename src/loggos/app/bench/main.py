@@ -90,14 +90,14 @@ def measure_streams(options: argparse.Namespace) -> report.Report:
     from loggos.app.bench.streams import run as streams  # needs a Kafka client
 
     return streams.run(
-        streams.Options(
+        streams.StreamsOptions(
             peer=options.peer == "kafka",
             loggos=not options.skip_loggos,
             synced=options.synced,
             seconds=options.seconds,
             repeats=options.repeats,
             data=options.data,
-            say=say,
+            progress=say,
         )
     )
 
@@ -110,11 +110,11 @@ def measure(options: argparse.Namespace) -> report.Report:
         from loggos.app.bench.files import run as files
         from loggos.app.bench.jobs import run as jobs
 
-        asked = workspace.Asked(options.peer != "none", options.only, options.percent / 100, options.repeats, options.data, say)
+        asked = workspace.SuiteOptions(options.peer != "none", options.only, options.percent / 100, options.repeats, options.data, say)
         return files.run(asked) if options.benchmark == "files" else jobs.run(asked)
     if options.benchmark == "coordination":
         return coordination.run(
-            coordination.Options(
+            coordination.CoordinationOptions(
                 peer=options.peer,
                 loggos=not options.skip_loggos,
                 seconds=options.seconds,
@@ -123,24 +123,24 @@ def measure(options: argparse.Namespace) -> report.Report:
                 only=tuple(options.only),
                 size=options.size or 0,
                 data=options.data,
-                say=say,
+                progress=say,
             )
         )
     if options.benchmark == "recovery":
         return recovery.run(
-            recovery.Options(
+            recovery.RecoveryOptions(
                 peer=options.peer,
                 loggos=not options.skip_loggos,
                 size=options.size or recovery.SIZE,
                 children=options.children,
                 busy_disk=options.busy_disk,
                 data=options.data,
-                say=say,
+                progress=say,
             )
         )
     fault = "pause" if options.pause else "cut" if options.cut else "kill"
     return failover.run(
-        failover.Options(
+        failover.FailoverOptions(
             peer=options.peer,
             loggos=not options.skip_loggos,
             fault=fault,
@@ -149,7 +149,7 @@ def measure(options: argparse.Namespace) -> report.Report:
             size=options.size or 0,
             is_flooded=options.flood,
             data=options.data,
-            say=say,
+            progress=say,
         )
     )
 
@@ -176,7 +176,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     else:
         report.write(result)
     if options.record is not None:
-        report.record(result, options.record, report.command_words(words))
+        report.record(result, options.record, report.replay_command(words))
     return result.exit_code
 
 

@@ -12,7 +12,7 @@ BUCKET: Final = re.compile(r'^(?P<name>\w*fdatasync\w*)_bucket\{(?P<labels>[^}]*
 EDGE: Final = re.compile(r'le="(?P<edge>[^"]+)"')
 
 
-def fsync_of_mntr(text: str) -> dict[str, float] | None:
+def parse_mntr(text: str) -> dict[str, float] | None:
     """Average and worst log sync in ms out of `mntr`; None if it says nothing of it."""
     pairs = dict(line.split("\t", 1) for line in text.splitlines() if "\t" in line)
     keys = {"mean_ms": "zk_avg_fsynctime", "max_ms": "zk_max_fsynctime", "count": "zk_cnt_fsynctime"}
@@ -21,7 +21,7 @@ def fsync_of_mntr(text: str) -> dict[str, float] | None:
     return {name: float(pairs[key]) for name, key in keys.items()}
 
 
-def fsync_of_openmetrics(text: str) -> dict[str, float] | None:
+def parse_openmetrics(text: str) -> dict[str, float] | None:
     """p50, p99 (upper bucket edges, ms) and count of the histogram of seconds whose name holds `fdatasync`; None without one."""
     buckets: dict[float, float] = {}
     for line in text.splitlines():

@@ -29,12 +29,12 @@ def busy_disk(directory: Path) -> Iterator[dict[str, float]]:
     file = directory / "neighbour"
     command = [sys.executable, "-m", "loggos.app.bench.neighbour", str(file)]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
-    told: dict[str, float] = {}
+    result: dict[str, float] = {}
     try:
-        yield told
+        yield result
     finally:
         out, _ = process.communicate()
-        told |= json.loads(out or b"{}")
+        result |= json.loads(out or b"{}")
         file.unlink(missing_ok=True)
 
 

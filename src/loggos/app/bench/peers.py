@@ -43,10 +43,10 @@ def zookeeper_class_path(home: str | None) -> str:
         if not ZOOKEEPER_JAR.exists():
             raise ConfigError("there is no Apache ZooKeeper: `apt install zookeeper`, set ZOOKEEPER_HOME, or use --peer none")
         return DEBIANS_CLASS_PATH
-    folder = next((folder for folder in (Path(home, "lib"), Path(home)) if any(folder.glob("zookeeper-*.jar"))), None)
-    if folder is None:
+    directory = next((directory for directory in (Path(home, "lib"), Path(home)) if any(directory.glob("zookeeper-*.jar"))), None)
+    if directory is None:
         raise ConfigError(f"ZOOKEEPER_HOME is {home}, and neither that nor its lib/ holds a zookeeper-*.jar: correct or unset it")
-    return f"{home}/conf:{folder}/*"
+    return f"{home}/conf:{directory}/*"
 
 
 class ZooKeeperCluster(ProcessPerNode):
@@ -128,7 +128,7 @@ class ZooKeeperCluster(ProcessPerNode):
             text = wire.four_letter_word(self.addresses[self.leader() - 1], b"mntr")
         except OSError:
             return None
-        return metrics.fsync_of_mntr(text)
+        return metrics.parse_mntr(text)
 
     def settings(self) -> str:
         limits = "tickTime 2000, initLimit 10, syncLimit 5, forceSync yes, snapCount default"
@@ -207,7 +207,7 @@ class LoggosCluster(Cluster):
         url = f"http://127.0.0.1:{self.client_port(self.leader()) + CONSOLE}/metrics"
         try:
             with urllib.request.urlopen(url, timeout=2.0) as answer:
-                return metrics.fsync_of_openmetrics(answer.read().decode())
+                return metrics.parse_openmetrics(answer.read().decode())
         except (OSError, ValueError):
             return None
 

@@ -23,20 +23,20 @@ import msgspec
 import uvloop
 
 from loggos.app.bench import wire
-from loggos.app.bench.loadgen import value_of
+from loggos.app.bench.loadgen import make_value
 from loggos.base.limits import BENCH_REPLY_DEADLINE_S
 from loggos.host.descriptors import raise_descriptor_limit
 
 ZNODES_PER_PARENT: Final = 1000
-MAKERS: Final = 12
+CREATORS: Final = 12
 DEPTH: Final = 64
 RETRY_S: Final = 0.05
 SESSION_MS: Final = 40_000
 PINGS_EVERY_S: Final = 10.0
-TOGETHER: Final = 200  # sessions opened at a time
+SESSION_BATCH: Final = 200  # sessions opened at a time
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True):
+class PopulationSpec(msgspec.Struct, frozen=True, kw_only=True):
     addresses: tuple[wire.Address, ...]
     znodes: int
     children: int = ZNODES_PER_PARENT
@@ -50,44 +50,44 @@ class PopulateError(Exception):
     """A create was refused, or nothing was answered for too long."""
 
 
-def place_of(root: bytes, number: int) -> bytes:
+def waiter_path(root: bytes, number: int) -> bytes:
     """Of a waiter in the row."""
     return b"%s/row/%09d" % (root, number)
 
 
-def path_of(plan: Plan, number: int) -> bytes:
-    return b"%s/%06d/%09d" % (plan.root.encode(), number // plan.children, number)
+def znode_path(spec: PopulationSpec, number: int) -> bytes:
+    return b"%s/%06d/%09d" % (spec.root.encode(), number // spec.children, number)
 
 
-class Maker(asyncio.Protocol):
+class ZnodeCreator(asyncio.Protocol):
     """Creates the znodes first, first + MAKERS, … below `end`, over one connection after another."""
 
-    def __init__(self, plan: Plan, first: int) -> None:
-        self.plan, self.server = plan, first % len(plan.addresses)
-        self.value = value_of(plan.value_bytes)
+    def __init__(self, spec: PopulationSpec, first: int) -> None:
+        self.spec, self.server = spec, first % len(spec.addresses)
+        self.value = make_value(spec.value_bytes)
         self.next = self.oldest = first  # to be sent; not yet answered
         self.reconnects = 0
         self.rest = b""
         self.transport: asyncio.Transport
-        self.over = asyncio.get_running_loop().create_future()  # of this connection
+        self.closed = asyncio.get_running_loop().create_future()  # of this connection
 
     async def run(self) -> None:
-        while self.oldest < self.plan.znodes:
+        while self.oldest < self.spec.znodes:
             self.rest, self.next = b"", self.oldest
-            self.over = asyncio.get_running_loop().create_future()
+            self.closed = asyncio.get_running_loop().create_future()
             session = await asyncio.to_thread(self._open)
             if session is not None:
                 await asyncio.get_running_loop().create_connection(lambda: self, sock=session.detach())
-                await self.over
+                await self.closed
                 self.transport.abort()
-            if self.oldest < self.plan.znodes:
+            if self.oldest < self.spec.znodes:
                 self.reconnects += 1
-                self.server = (self.server + 1) % len(self.plan.addresses)
+                self.server = (self.server + 1) % len(self.spec.addresses)
                 await asyncio.sleep(RETRY_S)
 
     def _open(self) -> wire.Session | None:
         try:
-            return wire.Session(self.plan.addresses[self.server], session_ms=SESSION_MS)
+            return wire.Session(self.spec.addresses[self.server], session_ms=SESSION_MS)
         except (OSError, wire.WireError):
             return None
 
@@ -98,10 +98,10 @@ class Maker(asyncio.Protocol):
     def _send(self, count: int) -> None:
         """So many more requests, while there are any."""
         frames = []
-        while count and self.next < self.plan.znodes:
-            path = path_of(self.plan, self.next)
+        while count and self.next < self.spec.znodes:
+            path = znode_path(self.spec, self.next)
             frames.append(wire.request(self.next, wire.OP_CREATE, wire.create(path, self.value)))
-            self.next += MAKERS
+            self.next += CREATORS
             count -= 1
         self.transport.write(b"".join(frames))
 
@@ -115,10 +115,10 @@ class Maker(asyncio.Protocol):
                 self._end(PopulateError(f"create of znode {self.oldest} was answered with {xid=} {err=}"))
                 return
             at += 4 + length
-            self.oldest += MAKERS
+            self.oldest += CREATORS
             answered += 1
         self.rest = data[at:]
-        if self.oldest >= self.plan.znodes:
+        if self.oldest >= self.spec.znodes:
             self._end(None)
         elif answered:
             self._send(answered)
@@ -127,25 +127,25 @@ class Maker(asyncio.Protocol):
         self._end(None)
 
     def _end(self, error: PopulateError | None) -> None:
-        if not self.over.done():
+        if not self.closed.done():
             if error is None:
-                self.over.set_result(None)
+                self.closed.set_result(None)
             else:
-                self.over.set_exception(error)
+                self.closed.set_exception(error)
 
 
-class Idler(asyncio.Protocol):
+class IdleSession(asyncio.Protocol):
     """One session that only stays alive, on one server after another."""
 
-    def __init__(self, plan: Plan, number: int) -> None:
-        self.plan, self.number, self.server = plan, number, number % len(plan.addresses)
+    def __init__(self, spec: PopulationSpec, number: int) -> None:
+        self.spec, self.number, self.server = spec, number, number % len(spec.addresses)
         self.session, self.password = 0, wire.NO_PASSWORD
         self.expired = 0
         self.is_open = False
 
     async def open(self) -> None:
         """Connect, with the session if there is one. OSError, PopulateError."""
-        host, port = self.plan.addresses[self.server]
+        host, port = self.spec.addresses[self.server]
         self.attached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         await asyncio.get_running_loop().create_connection(lambda: self, host, port)
         await asyncio.wait_for(self.attached, BENCH_REPLY_DEADLINE_S)
@@ -164,20 +164,20 @@ class Idler(asyncio.Protocol):
         else:
             self.is_open = True
             self.attached.set_result(None)
-            if self.number < self.plan.waiters:
-                self.wait_in_row()
+            if self.number < self.spec.waiters:
+                self.join_lock_queue()
 
-    def wait_in_row(self) -> None:
+    def join_lock_queue(self) -> None:
         """The watch ended with the connection before; the znode is still there if the session is the same."""
-        root = self.plan.root.encode()
+        root = self.spec.root.encode()
         self.transport.write(
-            wire.request(1, wire.OP_CREATE, wire.create(place_of(root, self.number), b"", wire.EPHEMERAL))
-            + wire.request(2, wire.OP_EXISTS, wire.exists(place_of(root, max(0, self.number - 1))))
+            wire.request(1, wire.OP_CREATE, wire.create(waiter_path(root, self.number), b"", wire.EPHEMERAL))
+            + wire.request(2, wire.OP_EXISTS, wire.exists(waiter_path(root, max(0, self.number - 1))))
         )
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_open = False
-        self.server = (self.server + 1) % len(self.plan.addresses)
+        self.server = (self.server + 1) % len(self.spec.addresses)
         if not self.attached.done():
             self.attached.set_exception(PopulateError("a server closed a new connection"))
 
@@ -189,61 +189,61 @@ class Idler(asyncio.Protocol):
                 await self.open()
 
 
-def make_parents(plan: Plan) -> None:
+def make_parents(spec: PopulationSpec) -> None:
     """Before the clock starts."""
-    session = wire.Session(plan.addresses[0])
-    root = plan.root.encode()
+    session = wire.Session(spec.addresses[0])
+    root = spec.root.encode()
     session.ensure(root)
-    session.ensure(place_of(root, 0).rpartition(b"/")[0])
-    for first in range(0, plan.znodes, plan.children):
-        session.ensure(path_of(plan, first).rpartition(b"/")[0])
+    session.ensure(waiter_path(root, 0).rpartition(b"/")[0])
+    for first in range(0, spec.znodes, spec.children):
+        session.ensure(znode_path(spec, first).rpartition(b"/")[0])
     session.close()
 
 
-async def watch(makers: list[Maker]) -> None:
+async def watch_progress(creators: list[ZnodeCreator]) -> None:
     """PopulateError when nothing is answered for too long."""
     seen = -1
-    while (now := sum(maker.oldest for maker in makers)) != seen:
+    while (now := sum(creator.oldest for creator in creators)) != seen:
         seen = now
         await asyncio.sleep(3 * BENCH_REPLY_DEADLINE_S)
     raise PopulateError(f"no create was answered for {3 * BENCH_REPLY_DEADLINE_S:.0f} s")
 
 
-async def make_znodes(plan: Plan) -> dict[str, float]:
-    await asyncio.to_thread(make_parents, plan)
-    makers, began = [Maker(plan, first) for first in range(MAKERS)], time.perf_counter()
+async def make_znodes(spec: PopulationSpec) -> dict[str, float]:
+    await asyncio.to_thread(make_parents, spec)
+    creators, began = [ZnodeCreator(spec, first) for first in range(CREATORS)], time.perf_counter()
     async with asyncio.TaskGroup() as group:
-        guard = group.create_task(watch(makers), name="watch")
-        await asyncio.gather(*[group.create_task(maker.run(), name="maker") for maker in makers])
+        guard = group.create_task(watch_progress(creators), name="watch")
+        await asyncio.gather(*[group.create_task(creator.run(), name="maker") for creator in creators])
         guard.cancel()
-    return {"znodes_s": time.perf_counter() - began, "reconnects": sum(maker.reconnects for maker in makers)}
+    return {"znodes_s": time.perf_counter() - began, "reconnects": sum(creator.reconnects for creator in creators)}
 
 
-async def open_sessions(plan: Plan) -> tuple[list[Idler], float]:
+async def open_sessions(spec: PopulationSpec) -> tuple[list[IdleSession], float]:
     """Some at a time, spread over the servers. Gives them, and the seconds that it took."""
-    idlers, began = [Idler(plan, number) for number in range(plan.sessions)], time.perf_counter()
-    for first in range(0, plan.sessions, TOGETHER):
-        await asyncio.gather(*[idler.open() for idler in idlers[first : first + TOGETHER]])
-    return idlers, time.perf_counter() - began
+    idle_sessions, began = [IdleSession(spec, number) for number in range(spec.sessions)], time.perf_counter()
+    for first in range(0, spec.sessions, SESSION_BATCH):
+        await asyncio.gather(*[idle_session.open() for idle_session in idle_sessions[first : first + SESSION_BATCH]])
+    return idle_sessions, time.perf_counter() - began
 
 
-async def keep_alive(idlers: list[Idler]) -> None:
+async def keep_alive(idle_sessions: list[IdleSession]) -> None:
     """Pings, spread over the time between two."""
-    while idlers:
-        for first in range(0, len(idlers), TOGETHER):
-            await asyncio.gather(*[idler.stay_alive() for idler in idlers[first : first + TOGETHER]])
-            await asyncio.sleep(PINGS_EVERY_S * TOGETHER / max(len(idlers), TOGETHER))
+    while idle_sessions:
+        for first in range(0, len(idle_sessions), SESSION_BATCH):
+            await asyncio.gather(*[idle_session.stay_alive() for idle_session in idle_sessions[first : first + SESSION_BATCH]])
+            await asyncio.sleep(PINGS_EVERY_S * SESSION_BATCH / max(len(idle_sessions), SESSION_BATCH))
 
 
-async def populate(plan: Plan, tell: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
-    made = await make_znodes(plan)
-    idlers, sessions_s = await open_sessions(plan)
-    tell({"event": "made", "znodes": plan.znodes, "sessions": plan.sessions, "sessions_s": sessions_s, **made})
+async def populate(spec: PopulationSpec, emit: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
+    made = await make_znodes(spec)
+    idle_sessions, sessions_s = await open_sessions(spec)
+    emit({"event": "made", "znodes": spec.znodes, "sessions": spec.sessions, "sessions_s": sessions_s, **made})
     async with asyncio.TaskGroup() as group:
-        pings = group.create_task(keep_alive(idlers), name="pings")
+        pings = group.create_task(keep_alive(idle_sessions), name="pings")
         await closed.wait()
         pings.cancel()
-    tell({"event": "result", "sessions_expired": sum(idler.expired for idler in idlers)})
+    emit({"event": "result", "sessions_expired": sum(idle_session.expired for idle_session in idle_sessions)})
 
 
 def print_event(event: dict[str, Any]) -> None:
@@ -251,20 +251,20 @@ def print_event(event: dict[str, Any]) -> None:
     sys.stdout.flush()
 
 
-async def serve_stdin(plan: Plan) -> None:
+async def serve_stdin(spec: PopulationSpec) -> None:
     """Populate, then hold what is held until stdin reaches its end."""
     closed, loop = asyncio.Event(), asyncio.get_running_loop()
     loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 4096) else closed.set())
-    await populate(plan, print_event, closed)
+    await populate(spec, print_event, closed)
     loop.remove_reader(sys.stdin.fileno())
 
 
 def main() -> int:
     raise_descriptor_limit()
-    plan = msgspec.json.decode(sys.stdin.buffer.readline(), type=Plan)
+    spec = msgspec.json.decode(sys.stdin.buffer.readline(), type=PopulationSpec)
     failed: list[str] = []
     try:
-        uvloop.run(serve_stdin(plan))
+        uvloop.run(serve_stdin(spec))
     except* (OSError, TimeoutError, wire.WireError, PopulateError) as errors:
         failed = [f"{type(error).__name__}: {error}" for error in errors.exceptions]
     if failed:

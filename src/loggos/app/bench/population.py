@@ -17,7 +17,7 @@ from typing import IO, Any, Final
 import msgspec
 
 from loggos.app.bench.loadgen import LoadError
-from loggos.app.bench.populate import ZNODES_PER_PARENT, Plan
+from loggos.app.bench.populate import ZNODES_PER_PARENT, PopulationSpec
 from loggos.app.bench.report import Report, Table
 from loggos.app.clusters import Cluster
 from loggos.app.processes import child_environment
@@ -25,12 +25,12 @@ from loggos.base.limits import BENCH_REPLY_DEADLINE_S
 
 ZNODES_PER_SESSION: Final = 100
 ZNODES_PER_WAITER: Final = 2000
-LOOK_S: Final = 0.5  # how often it is seen who leads
+POLL_S: Final = 0.5  # how often it is seen who leads
 TITLE: Final = "How the znodes and sessions were made"
 COLUMNS: Final = ("system", "znodes", "creates/s", "changes of the leader", "sessions", "opened/s", "expired")
 
 
-def beside(size: int) -> str:
+def title_suffix(size: int) -> str:
     """For the title of what is measured in a cluster of this size."""
     return f", with {size:,} znodes" if size else ""
 
@@ -41,15 +41,15 @@ def populated(cluster: Cluster, size: int, children: int = ZNODES_PER_PARENT) ->
     long they took to make, how often a connection broke and the leader changed meanwhile and, after the block, how many sessions
     expired. LoadError: they could not be made."""
     sessions, waiters = size // ZNODES_PER_SESSION, size // ZNODES_PER_WAITER
-    plan = Plan(addresses=cluster.addresses, znodes=size, children=children, sessions=sessions, waiters=waiters)
+    spec = PopulationSpec(addresses=cluster.addresses, znodes=size, children=children, sessions=sessions, waiters=waiters)
     command = [sys.executable, "-m", "loggos.app.bench.populate"]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
     assert process.stdin is not None and process.stdout is not None
     made: dict[str, Any] = {}
     try:
-        process.stdin.write(msgspec.json.encode(plan) + b"\n")
+        process.stdin.write(msgspec.json.encode(spec) + b"\n")
         process.stdin.flush()
-        changes = leader_changes(partial(leading, cluster), process.stdout)
+        changes = count_leader_changes(partial(current_leader, cluster), process.stdout)
         line = process.stdout.readline()
         made |= json.loads(line) if line else {"event": "failed", "why": "its process ended"}
         if made["event"] != "made":
@@ -67,24 +67,24 @@ def populated(cluster: Cluster, size: int, children: int = ZNODES_PER_PARENT) ->
         process.stdout.close()
 
 
-def leader_changes(leading: Callable[[], int], pipe: IO[bytes], look_s: float = LOOK_S) -> int:
+def count_leader_changes(current_leader: Callable[[], int], pipe: IO[bytes], interval_s: float = POLL_S) -> int:
     """How often another node was seen to lead, until something is said."""
-    changes, before = 0, leading()
-    while not select.select([pipe], [], [], look_s)[0]:
-        now = leading()
+    changes, before = 0, current_leader()
+    while not select.select([pipe], [], [], interval_s)[0]:
+        now = current_leader()
         changes += bool(before and now and now != before)
         before = now or before
     return changes
 
 
-def leading(cluster: Cluster) -> int:
+def current_leader(cluster: Cluster) -> int:
     """The node that says so now; 0: none does."""
     return next((node for node in range(1, len(cluster.addresses) + 1) if cluster.state(node).get("Mode") == "leader"), 0)
 
 
 @contextmanager
 def all_populated(
-    clusters: Iterable[Cluster], size: int, report: Report, say: Callable[[str], None], title: str = TITLE
+    clusters: Iterable[Cluster], size: int, report: Report, progress: Callable[[str], None], title: str = TITLE
 ) -> Iterator[None]:
     """The same of each cluster, one after the other; none if `size` is 0. The report gets a table of this title."""
     all_made: list[tuple[Cluster, dict[str, Any]]] = []
@@ -92,17 +92,17 @@ def all_populated(
         for cluster in clusters if size else ():
             made = stack.enter_context(populated(cluster, size))
             all_made.append((cluster, made))
-            say(said_of(cluster, made))
+            progress(progress_line(cluster, made))
         yield
-    present(report, all_made, title)
+    fill_report(report, all_made, title)
 
 
-def said_of(cluster: Cluster, made: dict[str, Any]) -> str:
+def progress_line(cluster: Cluster, made: dict[str, Any]) -> str:
     changes = f"; its leader changed {made['leader_changes']} times" if made["leader_changes"] else ""
     return f"{cluster.label}: {made['znodes']:,} znodes in {made['znodes_s']:.0f} s{changes}"
 
 
-def present(report: Report, all_made: Iterable[tuple[Cluster, dict[str, Any]]], title: str = TITLE) -> None:
+def fill_report(report: Report, all_made: Iterable[tuple[Cluster, dict[str, Any]]], title: str = TITLE) -> None:
     """A row for each cluster that was populated; no table where none was."""
     rows: list[tuple[str, ...]] = []
     for cluster, made in all_made:

@@ -83,10 +83,10 @@ def machine_facts(directory: Path) -> dict[str, str]:
     }
 
 
-def wait_until_idle(cpu_s: Callable[[], float], look_s: float = 0.25, looks_max: int = 20) -> None:
+def wait_until_idle(cpu_s: Callable[[], float], interval_s: float = 0.25, checks_max: int = 20) -> None:
     """Until servers use less than half a processor: a JVM goes on compiling after its round, at the cost of whoever is next."""
-    for _ in range(looks_max):
+    for _ in range(checks_max):
         before_s = cpu_s()
-        time.sleep(look_s)
-        if cpu_s() - before_s < look_s / 2:
+        time.sleep(interval_s)
+        if cpu_s() - before_s < interval_s / 2:
             return

@@ -27,7 +27,7 @@ from loggos.app.bench.peers import ZooKeeperCluster
 from loggos.app.bench.populate import ZNODES_PER_PARENT
 from loggos.app.bench.report import Report, Table
 from loggos.app.clusters import NODES, ClusterError, ProcessPerNode, free_base_port
-from loggos.app.processes import forget_peak, peak_bytes, rss_bytes
+from loggos.app.processes import reset_peak, peak_bytes, rss_bytes
 from loggos.app.tour.processes import NodeProcesses
 from loggos.base.errors import ConfigError
 from loggos.base.limits import BENCH_POLL_S, LOG_TAIL_BYTES
@@ -35,13 +35,13 @@ from loggos.base.limits import BENCH_POLL_S, LOG_TAIL_BYTES
 COLUMNS: Final = ("system", "what", "seconds", "memory before MiB", "peak MiB", "ratio", "goal")
 PEAK_GOAL: Final = 1.3  # of the memory that the running node had
 SIZE: Final = 100_000  # unless told otherwise
-BACK_DEADLINE_S: Final = 600.0
+RECOVERY_DEADLINE_S: Final = 600.0
 BEHIND_VALUE: Final = b"." * 100_000  # of the writes that a paused node misses
 BEHIND_WRITES: Final = 4 * LOG_TAIL_BYTES // len(BEHIND_VALUE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class RecoveryOptions:
     """`size`: znodes, `children` of them below each parent. `busy_disk`: beside a process that writes and syncs on the same disk.
     `say`: told of progress, line by line."""
 
@@ -51,11 +51,11 @@ class Options:
     children: int = ZNODES_PER_PARENT
     busy_disk: bool = False
     data: Path | None = None
-    say: Callable[[str], None] = lambda line: None
+    progress: Callable[[str], None] = lambda line: None
 
 
 @dataclass(slots=True)
-class Return:
+class Recovery:
     """How a node came back. Memory in bytes: in use before, and the most in use until it was back."""
 
     what: str
@@ -65,14 +65,14 @@ class Return:
 
 
 @dataclass(slots=True)
-class Measured:
+class RecoveryResult:
     cluster: ProcessPerNode
     made: dict[str, Any] = field(default_factory=dict)
-    returns: list[Return] = field(default_factory=list)
+    recoveries: list[Recovery] = field(default_factory=list)
     version: str = ""
 
 
-def run(options: Options) -> Report:
+def run(options: RecoveryOptions) -> Report:
     """Measure and report. ConfigError when it cannot start at all; what fails later is a problem in the report."""
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
     busy = ", on a busy disk" if options.busy_disk else ""
@@ -80,17 +80,17 @@ def run(options: Options) -> Report:
     with workspace.directory(systems) as home, ExitStack() as stack:
         report.facts |= probe.machine_facts(home)
         report.notes += probe.warnings()
-        measured = [Measured(cluster) for cluster in clusters(options, home)]
+        measured = [RecoveryResult(cluster) for cluster in clusters(options, home)]
         neighbour = stack.enter_context(busy_disk(home)) if options.busy_disk else {}
         measure_all(measured, options, report)
-    present(report, measured, options)
+    fill_report(report, measured, options)
     if neighbour:
         what = f"{neighbour['syncs']:,} times {BLOCK_BYTES >> 20} MiB, the slowest in {neighbour['slowest_s']:.1f} s"
         report.facts["neighbour"] = f"another process wrote and synced on the same disk all the while: {what}"
     return report
 
 
-def measure_all(measured: list[Measured], options: Options, report: Report) -> None:
+def measure_all(measured: list[RecoveryResult], options: RecoveryOptions, report: Report) -> None:
     for item in measured:
         try:
             measure(item, options)
@@ -98,7 +98,7 @@ def measure_all(measured: list[Measured], options: Options, report: Report) -> N
             report.problems.append(f"{item.cluster.label}: {error}")
 
 
-def clusters(options: Options, home: Path) -> list[ProcessPerNode]:
+def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
     """Those that take part. Each node is a process of its own, so that its directory can be taken from it."""
     found: list[ProcessPerNode] = [NodeProcesses(home / "loggos")] if options.loggos else []
     if options.peer == "zookeeper":
@@ -108,42 +108,42 @@ def clusters(options: Options, home: Path) -> list[ProcessPerNode]:
     return found
 
 
-def measure(item: Measured, options: Options) -> None:
+def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
     cluster = item.cluster
-    with workspace.stopped_at_the_end([cluster]):
+    with workspace.cleanup_on_exit([cluster]):
         cluster.start()
         item.version = workspace.version_lines([cluster])[0]
         with population.populated(cluster, options.size, options.children) as item.made:
-            options.say(population.said_of(cluster, item.made))
+            options.progress(population.progress_line(cluster, item.made))
             node = next(node for node in range(NODES, 0, -1) if node != cluster.leader())
-            for what, come_back in RETURNS.items():
-                item.returns.append(one_return(cluster, node, what, come_back))
-                last = item.returns[-1]
-                options.say(f"{cluster.label}, {what}: {last.seconds:.1f} s, peak {mib(last.peak_bytes)} MiB")
+            for what, disrupt in DISRUPTIONS.items():
+                item.recoveries.append(measure_recovery(cluster, node, what, disrupt))
+                last = item.recoveries[-1]
+                options.progress(f"{cluster.label}, {what}: {last.seconds:.1f} s, peak {mib(last.peak_bytes)} MiB")
 
 
-def one_return(cluster: ProcessPerNode, node: int, what: str, come_back: Callable[[ProcessPerNode, int], None]) -> Return:
-    wait_level(cluster, node)
+def measure_recovery(cluster: ProcessPerNode, node: int, what: str, disrupt: Callable[[ProcessPerNode, int], None]) -> Recovery:
+    wait_caught_up(cluster, node)
     before = rss_bytes(process_of(cluster, node))
     began = time.monotonic()
-    come_back(cluster, node)
-    wait_level(cluster, node)
-    return Return(what, time.monotonic() - began, before, peak_bytes(process_of(cluster, node)))
+    disrupt(cluster, node)
+    wait_caught_up(cluster, node)
+    return Recovery(what, time.monotonic() - began, before, peak_bytes(process_of(cluster, node)))
 
 
 def process_of(cluster: ProcessPerNode, node: int) -> psutil.Process:
     return psutil.Process(cluster.pid_of(node))
 
 
-def wait_level(cluster: ProcessPerNode, node: int) -> None:
+def wait_caught_up(cluster: ProcessPerNode, node: int) -> None:
     """Until the node serves, and has applied all that its leader has by now. ClusterError after the deadline."""
-    deadline, zxid = time.monotonic() + BACK_DEADLINE_S, zxid_of(cluster, cluster.leader())
+    deadline, zxid = time.monotonic() + RECOVERY_DEADLINE_S, zxid_of(cluster, cluster.leader())
     while time.monotonic() < deadline:
         if zxid_of(cluster, node) >= zxid and cluster.is_serving(node):
             return
         cluster.check_alive()
         time.sleep(BENCH_POLL_S)
-    raise ClusterError(f"{cluster.label}: node {node} is not back after {BACK_DEADLINE_S:.0f} s; {cluster.last_output()}")
+    raise ClusterError(f"{cluster.label}: node {node} is not back after {RECOVERY_DEADLINE_S:.0f} s; {cluster.last_output()}")
 
 
 def zxid_of(cluster: ProcessPerNode, node: int) -> int:
@@ -163,7 +163,7 @@ def wipe(cluster: ProcessPerNode, node: int) -> None:
 
 def leave_behind(cluster: ProcessPerNode, node: int) -> None:
     """It misses more than the others keep in memory."""
-    forget_peak(process_of(cluster, node))
+    reset_peak(process_of(cluster, node))
     cluster.pause(node)
     try:
         session = wire.Session(cluster.addresses[cluster.leader() - 1])
@@ -175,26 +175,26 @@ def leave_behind(cluster: ProcessPerNode, node: int) -> None:
         cluster.resume(node)
 
 
-RETURNS: Final = {"restarted": restart, "wiped": wipe, "left behind": leave_behind}
+DISRUPTIONS: Final = {"restarted": restart, "wiped": wipe, "left behind": leave_behind}
 
 
 def mib(size_bytes: float) -> str:
     return f"{size_bytes / (1 << 20):,.0f}"
 
 
-def present(report: Report, measured: list[Measured], options: Options) -> None:
+def fill_report(report: Report, measured: list[RecoveryResult], options: RecoveryOptions) -> None:
     """Fill in the table and the JSON data."""
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
-    population.present(report, [(item.cluster, item.made) for item in measured if item.made])
+    population.fill_report(report, [(item.cluster, item.made) for item in measured if item.made])
     rows: list[tuple[str, ...]] = []
     for item in measured:
-        for one in item.returns:
+        for one in item.recoveries:
             ratio = one.peak_bytes / one.before_bytes
             verdict = f"≤ {PEAK_GOAL:g}×: {'met' if ratio <= PEAK_GOAL else 'MISSED'}" if item.cluster.name == "loggos" else ""
-            figures = f"{one.seconds:.1f}", mib(one.before_bytes), mib(one.peak_bytes), f"{ratio:.2f}×"
-            rows.append((item.cluster.label, one.what, *figures, verdict))
+            metrics = f"{one.seconds:.1f}", mib(one.before_bytes), mib(one.peak_bytes), f"{ratio:.2f}×"
+            rows.append((item.cluster.label, one.what, *metrics, verdict))
     report.tables.append(Table("How a follower comes back", COLUMNS, rows))
     report.data["size"] = options.size
     report.data["systems"] = {
-        item.cluster.name: {"made": item.made, "returns": [asdict(one) for one in item.returns]} for item in measured
+        item.cluster.name: {"made": item.made, "returns": [asdict(one) for one in item.recoveries]} for item in measured
     }

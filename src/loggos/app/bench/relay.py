@@ -31,7 +31,7 @@ SO_MARK: Final = 36
 SO_ORIGINAL_DST: Final = 80
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True):
+class RelaySpec(msgspec.Struct, frozen=True, kw_only=True):
     port: int
     delay_ms: float
 
@@ -43,7 +43,7 @@ class Switch:
         self.delay_s = delay_s
         self.pids: list[int] = []
         self.ports: list[int] = []
-        self.links: list[Link] = []
+        self.links: list[RelayedConnection] = []
 
     def is_cut(self, source_port: int, target_port: int) -> bool:
         if target_port in self.ports:
@@ -76,16 +76,16 @@ class Pipe:
         self.target: asyncio.Transport | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.held = self.ended = False
-        self.twin: Pipe | None = None  # the other direction
+        self.reverse: Pipe | None = None  # the other direction
 
     def put(self, data: bytes | None) -> None:
         self.queue.append((time.monotonic() + self.switch.delay_s, data))
         self.queued_bytes += len(data or b"")
         if self.queued_bytes > BENCH_RELAY_BYTES_MAX and self.source is not None:
             self.source.pause_reading()
-        self.arm()
+        self.schedule_flush()
 
-    def arm(self) -> None:
+    def schedule_flush(self) -> None:
         """Wake up when the first piece is due, if it may go at all."""
         if self.queue and self.timer is None and self.target is not None and not self.held:
             self.timer = asyncio.get_running_loop().call_at(self.queue[0][0], self.flush)
@@ -104,7 +104,7 @@ class Pipe:
                 self.end()
         if self.source is not None and not self.source.is_closing() and not self.source.is_reading() and not self.held:
             self.source.resume_reading()
-        self.arm()
+        self.schedule_flush()
 
     def end(self) -> None:
         """Nothing more comes this way; when nothing comes the other way either, the connection is over."""
@@ -114,13 +114,13 @@ class Pipe:
         except OSError:  # the other side has gone already
             self.target.abort()
         self.ended = True
-        if self.twin is not None and self.twin.ended:
+        if self.reverse is not None and self.reverse.ended:
             self.target.close()
             if self.source is not None:
                 self.source.close()
 
 
-class End(asyncio.Protocol):
+class Endpoint(asyncio.Protocol):
     """One end of a link: puts what it reads into its pipe."""
 
     def __init__(self, pipe: Pipe) -> None:
@@ -137,21 +137,21 @@ class End(asyncio.Protocol):
         self.pipe.put(None)
 
 
-class Link(End):
+class RelayedConnection(Endpoint):
     """A connection that a node opened, its twin to where that node wanted to go, and the pipes between them."""
 
     def __init__(self, switch: Switch) -> None:
         self.switch = switch
-        self.forth, self.back = Pipe(switch), Pipe(switch)
-        self.forth.twin, self.back.twin = self.back, self.forth
-        super().__init__(self.forth)
+        self.forward, self.backward = Pipe(switch), Pipe(switch)
+        self.forward.reverse, self.backward.reverse = self.backward, self.forward
+        super().__init__(self.forward)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         sock = transport.get_extra_info("socket")
         self.target = self.destination(sock)
         self.source_port = transport.get_extra_info("peername")[1]
-        self.back.target = self.forth.source = transport
+        self.backward.target = self.forward.source = transport
         self.switch.links.append(self)
         if self.switch.pids or self.switch.ports:
             self.hold(self.switch.is_cut(self.source_port, self.target[1]))
@@ -175,48 +175,48 @@ class Link(End):
         sock.setblocking(False)
         try:
             await loop.sock_connect(sock, self.target)
-            transport, _ = await loop.create_connection(lambda: End(self.back), sock=sock)
+            transport, _ = await loop.create_connection(lambda: Endpoint(self.backward), sock=sock)
         except OSError:
             sock.close()
-            self.back.put(None)
+            self.backward.put(None)
             return
-        self.back.source = self.forth.target = transport
-        self.forth.arm()
+        self.backward.source = self.forward.target = transport
+        self.forward.schedule_flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         self.switch.links.remove(self)
 
     def hold(self, held: bool) -> None:
-        for pipe in (self.forth, self.back):
+        for pipe in (self.forward, self.backward):
             pipe.held = held
-            pipe.arm()
+            pipe.schedule_flush()
 
 
-def obey(switch: Switch, line: bytes) -> None:
-    order: dict[str, Any] = json.loads(line)
-    switch.set(order.get("cut", []), order.get("ports", []))
+def apply_command(switch: Switch, line: bytes) -> None:
+    command: dict[str, Any] = json.loads(line)
+    switch.set(command.get("cut", []), command.get("ports", []))
     print(json.dumps({"event": "done"}), flush=True)
 
 
-async def relay(plan: Plan) -> None:
+async def relay(spec: RelaySpec) -> None:
     """Serve until stdin ends."""
     loop = asyncio.get_running_loop()
-    switch = Switch(plan.delay_ms / 1000)
-    server = await loop.create_server(lambda: Link(switch), "127.0.0.1", plan.port)
-    orders = asyncio.StreamReader()
-    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(orders), sys.stdin)
+    switch = Switch(spec.delay_ms / 1000)
+    server = await loop.create_server(lambda: RelayedConnection(switch), "127.0.0.1", spec.port)
+    commands = asyncio.StreamReader()
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(commands), sys.stdin)
     print(json.dumps({"event": "ready"}), flush=True)
-    while line := await orders.readline():
-        obey(switch, line)
+    while line := await commands.readline():
+        apply_command(switch, line)
     server.close()
 
 
 def main() -> int:
     with open(sys.stdin.fileno(), "rb", buffering=0, closefd=False) as raw:  # unbuffered: the rest of stdin belongs to the loop
-        plan = msgspec.json.decode(raw.readline(), type=Plan)
+        spec = msgspec.json.decode(raw.readline(), type=RelaySpec)
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
-        runner.run(relay(plan))
+        runner.run(relay(spec))
     return 0
 
 

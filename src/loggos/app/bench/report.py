@@ -17,14 +17,14 @@ from typing import IO, Any, Final
 from rich.console import Console
 from rich.table import Table as RichTable
 
-OPENING: Final = """# Results
+HEADER: Final = """# Results
 
 What the benchmarks show: one section for each command, which `--record` writes anew. Both systems run on one machine, in
 one run, in turn, under one load generator; `bench/README.md` says how. A load average well above zero means that the machine
 had other work: then read the ratios, which share that burden, rather than the rates.
 """  # of a file that is not there yet
-PLACES: Final = ("--record", "--data")
-HOW_LONG: Final = ("--seconds", "--warmup", "--repeats", "--rounds")
+PATH_OPTIONS: Final = ("--record", "--data")
+DURATION_OPTIONS: Final = ("--seconds", "--warmup", "--repeats", "--rounds")
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,10 +100,10 @@ def markdown_row(cells: Sequence[str]) -> str:
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"
 
 
-def without(words: Sequence[str], options: tuple[str, ...]) -> list[str]:
+def without_options(arguments: Sequence[str], options: tuple[str, ...]) -> list[str]:
     """The words but for these options and their values."""
     kept, skip = [], False
-    for word in words:
+    for word in arguments:
         if skip or word in options:
             skip = not skip
         elif not word.startswith(tuple(f"{option}=" for option in options)):
@@ -111,25 +111,25 @@ def without(words: Sequence[str], options: tuple[str, ...]) -> list[str]:
     return kept
 
 
-def command_words(words: Sequence[str]) -> list[str]:
+def replay_command(arguments: Sequence[str]) -> list[str]:
     """The command that gives the figures again, without where they were recorded or kept."""
-    return ["loggos", "bench", *without(words, PLACES)]
+    return ["loggos", "bench", *without_options(arguments, PATH_OPTIONS)]
 
 
-def subject(command: Sequence[str]) -> list[str]:
+def section_key(command: Sequence[str]) -> list[str]:
     """What a command measures, however long it takes: two commands of one subject give the same figures."""
-    return sorted(without(command, HOW_LONG))
+    return sorted(without_options(command, DURATION_OPTIONS))
 
 
 def record(report: Report, path: Path, command: Sequence[str], today: date | None = None) -> None:
     """Write a section of a RESULTS.md, in the place of those with its subject. `command`: the words that give it again."""
     section = to_markdown(report, " ".join(command), today or date.today())
-    text = path.read_text(encoding="utf-8") if path.exists() else OPENING
+    text = path.read_text(encoding="utf-8") if path.exists() else HEADER
     opening, *sections = re.split(r"^(?=## )", text, flags=re.MULTILINE)
-    same = [subject(command_of(one)) == subject(command) for one in sections]
-    place = same.index(True) if any(same) else len(sections)
+    same = [section_key(command_of(one)) == section_key(command) for one in sections]
+    index = same.index(True) if any(same) else len(sections)
     kept = [one for one, is_same in zip(sections, same, strict=True) if not is_same]
-    parts = [opening, *kept[:place], section, *kept[place:]]
+    parts = [opening, *kept[:index], section, *kept[index:]]
     path.write_text("\n\n".join(part.strip() for part in parts if part.strip()) + "\n", encoding="utf-8")
 
 

@@ -28,7 +28,7 @@ class Systems:
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class SuiteOptions:
     """Of the benchmarks of files and jobs. `only`: one of its parts. `share`: of its usual sizes."""
 
     has_peers: bool
@@ -36,7 +36,7 @@ class Asked:
     share: float
     repeats: int
     data: Path | None
-    say: Callable[[str], None]
+    progress: Callable[[str], None]
 
 
 def check_disk(parent: Path, kind: str) -> None:
@@ -57,7 +57,7 @@ def directory(systems: Systems) -> Iterator[Path]:
         yield Path(path)
 
 
-def make(systems: Systems, home: Path, *, revive: bool = False) -> list[Cluster]:
+def make_clusters(systems: Systems, home: Path, *, revive: bool = False) -> list[Cluster]:
     """The clusters that take part, Loggos first, none started yet."""
     if systems.peer not in PEERS:
         raise ConfigError(f"unknown peer {systems.peer!r}: choose one of {', '.join(PEERS)}")
@@ -71,7 +71,7 @@ def make(systems: Systems, home: Path, *, revive: bool = False) -> list[Cluster]
 
 
 @contextmanager
-def stopped_at_the_end(clusters: list[Cluster]) -> Iterator[None]:
+def cleanup_on_exit(clusters: list[Cluster]) -> Iterator[None]:
     """Whatever happens, every process that these clusters started is ended and their data removed."""
     with ExitStack() as stack:
         for cluster in clusters:

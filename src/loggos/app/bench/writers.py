@@ -28,14 +28,14 @@ import msgspec
 import uvloop
 
 from loggos.app.bench import wire
-from loggos.app.bench.loadgen import value_of
+from loggos.app.bench.loadgen import make_value
 
 PAUSE_S: Final = 0.01
-BEAT_S: Final = 0.1
+PROGRESS_INTERVAL_S: Final = 0.1
 SESSION_MS: Final = 20_000
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True):
+class WritersSpec(msgspec.Struct, frozen=True, kw_only=True):
     addresses: tuple[wire.Address, ...]
     writers: int = 8
     value_bytes: int = 100
@@ -47,15 +47,15 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 class Tally:
     """What all writers share: the time of the last acknowledgement, and the counts of what went wrong."""
 
-    def __init__(self, plan: Plan, tell: Callable[[dict[str, Any]], None]) -> None:
-        self.tell, self.gap_s = tell, plan.gap_ms / 1000
+    def __init__(self, spec: WritersSpec, emit: Callable[[dict[str, Any]], None]) -> None:
+        self.emit, self.gap_s = emit, spec.gap_ms / 1000
         self.last = time.monotonic()
         self.acknowledged = self.reconnects = self.expired = self.lost = self.repeated = 0
         self.errors: dict[str, int] = {}
 
     def acknowledge(self, now: float) -> None:
         if now - self.last > self.gap_s:
-            self.tell({"event": "gap", "start": self.last, "end": now})
+            self.emit({"event": "gap", "start": self.last, "end": now})
         self.last = now
         self.acknowledged += 1
 
@@ -74,14 +74,14 @@ class Tally:
         }
 
 
-class Link(asyncio.Protocol):
+class WriterConnection(asyncio.Protocol):
     """One connection of a writer: first the connect reply, then one write after another until it breaks."""
 
     def __init__(self, writer: Writer) -> None:
         self.writer = writer
         self.rest = b""
-        self.greeted = False
-        self.over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.has_session = False
+        self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -89,37 +89,37 @@ class Link(asyncio.Protocol):
         self.transport.write(wire.connect_request(SESSION_MS, writer.session, writer.password, writer.zxid))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if not self.over.done():
-            self.over.set_result(None)
+        if not self.closed.done():
+            self.closed.set_result(None)
 
     def data_received(self, data: bytes) -> None:
         data = self.rest + data
         while len(data) >= 4 and len(data) >= (size := 4 + wire.FRAME_HEAD.unpack_from(data)[0]):
             frame, data = data[:size], data[size:]
-            if self.greeted:
-                self.writer.answered(self, frame)
+            if self.has_session:
+                self.writer.on_reply(self, frame)
             else:
-                self.greeted = self.writer.welcomed(self, frame)
+                self.has_session = self.writer.on_connect_reply(self, frame)
         self.rest = data
 
 
 class Writer:
     """One writer: its session, its znode, and what it knows of the znode's version."""
 
-    def __init__(self, plan: Plan, number: int, tally: Tally) -> None:
-        self.plan, self.tally, self.server = plan, tally, number % len(plan.addresses)
-        self.step = 1 if number // len(plan.addresses) % 2 == 0 else -1  # the way round
-        path = f"{plan.root}/w{number:02d}".encode()
-        with_znode = wire.Session(plan.addresses[self.server])
-        with_znode.ensure(plan.root.encode())
-        with_znode.ensure(path)
-        with_znode.close()
-        self.body = wire.set_data(path, value_of(plan.value_bytes))
+    def __init__(self, spec: WritersSpec, number: int, tally: Tally) -> None:
+        self.spec, self.tally, self.server = spec, tally, number % len(spec.addresses)
+        self.step = 1 if number // len(spec.addresses) % 2 == 0 else -1  # the way round
+        path = f"{spec.root}/w{number:02d}".encode()
+        setup_session = wire.Session(spec.addresses[self.server])
+        setup_session.ensure(spec.root.encode())
+        setup_session.ensure(path)
+        setup_session.close()
+        self.body = wire.set_data(path, make_value(spec.value_bytes))
         self.session, self.password, self.zxid = 0, wire.NO_PASSWORD, 0
-        self.xid = self.version = self.unknown = 0  # unknown: writes sent since the last acknowledgement
-        self.heard = 0.0
+        self.xid = self.version = self.unacknowledged = 0  # unknown: writes sent since the last acknowledgement
+        self.last_sent_at = 0.0
 
-    def welcomed(self, link: Link, frame: bytes) -> bool:
+    def on_connect_reply(self, link: WriterConnection, frame: bytes) -> bool:
         """The connect reply: go on with the old session, or with a new one if the old has expired."""
         _, _, timeout_ms, session, _, password = wire.CONNECT_REPLY.unpack_from(frame)
         if timeout_ms <= 0:
@@ -131,13 +131,13 @@ class Writer:
         self.write(link)
         return True
 
-    def write(self, link: Link) -> None:
+    def write(self, link: WriterConnection) -> None:
         self.xid += 1
-        self.unknown += 1
-        self.heard = time.monotonic()
+        self.unacknowledged += 1
+        self.last_sent_at = time.monotonic()
         link.transport.write(wire.request(self.xid, wire.OP_SET_DATA, self.body))
 
-    def answered(self, link: Link, frame: bytes) -> None:
+    def on_reply(self, link: WriterConnection, frame: bytes) -> None:
         """One reply: count it, check it, write the next."""
         _, xid, zxid, err = wire.REPLY_HEAD.unpack_from(frame)
         self.zxid = max(self.zxid, zxid)
@@ -153,66 +153,66 @@ class Writer:
         """Every acknowledged write is still there, and none was done twice."""
         if version <= self.version:
             self.tally.lost += 1
-        elif version > self.version + self.unknown:
+        elif version > self.version + self.unacknowledged:
             self.tally.repeated += 1
-        self.version, self.unknown = version, 0
+        self.version, self.unacknowledged = version, 0
 
     async def run(self) -> None:
         """Write until cancelled, on one server after another."""
         failures = 0
         while True:
-            before = self.tally_mark()
-            await self.one_connection()
+            before = self.progress_mark()
+            await self.run_connection()
             self.tally.reconnects += 1
-            self.server = (self.server + self.step) % len(self.plan.addresses)
-            failures = failures + 1 if before == self.tally_mark() else 0
-            if failures and failures % len(self.plan.addresses) == 0:
+            self.server = (self.server + self.step) % len(self.spec.addresses)
+            failures = failures + 1 if before == self.progress_mark() else 0
+            if failures and failures % len(self.spec.addresses) == 0:
                 await asyncio.sleep(PAUSE_S)
 
-    def tally_mark(self) -> int:
+    def progress_mark(self) -> int:
         """Changes with every acknowledgement to this writer."""
         return self.version
 
-    async def one_connection(self) -> None:
+    async def run_connection(self) -> None:
         """Connect and write until the connection breaks or is silent for too long."""
         loop = asyncio.get_running_loop()
-        host, port = self.plan.addresses[self.server]
-        self.heard = time.monotonic()
+        host, port = self.spec.addresses[self.server]
+        self.last_sent_at = time.monotonic()
         try:
-            connecting = loop.create_connection(lambda: Link(self), host, port)
-            transport, link = await asyncio.wait_for(connecting, self.plan.silence_s)
+            connecting = loop.create_connection(lambda: WriterConnection(self), host, port)
+            transport, link = await asyncio.wait_for(connecting, self.spec.silence_s)
         except (OSError, TimeoutError):
             return
         try:
-            while not link.over.done():
-                left = self.heard + self.plan.silence_s - time.monotonic()
+            while not link.closed.done():
+                left = self.last_sent_at + self.spec.silence_s - time.monotonic()
                 if left <= 0:
                     return
-                await asyncio.wait([link.over], timeout=left)
+                await asyncio.wait([link.closed], timeout=left)
         finally:
             transport.abort()
 
 
-async def beat(tally: Tally) -> None:
+async def report_progress(tally: Tally) -> None:
     """Tell the time of the last acknowledgement again and again."""
     while True:
-        await asyncio.sleep(BEAT_S)
-        tally.tell({"event": "beat", "last": tally.last})
+        await asyncio.sleep(PROGRESS_INTERVAL_S)
+        tally.emit({"event": "beat", "last": tally.last})
 
 
-async def write_until_closed(plan: Plan, tell: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
+async def write_until_closed(spec: WritersSpec, emit: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
     """Run all writers until `closed` is set; tells `ready`, the gaps, and the result."""
-    tally = Tally(plan, tell)
-    writers = [Writer(plan, number, tally) for number in range(plan.writers)]
+    tally = Tally(spec, emit)
+    writers = [Writer(spec, number, tally) for number in range(spec.writers)]
     tally.last = time.monotonic()
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(writer.run(), name=f"writer {number}") for number, writer in enumerate(writers)]
-        tell({"event": "ready"})
-        tasks.append(group.create_task(beat(tally), name="beat"))
+        emit({"event": "ready"})
+        tasks.append(group.create_task(report_progress(tally), name="beat"))
         await closed.wait()
         for task in tasks:
             task.cancel()
-    tell(tally.result())
+    emit(tally.result())
 
 
 def print_event(event: dict[str, Any]) -> None:
@@ -220,19 +220,19 @@ def print_event(event: dict[str, Any]) -> None:
     sys.stdout.flush()
 
 
-async def serve_stdin(plan: Plan) -> None:
+async def serve_stdin(spec: WritersSpec) -> None:
     """Write until stdin reaches its end."""
     closed = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 4096) else closed.set())
-    await write_until_closed(plan, print_event, closed)
+    await write_until_closed(spec, print_event, closed)
     loop.remove_reader(sys.stdin.fileno())
 
 
 def main() -> int:
-    plan = msgspec.json.decode(sys.stdin.buffer.readline(), type=Plan)
+    spec = msgspec.json.decode(sys.stdin.buffer.readline(), type=WritersSpec)
     try:
-        uvloop.run(serve_stdin(plan))
+        uvloop.run(serve_stdin(spec))
     except (OSError, wire.WireError) as error:
         print_event({"event": "failed", "why": str(error)})
         return 1

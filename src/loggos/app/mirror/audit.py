@@ -11,29 +11,29 @@ from msgspec.structs import replace
 
 from loggos.app import kafka_admin
 from loggos.app.mirror.checkpoints import Pair, counterpart
-from loggos.app.mirror.cluster import Cluster, Topic
+from loggos.app.mirror.cluster import MirrorCluster, TopicSnapshot
 from loggos.streams.topics.settings import COMPACT, DELETE
 
 COPY_AGAIN: Final = "Delete the topic at the target to copy it again, or continue with --accept-differences"
 _GROWTH_TOLERATED: Final = 1.25  # batch headers and transaction markers differ between a copy and its source
 
 
-class Differs(Protocol):
+class DifferenceHandler(Protocol):
     """Receives a difference between a copy and its source. Raises KafkaFailure unless the user accepts differences."""
 
     def __call__(self, what: str, remedy: str = COPY_AGAIN) -> None: ...
 
 
 @dataclass(frozen=True)
-class Audit:
+class TopicAudit:
     """One topic on both clusters at the time `now_ms`."""
 
-    source_cluster: Cluster
-    target_cluster: Cluster
-    source: Topic
-    target: Topic
+    source_cluster: MirrorCluster
+    target_cluster: MirrorCluster
+    source: TopicSnapshot
+    target: TopicSnapshot
     now_ms: int
-    differs: Differs
+    differs: DifferenceHandler
 
     def resume_point(self, number: int, history: Sequence[Pair], is_added: bool) -> Pair:
         """Returns the checkpoint from which to copy. `is_added`: the partition did not exist when the mirror last ran."""
@@ -58,7 +58,7 @@ class Audit:
             return fresh
         if not (last.source_id and last.target_id) and not self._matches_without_ids(history):
             return fresh
-        return self._checked(history)
+        return self._verify_checkpoint(history)
 
     def _is_target_new(self, last: Pair) -> bool:
         if last.target_id:
@@ -70,7 +70,7 @@ class Audit:
         start = max(offset, self.target.starts[number])
         return self.target_cluster.first_record(self.target.name, number, start, self.target.ends[number]) is not None
 
-    def _checked(self, history: Sequence[Pair]) -> Pair:
+    def _verify_checkpoint(self, history: Sequence[Pair]) -> Pair:
         last = history[-1]
         where = f"{last.topic}/{last.partition}"
         point = replace(last, source_id=self.source.id, target_id=self.target.id)
@@ -113,7 +113,7 @@ class Audit:
     def _check_target_start(self, history: Sequence[Pair]) -> None:
         """Finds records that the target has deleted, although the source's retention still covers them."""
         last = history[-1]
-        place = (last.topic, last.partition)
+        topic_partition = (last.topic, last.partition)
         target_start = self.target.starts[last.partition]
         start = self.source.starts[last.partition]
         if target_start == 0:
@@ -121,16 +121,16 @@ class Audit:
         if DELETE in self.source.policies:
             # Whole segments expire, and the clusters cut them differently: either may be the first to delete what is due.
             limit_bytes = int(self.source.settings["retention.bytes"])
-            if limit_bytes >= 0 and self.source_cluster.size_bytes(*place) >= limit_bytes:
+            if limit_bytes >= 0 and self.source_cluster.size_bytes(*topic_partition) >= limit_bytes:
                 return
             retention_ms = int(self.source.settings["retention.ms"])
             if 0 <= retention_ms < self.now_ms:
-                start = kafka_admin.offsets(self.source_cluster.admin, [place], self.now_ms - retention_ms).get(place, start)
+                start = kafka_admin.offsets(self.source_cluster.admin, [topic_partition], self.now_ms - retention_ms).get(topic_partition, start)
         if start < 0:  # everything is due
             return
-        kept = self.source_cluster.first_record(*place, start, last.source)
+        kept = self.source_cluster.first_record(*topic_partition, start, last.source)
         if kept is not None and self._was_copied_before(history, kept.offset(), target_start):
-            self.differs(f"{place[0]}/{place[1]} at the target starts at offset {target_start}, and lacks records of the source")
+            self.differs(f"{topic_partition[0]}/{topic_partition[1]} at the target starts at offset {target_start}, and lacks records of the source")
 
     def _was_copied_before(self, history: Sequence[Pair], offset: int, target_offset: int) -> bool:
         """Whether the copy of the source's record at `offset` was written before `target_offset`."""
@@ -141,7 +141,7 @@ class Audit:
         copied = self.source_cluster.records(after.topic, after.partition, offset, after.source)
         return after.target - sum(1 for _ in copied) < target_offset
 
-    def check_size(self, target: Topic, number: int) -> None:
+    def check_size(self, target: TopicSnapshot, number: int) -> None:
         """Finds a copy that retention.bytes will cut shorter than its source, usually because only the source is compressed."""
         limit_bytes = int(target.settings["retention.bytes"])
         if DELETE not in target.policies or limit_bytes < 0:
@@ -161,7 +161,7 @@ class Audit:
     def _check_tombstones(self, history: Sequence[Pair]) -> None:
         """Finds keys whose tombstone was written and compacted away at the source since the last complete copy."""
         last = history[-1]
-        place = (last.topic, last.partition)
+        topic_partition = (last.topic, last.partition)
         start = self.source.starts[last.partition]
         end = self.source.ends[last.partition]
         is_recent = self.now_ms - last.complete_ms < int(self.source.settings["delete.retention.ms"])
@@ -172,14 +172,14 @@ class Audit:
             # A key may also have left the source by retention, so only transactions that were copied from `start` on count.
             first = next((pair.target for pair in history if pair.source >= start), last.target)
         live: set[bytes | None] = set()
-        for record in self.target_cluster.records(*place, max(first, self.target.starts[last.partition]), last.target):
+        for record in self.target_cluster.records(*topic_partition, max(first, self.target.starts[last.partition]), last.target):
             if record.value() is None:
                 live.discard(record.key())
             else:
                 live.add(record.key())
-        for record in self.source_cluster.records(*place, start, end):
+        for record in self.source_cluster.records(*topic_partition, start, end):
             live.discard(record.key())
         if live:
             example = min(repr(key)[:80] for key in live)
-            what = f"{place[0]}/{place[1]} at the target has keys that the source has deleted ({len(live):,}, such as {example})"
+            what = f"{topic_partition[0]}/{topic_partition[1]} at the target has keys that the source has deleted ({len(live):,}, such as {example})"
             self.differs(f"{what}: their tombstones expired before they were copied")

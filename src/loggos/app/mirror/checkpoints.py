@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from loggos.app import kafka_admin
-from loggos.app.mirror.cluster import Cluster, Topic
+from loggos.app.mirror.cluster import MirrorCluster, TopicSnapshot
 from loggos.streams.errors import Code
 from loggos.streams.kafka.caller import KafkaFailure
 
@@ -37,16 +37,16 @@ class Pair(msgspec.Struct, frozen=True, array_like=True):
 class Checkpoints:
     """The checkpoints of these topics, as far as `catch_up` has read them."""
 
-    def __init__(self, target: Cluster, topics: Collection[str]) -> None:
+    def __init__(self, target: MirrorCluster, topics: Collection[str]) -> None:
         self._target = target
         self._topics = set(topics)
         self._histories: dict[tuple[str, int], list[Pair]] = {}
         self._position = {0: 0}
 
-    def create_topic(self, copies: int) -> Collection[str]:
+    def create_topic(self, replication_factor: int) -> Collection[str]:
         """Creates the checkpoint topic, or corrects its retention. Returns the names of the target's topic settings."""
         try:
-            kafka_admin.create(self._target.admin, PAIRS, 1, copies, _KEEP_FOREVER)
+            kafka_admin.create(self._target.admin, PAIRS, 1, replication_factor, _KEEP_FOREVER)
         except KafkaFailure as failure:
             if failure.code != Code.TOPIC_ALREADY_EXISTS:
                 raise
@@ -79,7 +79,7 @@ class Checkpoints:
         """Returns a partition's checkpoints, oldest first."""
         return self._histories.get((topic, partition), ())
 
-    def links(self, source: Topic, target: Topic) -> bool:
+    def links(self, source: TopicSnapshot, target: TopicSnapshot) -> bool:
         """Whether a checkpoint may describe a copy between these two topics."""
         histories = [self.history(source.name, number) for number in range(len(target.ends))]
         lasts = [history[-1] for history in histories if history]
@@ -89,11 +89,11 @@ class Checkpoints:
 def counterpart(pairs: Sequence[Pair], topic: str, partition: int, offset: int) -> int:
     """Translates a source offset to the target offset of the same record, or of an earlier one where the source has gaps."""
     mine = [pair for pair in pairs if (pair.topic, pair.partition) == (topic, partition)]
-    place = next((index for index, pair in enumerate(mine) if pair.source >= offset), None)
-    if place is None:
+    position = next((index for index, pair in enumerate(mine) if pair.source >= offset), None)
+    if position is None:
         return mine[-1].target if mine else 0
-    after = mine[place]
+    after = mine[position]
     if after.is_first:
         return after.target
     # A transaction's records are contiguous in the target and end at its checkpoint, so counting back skips none.
-    return max(after.target - (after.source - offset), mine[place - 1].target if place else 0)
+    return max(after.target - (after.source - offset), mine[position - 1].target if position else 0)

@@ -14,7 +14,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Topic
 
 from loggos.app import kafka_admin
 from loggos.streams.errors import Code
-from loggos.streams.kafka.caller import Caller, Kafka, KafkaFailure, refuse
+from loggos.streams.kafka.caller import BrokerConnection, Kafka, KafkaFailure, raise_for_error
 
 R = TypeVar("R")
 Chunks = Generator[list[Any], None, None]
@@ -46,7 +46,7 @@ _CONSUMER: Final = {
 
 
 @dataclass(frozen=True)
-class Topic:
+class TopicSnapshot:
     """A topic at one moment. `id` is empty before Kafka 2.8. `starts` and `ends` (the high watermarks) are indexed by partition.
     `settings` are the effective ones, and `overrides` those among them that are set on the topic."""
 
@@ -62,7 +62,7 @@ class Topic:
         return {word.strip() for word in self.settings["cleanup.policy"].split(",")} - {""}
 
 
-class Cluster:
+class MirrorCluster:
     """Connections to one cluster. `group` only names the consumer, which never joins a group."""
 
     def __init__(self, servers: str, group: str, clock: Callable[[], float] = monotonic) -> None:
@@ -74,7 +74,7 @@ class Cluster:
         self._unreachable_s: float | None = None  # since when requests have had no answer
         self._consumer: Any = Consumer({"bootstrap.servers": servers, "group.id": group, **_CONSUMER})
 
-    def __enter__(self) -> Cluster:
+    def __enter__(self) -> MirrorCluster:
         return self
 
     def __exit__(self, *details: Any) -> None:
@@ -93,7 +93,7 @@ class Cluster:
         self._admin = Kafka(",".join([self.servers, *self._known_brokers]))
         self._connected_s = self._clock()
 
-    def _retried(self, request: Callable[[], R]) -> R:
+    def _retry(self, request: Callable[[], R]) -> R:
         """Repeats a request that got no answer, so that a copy survives a broker's restart as librdkafka does.
 
         All requests share one time-out, or a cluster that stays down would cost it again for every topic.
@@ -116,56 +116,56 @@ class Cluster:
                 return result
 
     def commit_offsets(self, group: str, offsets: Mapping[tuple[str, int], int]) -> None:
-        self._retried(lambda: kafka_admin.place(self.admin, group, offsets))
+        self._retry(lambda: kafka_admin.place(self.admin, group, offsets))
 
     def _metadata(self, name: str) -> Any:
         (found,) = self.admin.any().ask("Metadata", {"topics": [{"name": name}], "allow_auto_topic_creation": False}).topics
-        refuse(found.error_code, f"topic {name} at {self.servers}")
+        raise_for_error(found.error_code, f"topic {name} at {self.servers}")
         return found
 
-    def _leader(self, metadata: Any, partition: int) -> Caller:
+    def _leader(self, metadata: Any, partition: int) -> BrokerConnection:
         leaders = {one.partition_index: one.leader_id for one in metadata.partitions}
         return self.admin.broker(leaders.get(partition, -1))
 
     def size_bytes(self, name: str, partition: int) -> int:
         """Returns the size of a partition's log on its leader, which is what retention.bytes limits."""
         request = {"topics": [{"topic": name, "partitions": [partition]}]}
-        response = self._retried(lambda: self._leader(self._metadata(name), partition).ask("DescribeLogDirs", request))
-        refuse(response.error_code, f"size of {name}/{partition} at {self.servers}")
-        sizes = [one.partition_size for folder in response.results for topic in folder.topics for one in topic.partitions]
+        response = self._retry(lambda: self._leader(self._metadata(name), partition).ask("DescribeLogDirs", request))
+        raise_for_error(response.error_code, f"size of {name}/{partition} at {self.servers}")
+        sizes = [one.partition_size for directory in response.results for topic in directory.topics for one in topic.partitions]
         return int(max(sizes, default=0))
 
     def topic_id(self, name: str) -> str:
-        return _id_text(self._retried(lambda: self._metadata(name)).topic_id)
+        return _id_text(self._retry(lambda: self._metadata(name)).topic_id)
 
-    def topic(self, name: str) -> Topic:
+    def topic(self, name: str) -> TopicSnapshot:
         """Describes a topic. Raises KafkaFailure if it does not exist or a partition has no leader."""
-        return self._retried(lambda: self._describe(name))
+        return self._retry(lambda: self._describe(name))
 
-    def _describe(self, name: str) -> Topic:
+    def _describe(self, name: str) -> TopicSnapshot:
         metadata = self._metadata(name)
         self._known_brokers = [f"{host}:{port}" for host, port in self.admin.brokers().values()]
-        places = [(name, number) for number in range(len(metadata.partitions))]
-        starts = kafka_admin.offsets(self.admin, places, kafka_admin.EARLIEST)
-        ends = kafka_admin.offsets(self.admin, places, kafka_admin.LATEST)
-        for place in places:
-            if place not in starts or place not in ends:
-                why = f"{name}/{place[1]} has no leader at {self.servers}: try again when it has"
+        keys = [(name, number) for number in range(len(metadata.partitions))]
+        starts = kafka_admin.offsets(self.admin, keys, kafka_admin.EARLIEST)
+        ends = kafka_admin.offsets(self.admin, keys, kafka_admin.LATEST)
+        for key in keys:
+            if key not in starts or key not in ends:
+                why = f"{name}/{key[1]} has no leader at {self.servers}: try again when it has"
                 raise KafkaFailure(why, Code.LEADER_NOT_AVAILABLE)
         resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}
         (result,) = self.admin.any().ask("DescribeConfigs", {"resources": [resource]}).results
-        refuse(result.error_code, f"settings of {name} at {self.servers}", result.error_message)
+        raise_for_error(result.error_code, f"settings of {name} at {self.servers}", result.error_message)
         configs = [one for one in result.configs if one.value is not None]
-        return Topic(
+        return TopicSnapshot(
             name,
             _id_text(metadata.topic_id),
-            [starts[place] for place in places],
-            [ends[place] for place in places],
+            [starts[key] for key in keys],
+            [ends[key] for key in keys],
             {one.name: one.value for one in configs},
             {one.name: one.value for one in configs if one.config_source == _SET_BY_TOPIC},
         )
 
-    def await_topic(self, name: str, is_ready: Callable[[Topic], bool] = lambda topic: True) -> Topic:
+    def await_topic(self, name: str, is_ready: Callable[[TopicSnapshot], bool] = lambda topic: True) -> TopicSnapshot:
         """Describes a topic once it is ready. Brokers learn of a change after the controller, and elect leaders in seconds."""
         deadline = monotonic() + TIMEOUT_S
         while monotonic() < deadline:
@@ -221,7 +221,7 @@ class Cluster:
         with closing(self.read(name, {partition: start}, {partition: end})) as chunks:
             return next(chain.from_iterable(chunks), None)
 
-    def has_records(self, topic: Topic) -> bool:
+    def has_records(self, topic: TopicSnapshot) -> bool:
         spans = enumerate(zip(topic.starts, topic.ends, strict=True))
         return any(self.first_record(topic.name, number, start, end) is not None for number, (start, end) in spans)
 
@@ -234,9 +234,9 @@ class Cluster:
             wanted = {"partition": partition, "fetch_offset": start, "partition_max_bytes": _FETCH_BYTES}
             topics = [{"topic": name, "topic_id": metadata.topic_id, "partitions": [wanted]}]
             response = leader.ask("Fetch", {"max_bytes": _FETCH_BYTES, "topics": topics})
-            refuse(response.error_code, f"{name}/{partition} at {self.servers}")
+            raise_for_error(response.error_code, f"{name}/{partition} at {self.servers}")
             found = response.responses[0].partitions[0]
-            refuse(found.error_code, f"{name}/{partition} at {self.servers}")
+            raise_for_error(found.error_code, f"{name}/{partition} at {self.servers}")
             batches = found.records or b""
             if len(batches) < _BATCH_HEADER.size:
                 return False

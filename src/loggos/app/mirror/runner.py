@@ -12,11 +12,11 @@ from confluent_kafka import KafkaError, KafkaException
 
 from loggos.app import kafka_admin
 from loggos.app.mirror import settings
-from loggos.app.mirror.audit import COPY_AGAIN, Audit
+from loggos.app.mirror.audit import COPY_AGAIN, TopicAudit
 from loggos.app.mirror.checkpoints import PAIRS, Checkpoints, counterpart
-from loggos.app.mirror.cluster import STALLED_S, Cluster, Topic
+from loggos.app.mirror.cluster import STALLED_S, MirrorCluster, TopicSnapshot
 from loggos.app.mirror.topic_copy import TopicCopy
-from loggos.app.mirror.writer import Writer
+from loggos.app.mirror.writer import MirrorWriter
 from loggos.streams.errors import Code
 from loggos.streams.kafka.caller import Kafka, KafkaFailure
 
@@ -53,7 +53,7 @@ class Mirror:
     ) -> None:
         self._source = source
         self._target = target
-        self._say = say
+        self._report = say
         self._accepts_differences = accept_differences
         self._patience_s = patience_s
         self._copied: Counter[str] = Counter()
@@ -72,9 +72,9 @@ class Mirror:
         Raises KafkaFailure, after copying the other topics and moving their groups, if a topic could not be copied faithfully.
         """
         self._copied.clear()
-        audits: dict[str, Audit] = {}
+        audits: dict[str, TopicAudit] = {}
         failures = []
-        with Cluster(self._source, PAIRS) as source, Cluster(self._target, PAIRS) as target:
+        with MirrorCluster(self._source, PAIRS) as source, MirrorCluster(self._target, PAIRS) as target:
             checkpoints = Checkpoints(target, self.topics)
             supported = checkpoints.create_topic(copies)
             self._catch_up(target, checkpoints)
@@ -99,28 +99,28 @@ class Mirror:
             raise KafkaFailure("\n".join(map(str, failures)), failures[0].code)
         return Done(self._copied.total(), len(self.topics), groups, sum(len(audit.source.ends) for audit in audits.values()))
 
-    def _differs(self, what: str, remedy: str = COPY_AGAIN) -> None:
+    def _on_difference(self, what: str, remedy: str = COPY_AGAIN) -> None:
         if not self._accepts_differences:
             raise KafkaFailure(f"{what}. {remedy}")
-        self._say(f"warning: {what}")
+        self._report(f"warning: {what}")
 
-    def _catch_up(self, target: Cluster, checkpoints: Checkpoints) -> None:
+    def _catch_up(self, target: MirrorCluster, checkpoints: Checkpoints) -> None:
         try:
             if checkpoints.catch_up(self._patience_s):
                 return
             for name in self.topics:  # a killed run may have left the transaction open
-                Writer(target, name).close()
+                MirrorWriter(target, name).close()
             if checkpoints.catch_up(self._patience_s):
                 return
-            self._say(f"waiting for another mirror's transaction on {PAIRS} to end")
+            self._report(f"waiting for another mirror's transaction on {PAIRS} to end")
             if checkpoints.catch_up(STALLED_S):
                 return
-            why = "another mirror's transaction is still open"
+            reason = "another mirror's transaction is still open"
         except KafkaException as error:
-            why = error.args[0].str()
-        raise KafkaFailure(f"cannot read the checkpoints in {PAIRS} at {self._target}: {why}. Run the mirror again")
+            reason = error.args[0].str()
+        raise KafkaFailure(f"cannot read the checkpoints in {PAIRS} at {self._target}: {reason}. Run the mirror again")
 
-    def _create(self, source: Topic, cluster: Cluster, copies: int, supported: Collection[str]) -> None:
+    def _create(self, source: TopicSnapshot, cluster: MirrorCluster, copies: int, supported: Collection[str]) -> None:
         """Creates the target topic if it is missing."""
         name = source.name
         try:
@@ -128,53 +128,53 @@ class Mirror:
         except KafkaFailure as failure:
             if failure.code != Code.UNKNOWN_TOPIC_OR_PARTITION:
                 raise
-            overrides = settings.copied(source, supported)
+            overrides = settings.copied_overrides(source, supported)
             kafka_admin.create(cluster.admin, name, len(source.ends), copies, overrides)
             for key in sorted(source.overrides.keys() - overrides.keys()):
-                self._say(f"{name}: the setting {key}={source.overrides[key]} is not copied")
+                self._report(f"{name}: the setting {key}={source.overrides[key]} is not copied")
 
-    def _adjust(self, source: Topic, cluster: Cluster, checkpoints: Checkpoints) -> Topic:
+    def _adjust(self, source: TopicSnapshot, cluster: MirrorCluster, checkpoints: Checkpoints) -> TopicSnapshot:
         """Adds missing partitions to the target topic, and overrides the defaults that would lose or change records."""
         name = source.name
         count = len(source.ends)
         target = cluster.await_topic(name)
         if len(target.ends) > count:
             where = f"{len(target.ends)} partitions at the target and {count} at the source"
-            self._say(f"warning: {name} has {where}: producers there will send a key to another partition than its copies")
-        needed = settings.needed(source, target)
+            self._report(f"warning: {name} has {where}: producers there will send a key to another partition than its copies")
+        needed = settings.required_changes(source, target)
         for key in sorted(needed.keys() & target.overrides.keys() & settings.ESSENTIAL):
             what = f"{name} at the target has {key}={target.overrides[key]}, which would delete or change copied records"
-            self._differs(what, f"Set {key}={needed[key]} there, or continue with --accept-differences")
+            self._on_difference(what, f"Set {key}={needed[key]} there, or continue with --accept-differences")
         changes = {key: value for key, value in needed.items() if key not in target.overrides}
         if not changes and len(target.ends) >= count:
             return target
         if not checkpoints.links(source, target) and cluster.has_records(target):  # before an unrelated topic is changed
-            self._differs(f"{name} at the target has records that no checkpoint attributes to this source topic")
+            self._on_difference(f"{name} at the target has records that no checkpoint attributes to this source topic")
         kafka_admin.alter(cluster.admin, name, count if len(target.ends) < count else 0, changes, ())
         for key, value in changes.items():
-            self._say(f"{name}: set {key}={value} at the target, whose default is {target.settings[key]}")
+            self._report(f"{name}: set {key}={value} at the target, whose default is {target.settings[key]}")
         return cluster.await_topic(name, lambda topic: len(topic.ends) >= count and changes.keys() <= topic.overrides.keys())
 
-    def _copy(self, source: Cluster, target: Cluster, prepared: Topic, checkpoints: Checkpoints) -> Audit:
+    def _copy(self, source: MirrorCluster, target: MirrorCluster, prepared: TopicSnapshot, checkpoints: Checkpoints) -> TopicAudit:
         """Copies one topic, and returns its state before the copy."""
         name = prepared.name
 
         def on_commit(records: int) -> None:
             self._copied[name] += records
-            self._say(f"{name}: {self._copied[name]:,} records")
+            self._report(f"{name}: {self._copied[name]:,} records")
 
         for codec in _CODECS:
             try:
-                with closing(Writer(target, name, int(prepared.settings["max.message.bytes"]), codec)) as writer:
+                with closing(MirrorWriter(target, name, int(prepared.settings["max.message.bytes"]), codec)) as writer:
                     self._catch_up(target, checkpoints)
                     now_ms = int(time() * 1000)
-                    audit = Audit(source, target, source.topic(name), target.topic(name), now_ms, self._differs)
+                    audit = TopicAudit(source, target, source.topic(name), target.topic(name), now_ms, self._on_difference)
                     if audit.target.id != prepared.id or len(audit.source.ends) > len(audit.target.ends):
                         raise KafkaFailure(f"{name} was re-created or extended during the copy: run the mirror again")
                     copy = TopicCopy(audit, writer, checkpoints)
                     copy.run(self._patience_s, on_commit)
                     if copy.overdue:
-                        self._say(f"warning: {copy.overdue:,} records of {name} are older than its retention.ms at the target")
+                        self._report(f"warning: {copy.overdue:,} records of {name} are older than its retention.ms at the target")
                     return audit
             except KafkaException as error:
                 if error.args[0].code() != KafkaError.MSG_SIZE_TOO_LARGE:
@@ -182,7 +182,7 @@ class Mirror:
         raise KafkaFailure(f"a record of {name} is too large for the target: raise max.message.bytes there, and run again")
 
     def _move_groups(
-        self, source: Cluster, target: Cluster, audits: Mapping[str, Audit], checkpoints: Checkpoints
+        self, source: MirrorCluster, target: MirrorCluster, audits: Mapping[str, TopicAudit], checkpoints: Checkpoints
     ) -> tuple[int, list[KafkaFailure]]:
         """Commits each group's translated offsets, unless it has read further at the target. Returns a count and the failures."""
         moved = 0
@@ -193,25 +193,25 @@ class Mirror:
                 continue
             try:
                 positions = {
-                    place: _translated(audits[place[0]], checkpoints, place[1], offset)
-                    for place, offset in kafka_admin.positions(source.admin, group).items()
-                    if place[0] in audits and checkpoints.history(*place)
+                    topic_partition: _translated(audits[topic_partition[0]], checkpoints, topic_partition[1], offset)
+                    for topic_partition, offset in kafka_admin.positions(source.admin, group).items()
+                    if topic_partition[0] in audits and checkpoints.history(*topic_partition)
                 }
                 if not positions:
                     continue
                 reached = kafka_admin.positions(target.admin, group)
-                further = {place: max(offset, reached.get(place, 0)) for place, offset in positions.items()}
+                further = {topic_partition: max(offset, reached.get(topic_partition, 0)) for topic_partition, offset in positions.items()}
                 kafka_admin.place(target.admin, group, further)
                 moved += 1
             except KafkaFailure as failure:
                 if failure.code == Code.UNKNOWN_MEMBER_ID:  # the group already consumes from the target
-                    self._say(str(failure))
+                    self._report(str(failure))
                 else:
                     failures.append(failure)
         return moved, failures
 
 
-def _translated(audit: Audit, checkpoints: Checkpoints, partition: int, offset: int) -> int:
+def _translated(audit: TopicAudit, checkpoints: Checkpoints, partition: int, offset: int) -> int:
     """Translates a group's offset. One before the target's start would make a consumer reset, by default to the end."""
     name = audit.target.name
     return max(counterpart(checkpoints.history(name, partition), name, partition, offset), audit.target.starts[partition])

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from math import inf
 from typing import Final
 
-from loggos.app.mirror.cluster import Topic
+from loggos.app.mirror.cluster import TopicSnapshot
 from loggos.streams.topics.settings import COMPACT, CREATE_TIME, DELETE, FOREVER
 
 _TIMESTAMP_TYPE: Final = "message.timestamp.type"
@@ -28,12 +28,12 @@ _COMPACTION: Final = ("delete.retention.ms", "min.compaction.lag.ms")
 ESSENTIAL: Final = {_TIMESTAMP_TYPE, "cleanup.policy", *_RETENTION}
 
 
-def copied(source: Topic, supported: Collection[str]) -> dict[str, str]:
+def copied_overrides(source: TopicSnapshot, supported: Collection[str]) -> dict[str, str]:
     """Returns the overrides with which the copy is created."""
     return {name: value for name, value in source.overrides.items() if name in supported and name not in _NOT_COPIED}
 
 
-def needed(source: Topic, target: Topic) -> dict[str, str]:
+def required_changes(source: TopicSnapshot, target: TopicSnapshot) -> dict[str, str]:
     """Returns the settings that the target must change so that it accepts and keeps whatever the source does."""
     changes = {}
     if target.settings[_TIMESTAMP_TYPE] != CREATE_TIME:
@@ -58,6 +58,6 @@ def needed(source: Topic, target: Topic) -> dict[str, str]:
     return changes
 
 
-def _limit(topic: Topic, name: str) -> float:
+def _limit(topic: TopicSnapshot, name: str) -> float:
     value = int(topic.settings.get(name, -1))
     return inf if value < 0 else value

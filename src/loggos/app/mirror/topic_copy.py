@@ -9,11 +9,11 @@ from typing import Any, Final
 from confluent_kafka import Message
 from msgspec.structs import replace
 
-from loggos.app.mirror.audit import Audit
+from loggos.app.mirror.audit import TopicAudit
 from loggos.app.mirror.checkpoints import Checkpoints, Pair
 from loggos.app.mirror.cluster import CHUNK_RECORDS
-from loggos.app.mirror.writer import Writer
-from loggos.base.limits import MIRROR_RECORDS_TOGETHER
+from loggos.app.mirror.writer import MirrorWriter
+from loggos.base.limits import MIRROR_TRANSACTION_RECORDS
 from loggos.streams.kafka.caller import KafkaFailure
 from loggos.streams.topics.settings import DELETE
 
@@ -23,7 +23,7 @@ TRANSACTION_BYTES: Final = 32 << 20  # bounds the memory, and the duration of a 
 class TopicCopy:
     """`checkpoints` must have been read after `writer` fenced its predecessors."""
 
-    def __init__(self, audit: Audit, writer: Writer, checkpoints: Checkpoints) -> None:
+    def __init__(self, audit: TopicAudit, writer: MirrorWriter, checkpoints: Checkpoints) -> None:
         self._audit = audit
         self._writer = writer
         self._name = audit.source.name
@@ -139,7 +139,7 @@ def _batches(chunks: Iterable[list[Any]]) -> Iterator[list[Any]]:
     for chunk in chunks:
         batch += chunk
         size += sum(map(len, chunk)) + sum(map(len, filter(None, map(Message.key, chunk))))
-        is_full = len(batch) + CHUNK_RECORDS > MIRROR_RECORDS_TOGETHER or size >= TRANSACTION_BYTES
+        is_full = len(batch) + CHUNK_RECORDS > MIRROR_TRANSACTION_RECORDS or size >= TRANSACTION_BYTES
         if batch and (is_full or not chunk):
             yield batch
             batch = []

@@ -11,15 +11,15 @@ import msgspec
 from confluent_kafka import KafkaError, KafkaException, Producer
 
 from loggos.app.mirror.checkpoints import PAIRS, Pair
-from loggos.app.mirror.cluster import RECORD_BYTES, TIMEOUT_S, Cluster
+from loggos.app.mirror.cluster import RECORD_BYTES, TIMEOUT_S, MirrorCluster
 
 BATCH_BYTES: Final = 1_000_000  # librdkafka's default
 
 
-class Writer:
+class MirrorWriter:
     """Creating one fences every earlier mirror of this topic, and ends its open transaction."""
 
-    def __init__(self, target: Cluster, name: str, batch_bytes: int = BATCH_BYTES, codec: str = "none") -> None:
+    def __init__(self, target: MirrorCluster, name: str, batch_bytes: int = BATCH_BYTES, codec: str = "none") -> None:
         self._target = target
         self._name = name
         self._producer: Any = Producer(

@@ -24,21 +24,21 @@ from typing import Any
 
 from crc32c import crc32c
 
-from loggos.app.simulation.counting import VoterLife, counting
+from loggos.app.simulation.counting import VoterIncarnation, vote_reporting_engine
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.check.history import Violation
-from loggos.consensus.core import Bounds
+from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
 from loggos.consensus.leader import Leadership
-from loggos.consensus.types import Accepted, Entry, HardState, Kind, Outgoing, Promise, Ready, Restored
+from loggos.consensus.types import Accepted, Entry, HardState, EntryKind, Outgoing, Promise, Ready, RestoredState
 
-TOLD_MAX = 5  # violations by life: enough to see what is wrong
-HELD = Ballot(1)  # at whatever ballot
-Value = tuple[Ballot, Kind, int]  # an entry without its slot and ballot
+REPORTS_MAX = 5  # violations by life: enough to see what is wrong
+ANY_BALLOT = Ballot(1)  # at whatever ballot
+Value = tuple[Ballot, EntryKind, int]  # an entry without its slot and ballot
 
 
-class _Life:
-    __slots__ = ("accepted", "chosen", "given", "promised", "proposed", "saved", "stored")
+class _AcceptorState:
+    __slots__ = ("accepted", "chosen", "submitted", "promised", "proposed", "saved", "stored")
 
     def __init__(self) -> None:
         self.promised = Ballot(0)
@@ -47,124 +47,124 @@ class _Life:
         self.stored: dict[Slot, Ballot] = {}  # durable, as far as the driver says
         self.accepted: dict[Slot, Ballot] = {}
         self.proposed = (Ballot(0), Slot(0))  # its newest ballot as a leader, and the last slot of it
-        self.given: dict[tuple[Slot, Ballot], int] = {}  # all that was ever handed to the disk: checksums of the payloads
+        self.submitted: dict[tuple[Slot, Ballot], int] = {}  # all that was ever handed to the disk: checksums of the payloads
 
 
-class AcceptorWitness:
+class AcceptorChecker:
     """One per run."""
 
     def __init__(self, violations: list[Violation]) -> None:
-        self._lives: dict[tuple[NodeId, Incarnation], _Life] = {}
+        self._states: dict[tuple[NodeId, Incarnation], _AcceptorState] = {}
         self._violations = violations
         self._has_reported_choice = False
         self._values: dict[tuple[Slot, Ballot], Value] = {}  # all that was ever accepted; one leader has a ballot, so one value
         self._runs: dict[Slot, Ballot] = {}  # by slot: whose unbroken run it ends; 0: a broken one
 
-    def began(self, node: NodeId, restored: Restored) -> None:
+    def started(self, node: NodeId, restored: RestoredState) -> None:
         """A node comes up with what its disk gave: is all there that this life has told?"""
-        life = self._lives.setdefault((node, restored.incarnation), _Life())
+        state = self._states.setdefault((node, restored.incarnation), _AcceptorState())
         held = {entry.slot: entry.ballot for entry in restored.entries}
         promised = max([restored.hard_state.promised, *held.values()])
-        if promised < life.promised:
-            self._report(f"node {node} promised {life.promised}, and came back with {promised}")
+        if promised < state.promised:
+            self._report(f"node {node} promised {state.promised}, and came back with {promised}")
         lost = [
             slot
-            for slot, ballot in life.accepted.items()
+            for slot, ballot in state.accepted.items()
             if slot > restored.snapshot_slot and held.get(slot, Ballot(0)) < ballot
         ]
-        for slot in sorted(lost)[:TOLD_MAX]:
-            told = life.accepted[slot]
-            self._report(f"node {node} accepted slot {slot} at {told}, and came back with {held.get(slot, 'nothing')} there")
+        for slot in sorted(lost)[:REPORTS_MAX]:
+            sent = state.accepted[slot]
+            self._report(f"node {node} accepted slot {slot} at {sent}, and came back with {held.get(slot, 'nothing')} there")
         for entry in restored.entries:
-            if entry.slot > restored.snapshot_slot and life.given.get((entry.slot, entry.ballot)) != crc32c(entry.payload):
+            if entry.slot > restored.snapshot_slot and state.submitted.get((entry.slot, entry.ballot)) != crc32c(entry.payload):
                 self._report(f"node {node} came back with an entry in slot {entry.slot} at {entry.ballot} that it never had")
                 break
-        life.stored, life.saved = held, promised
-        life.accepted = {slot: ballot for slot, ballot in life.accepted.items() if slot > restored.snapshot_slot}
+        state.stored, state.saved = held, promised
+        state.accepted = {slot: ballot for slot, ballot in state.accepted.items() if slot > restored.snapshot_slot}
 
-    def told(self, node: NodeId, incarnation: Incarnation, messages: Iterable[Outgoing]) -> None:
+    def sent(self, node: NodeId, incarnation: Incarnation, messages: Iterable[Outgoing]) -> None:
         """These may leave the node now."""
-        life = self._lives[node, incarnation]
+        state = self._states[node, incarnation]
         for _, message in messages:
             if isinstance(message, Accepted):
-                if message.ballot < life.promised:
-                    self._report(f"node {node} voted at {message.ballot}, though it had promised {life.promised}")
-                life.chosen = max(life.chosen, message.chosen)
+                if message.ballot < state.promised:
+                    self._report(f"node {node} voted at {message.ballot}, though it had promised {state.promised}")
+                state.chosen = max(state.chosen, message.chosen)
                 for slot in range(message.first, message.last + 1):
-                    ballot = message.ballot if slot > message.chosen else HELD
-                    life.accepted[Slot(slot)] = max(ballot, life.accepted.get(Slot(slot), Ballot(0)))
+                    ballot = message.ballot if slot > message.chosen else ANY_BALLOT
+                    state.accepted[Slot(slot)] = max(ballot, state.accepted.get(Slot(slot), Ballot(0)))
             elif isinstance(message, Promise):
-                if message.ballot > life.saved:
-                    self._report(f"node {node} promised {message.ballot}, and its disk has {life.saved}")
-                life.promised = max(life.promised, message.ballot)
+                if message.ballot > state.saved:
+                    self._report(f"node {node} promised {message.ballot}, and its disk has {state.saved}")
+                state.promised = max(state.promised, message.ballot)
 
     def proposed(self, node: NodeId, incarnation: Incarnation, ballot: Ballot, slots: Iterable[Slot], chosen: Slot) -> None:
         """A leader closes slot after slot from its chosen prefix on, and leaves none open. (Not all that it proposes leaves it at
         once: a follower that lags gets it later.)"""
-        life = self._lives[node, incarnation]
-        earlier, last = life.proposed
+        state = self._states[node, incarnation]
+        earlier, last = state.proposed
         upto = max(last if earlier == ballot else Slot(0), chosen)
         for slot in slots:
             if slot > upto + 1:
                 what = f"node {node} proposed slot {slot} at {ballot}, and left slot {upto + 1} open"
                 self._violations.append(Violation("primary-order", what))
             upto = max(upto, slot)
-        life.proposed = (ballot, upto)
+        state.proposed = (ballot, upto)
 
-    def given(self, node: NodeId, incarnation: Incarnation, entries: Iterable[Entry]) -> None:
+    def submitted(self, node: NodeId, incarnation: Incarnation, entries: Iterable[Entry]) -> None:
         """These are on their way to the disk."""
-        given = self._lives[node, incarnation].given
+        submitted = self._states[node, incarnation].submitted
         for entry in entries:
             value = self._values[entry.slot, entry.ballot] = _value(entry)
-            given[entry.slot, entry.ballot] = value[2]
+            submitted[entry.slot, entry.ballot] = value[2]
 
     def stored(
         self, node: NodeId, incarnation: Incarnation, entries: Iterable[Entry], hard_state: HardState | None = None
     ) -> None:
         """These are durable."""
-        life = self._lives[node, incarnation]
+        state = self._states[node, incarnation]
         for entry in entries:
-            life.stored[entry.slot] = entry.ballot
-            life.saved = max(life.saved, entry.ballot)
+            state.stored[entry.slot] = entry.ballot
+            state.saved = max(state.saved, entry.ballot)
         if hard_state is not None:
-            life.saved = max(life.saved, hard_state.promised)
+            state.saved = max(state.saved, hard_state.promised)
 
-    def chosen(self, by: NodeId, ballot: Ballot, slot: Slot, voters: Iterable[VoterLife], quorum: int) -> None:
+    def chosen(self, by: NodeId, ballot: Ballot, slot: Slot, voters: Iterable[VoterIncarnation], quorum: int) -> None:
         """By the votes of these voters, as far as it knows of any, a node takes the entry of a slot for chosen."""
         holders = [voter[0] for voter in voters if self._has_voted(voter, by, slot, ballot)]
         if len(holders) < quorum and not self._has_reported_choice:
             self._has_reported_choice = True
             self._report(f"node {by} took slot {slot} for chosen at {ballot}, for which only {holders} have voted")
 
-    def _has_voted(self, voter: VoterLife, by: NodeId, slot: Slot, ballot: Ballot) -> bool:
+    def _has_voted(self, voter: VoterIncarnation, by: NodeId, slot: Slot, ballot: Ballot) -> bool:
         """A node's own vote is that its disk has the entry; others must have told theirs."""
-        life = self._lives.get(voter)
-        if life is None:
+        state = self._states.get(voter)
+        if state is None:
             return False
-        votes = life.stored if voter[0] == by else life.accepted
-        return life.chosen >= slot or votes.get(slot, Ballot(0)) >= ballot
+        votes = state.stored if voter[0] == by else state.accepted
+        return state.chosen >= slot or votes.get(slot, Ballot(0)) >= ballot
 
-    def closed(self, by: NodeId, entry: Entry, voters: Iterable[VoterLife], quorum: int) -> None:
+    def proposed_in_open_slot(self, by: NodeId, entry: Entry, voters: Iterable[VoterIncarnation], quorum: int) -> None:
         """A new leader proposes this in a slot that may have been open; by the promises of these voters it may."""
-        lives = [(voter[0], self._lives[voter]) for voter in voters if voter in self._lives]
-        bound = [life for node, life in lives if node == by or life.promised >= entry.ballot]
+        states = [(voter[0], self._states[voter]) for voter in voters if voter in self._states]
+        bound = [state for node, state in states if node == by or state.promised >= entry.ballot]
         value = _value(entry)
         for among in combinations(bound, quorum):
-            highest = max(life.stored.get(entry.slot, Ballot(0)) for life in among)
+            highest = max(state.stored.get(entry.slot, Ballot(0)) for state in among)
             if not highest or highest >= entry.ballot or self._values[entry.slot, highest] == value:
                 return
-        accepted = {node: life.stored.get(entry.slot, 0) for node, life in lives}
+        accepted = {node: state.stored.get(entry.slot, 0) for node, state in states}
         what = f"node {by} proposed another value in slot {entry.slot} at {entry.ballot} than was accepted before: {accepted}"
         self._violations.append(Violation("agreement", what))
 
     def delivered(self, node: NodeId, chosen: Entry, applied: Entry) -> None:
         """What was chosen in a slot, and as what the state machine gets it."""
         slot, run = chosen.slot, self._runs.get(Slot(chosen.slot - 1), Ballot(0))
-        if chosen.kind is Kind.NOOP:
+        if chosen.kind is EntryKind.NOOP:
             run = chosen.origin
         elif chosen.origin != run:
             run = Ballot(0)
-            if applied.kind is not Kind.NOOP and self._runs.get(slot) is None:
+            if applied.kind is not EntryKind.NOOP and self._runs.get(slot) is None:
                 what = f"slot {slot}, proposed at {chosen.origin}, though what that leader proposed before it is lost"
                 self._violations.append(Violation("primary-order", f"node {node} applied {what}"))
         self._runs[slot] = run
@@ -177,54 +177,54 @@ def _value(entry: Entry) -> Value:
     return entry.origin, entry.kind, crc32c(entry.payload)
 
 
-def watched_engine(
+def checked_engine(
     base: type[Any],
-    witness: AcceptorWitness,
-    bounds: Bounds = Bounds(),
-    settled: Callable[[NodeId], None] = lambda node: None,
+    checker: AcceptorChecker,
+    bounds: EngineLimits = EngineLimits(),
+    on_settled: Callable[[NodeId], None] = lambda node: None,
 ) -> type[Any]:
     """An engine type that tells the witness what it may send, and what it began with; `settled` is told of each leader whose
     first entry is chosen, before any of its clients is."""
 
-    def counted(engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterLife]) -> None:
-        witness.chosen(engine.node, ballot, slot, voters, engine.quorum)
+    def counted(engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterIncarnation]) -> None:
+        checker.chosen(engine.node, ballot, slot, voters, engine.quorum)
 
-    class WatchedEngine(counting(base, counted)):  # type: ignore[misc]
-        def __init__(self, node: NodeId, restored: Restored, **more: Any) -> None:
-            witness.began(node, restored)
-            self._untold: dict[int, tuple[Outgoing, ...]] = {}
+    class CheckedEngine(vote_reporting_engine(base, counted)):  # type: ignore[misc]
+        def __init__(self, node: NodeId, restored: RestoredState, **more: Any) -> None:
+            checker.started(node, restored)
+            self._unsent: dict[int, tuple[Outgoing, ...]] = {}
             self._unstored: dict[int, tuple[tuple[Entry, ...], HardState | None]] = {}
             super().__init__(node, restored, **{"bounds": bounds, **more})
 
         def propose_entry(self, lead: Leadership, entry: Entry) -> None:
             if lead.campaign is not None:
                 voters = self.membership.voters.items()
-                lives = [(node, voter.incarnation) for node, voter in voters if voter.vouches_from <= entry.slot]
-                witness.closed(self.node, entry, lives, self.quorum)
+                states = [(node, voter.incarnation) for node, voter in voters if voter.vouches_from <= entry.slot]
+                checker.proposed_in_open_slot(self.node, entry, states, self.quorum)
             super().propose_entry(lead, entry)
 
         def ready(self) -> Ready | None:
             ready: Ready | None = super().ready()
             if ready is not None:
-                witness.told(self.node, self.incarnation, ready.messages)
+                checker.sent(self.node, self.incarnation, ready.messages)
                 if ready.messages_after:
-                    self._untold[ready.number] = ready.messages_after
+                    self._unsent[ready.number] = ready.messages_after
                 if ready.entries and self.lead is not None:
                     ballot = self.lead.ballot
                     slots = [entry.slot for entry in ready.entries if entry.ballot == ballot]
-                    witness.proposed(self.node, self.incarnation, ballot, slots, self.log.chosen)
+                    checker.proposed(self.node, self.incarnation, ballot, slots, self.log.chosen)
                 if ready.entries or ready.hard_state:
-                    witness.given(self.node, self.incarnation, ready.entries)
+                    checker.submitted(self.node, self.incarnation, ready.entries)
                     self._unstored[ready.number] = ready.entries, ready.hard_state
                 for entry in ready.committed:
-                    witness.delivered(self.node, self.log.get(entry.slot), entry)
+                    checker.delivered(self.node, self.log.get(entry.slot), entry)
                     if self.lead is not None and (entry.ballot, entry.slot) == (self.lead.ballot, self.lead.own_slot):
-                        settled(self.node)
+                        on_settled(self.node)
             return ready
 
         def persisted(self, number: int) -> None:
-            witness.stored(self.node, self.incarnation, *self._unstored.pop(number, ((), None)))
-            witness.told(self.node, self.incarnation, self._untold.pop(number, ()))
+            checker.stored(self.node, self.incarnation, *self._unstored.pop(number, ((), None)))
+            checker.sent(self.node, self.incarnation, self._unsent.pop(number, ()))
             super().persisted(number)
 
-    return WatchedEngine
+    return CheckedEngine

@@ -35,7 +35,7 @@ class Disconnected(Exception):
     """No connection, or it broke before the answer."""
 
 
-class History:
+class ClientHistory:
     """What all clients of a run saw."""
 
     def __init__(self) -> None:
@@ -149,7 +149,7 @@ class SimClient:
         process: int,
         servers: Sequence[tuple[str, int]],
         timeout_ms: int,
-        history: History,
+        history: ClientHistory,
         now: Callable[[], float],
         spawner: Spawner,
     ) -> None:
@@ -180,7 +180,7 @@ class SimClient:
         except (OSError, TimeoutError) as error:
             raise Disconnected(str(error)) from None
         try:
-            await asyncio.wait_for(self._greet(reader, writer), CONNECT_TIMEOUT_S)
+            await asyncio.wait_for(self._handshake(reader, writer), CONNECT_TIMEOUT_S)
         except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
             writer.transport.abort()
             raise Disconnected(str(error)) from None
@@ -191,7 +191,7 @@ class SimClient:
         self._connections += 1
         self._reading = self._spawn(self._read(reader, writer), f"read-{self.process}")
 
-    async def _greet(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _handshake(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         length = CONNECT.size - INT32.size
         writer.write(CONNECT.pack(length, 0, self._seen_zxid, self.timeout_ms, self.session, 16, self._password, False))
         (length,) = INT32.unpack(await reader.readexactly(4))
@@ -199,13 +199,13 @@ class SimClient:
         reply.int32()
         timeout_ms, session, password = reply.int32(), reply.int64(), reply.buffer()
         if not timeout_ms:
-            self.forget()
+            self.reset_session()
             raise SessionEnded
         self.session, self._password, self.timeout_ms = session, password, timeout_ms
         self._history.session_timeouts[session] = timeout_ms / 1000
         self.last_reply_at = self._now()
 
-    def forget(self) -> None:
+    def reset_session(self) -> None:
         """The session is over: the next connect begins a new one."""
         self.session, self._password, self._xid, self._seen_zxid = 0, bytes(16), 0, 0
 
@@ -217,9 +217,9 @@ class SimClient:
         if self._reading is not None:
             self._reading.cancel()
             self._reading = None
-        self._give_up()
+        self._fail_pending()
 
-    def _give_up(self) -> None:
+    def _fail_pending(self) -> None:
         pending, self._pending = self._pending, deque()
         for each in pending:
             self._history.operations.append(replace(each.operation, outcome=Outcome.UNKNOWN))
@@ -261,19 +261,19 @@ class SimClient:
         try:
             while True:
                 (length,) = INT32.unpack(await reader.readexactly(4))
-                self._take(await reader.readexactly(length))
+                self._handle_frame(await reader.readexactly(length))
         except (OSError, asyncio.IncompleteReadError):
             if self._writer is writer:
                 self._writer = None
                 self._reading = None
                 writer.transport.abort()
-                self._give_up()
+                self._fail_pending()
 
-    def _take(self, frame: bytes) -> None:
+    def _handle_frame(self, frame: bytes) -> None:
         xid, zxid, code = struct.unpack_from(">iqi", frame)
         self.last_reply_at = self._now()
         if xid == codec.XID_EVENT:
-            self._take_event(zxid, frame[16:])
+            self._handle_event(zxid, frame[16:])
             return
         self._seen_zxid = max(self._seen_zxid, zxid)
         if xid == codec.XID_PING:
@@ -289,7 +289,7 @@ class SimClient:
         if not each.future.done():
             each.future.set_result(done)
 
-    def _take_event(self, zxid: int, body: bytes) -> None:
+    def _handle_event(self, zxid: int, body: bytes) -> None:
         reader = Reader(body)
         kind, _, path = reader.int32(), reader.int32(), reader.buffer().decode()
         if kind not in EVENT_KINDS:

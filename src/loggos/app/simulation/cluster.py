@@ -14,26 +14,26 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from loggos.app.build import Node, Parts
-from loggos.app.simulation.acceptors import AcceptorWitness, watched_engine
-from loggos.app.simulation.barriers import BarrierWitness, answers_watched, barriers_watched
-from loggos.app.simulation.probes import probing
+from loggos.app.build import Node, Components
+from loggos.app.simulation.acceptors import AcceptorChecker, checked_engine
+from loggos.app.simulation.barriers import ReadBarrierChecker, barrier_checked_replica, barrier_checked_engine
+from loggos.app.simulation.probes import with_probes
 from loggos.app.simulation.recorder import LogRecorder, recording_registry
 from loggos.base.errors import DamageError, OutOfSpaceError, StorageError
 from loggos.base.ids import Index
 from loggos.base.limits import IN_FLIGHT_SLOTS_MAX
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.check.history import Violation
-from loggos.consensus.core import Bounds
+from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import Role
-from loggos.node.agreement import Agreement
-from loggos.node.config import Coordination, NodeConfig, Ports
+from loggos.node.agreement import ConsistencyChecker
+from loggos.node.config import CoordinationConfig, NodeConfig, Ports
 from loggos.node.replica import Replica
-from loggos.node.sizes import Sizes
-from loggos.sim.world import SimHost, SimWorld
+from loggos.node.sizes import StorageSizes
+from loggos.sim.world import SimHost, SimEnvironment
 
-SMALL: Final = Sizes(segment_bytes=8 << 10, snapshot_journal_bytes=16 << 10)
+SMALL: Final = StorageSizes(segment_bytes=8 << 10, snapshot_journal_bytes=16 << 10)
 SNAPSHOT_BYTES: Final = (16 << 10, 64 << 10)  # a knob, of the journal: with few snapshots damage to it is not behind one already
 LOG_TAIL_BYTES: Final = (8 << 10, 8 << 10, 2 << 10)  # a knob: how far a follower may lag before it needs a snapshot
 IN_FLIGHT_SLOTS: Final = (IN_FLIGHT_SLOTS_MAX, 4 * IN_FLIGHT_SLOTS_MAX)  # a knob: with many, a hole seldom stops the leader
@@ -44,42 +44,42 @@ TICK_MS: Final = 400  # ZooKeeper's tick: session timeouts from 0.8 to 8 s, so t
 CONTAINER_CHECK_MS: Final = 400  # and containers are deleted, while clients come back to them
 
 
-def often_compared(base: type[Replica]) -> type[Replica]:
+def with_frequent_digests(base: type[Replica]) -> type[Replica]:
     """A replica type whose full digests are more frequent."""
 
-    class OftenCompared(base):  # type: ignore[valid-type,misc]
-        def make_agreement(self) -> Agreement:
-            agreement: Agreement = super().make_agreement()
+    class FrequentDigests(base):  # type: ignore[valid-type,misc]
+        def make_agreement(self) -> ConsistencyChecker:
+            agreement: ConsistencyChecker = super().make_agreement()
             agreement.every_ms = DIGEST_EVERY_MS
             return agreement
 
-    return OftenCompared
+    return FrequentDigests
 
 
 class SimCluster:
     """Nodes n1, n2, … of one cell. Implements the nemesis's Recovery."""
 
-    def __init__(self, world: SimWorld, nodes: int, parts: Parts, recorder: LogRecorder) -> None:
-        self.world, self.recorder = world, recorder
-        parts = probing(parts, world.probe)
+    def __init__(self, env: SimEnvironment, nodes: int, components: Components, recorder: LogRecorder) -> None:
+        self.env, self.recorder = env, recorder
+        components = with_probes(components, env.probe)
         self.violations: list[Violation] = []
-        engine = parts.member.engine
+        engine = components.member.engine
         assert isinstance(engine, type), "the simulation watches what an engine type tells"
-        knobs = world.draws("knobs")
-        bounds = Bounds(in_flight_slots=knobs.choice(IN_FLIGHT_SLOTS))
-        engine = watched_engine(engine, AcceptorWitness(self.violations), bounds, self._settled)
-        barriers = BarrierWitness(self.violations)
-        engine = barriers_watched(engine, barriers)
-        replica = answers_watched(often_compared(parts.member.replica), barriers, lambda: Index(recorder.last))
-        machine = type(parts.machine.__name__, (parts.machine,), {"slice_items": SLICE_ITEMS})
+        knobs = env.rng("knobs")
+        bounds = EngineLimits(in_flight_slots=knobs.choice(IN_FLIGHT_SLOTS))
+        engine = checked_engine(engine, AcceptorChecker(self.violations), bounds, self._settled)
+        barriers = ReadBarrierChecker(self.violations)
+        engine = barrier_checked_engine(engine, barriers)
+        replica = barrier_checked_replica(with_frequent_digests(components.member.replica), barriers, lambda: Index(recorder.last))
+        machine = type(components.machine.__name__, (components.machine,), {"slice_items": SLICE_ITEMS})
         sizes = replace(
             SMALL, log_tail_bytes=knobs.choice(LOG_TAIL_BYTES), snapshot_journal_bytes=knobs.choice(SNAPSHOT_BYTES)
         )
-        self.parts = replace(parts, machine=machine, member=replace(parts.member, engine=engine, sizes=sizes, replica=replica))
-        self.hosts: list[SimHost] = [world.host(f"n{i}") for i in range(1, nodes + 1)]
+        self.components = replace(components, machine=machine, member=replace(components.member, engine=engine, sizes=sizes, replica=replica))
+        self.hosts: list[SimHost] = [env.host(f"n{i}") for i in range(1, nodes + 1)]
         copies = knobs.choice((False, True))
         for host in self.hosts:
-            host.platter.copies = copies
+            host.device.is_copy_on_write = copies
         self.nodes: dict[str, Node] = {}
         self.stops: list[str] = []
         self.on_event: Callable[[SimHost, str], None] = lambda host, event: None
@@ -101,21 +101,21 @@ class SimCluster:
             cell="sim",
             host=host.address,
             ports=Ports(zookeeper=ZOOKEEPER_PORT, console=CONSOLE_PORT, peer=PEER_PORT),
-            coordination=Coordination(tick_ms=TICK_MS, container_check_ms=CONTAINER_CHECK_MS),
+            coordination=CoordinationConfig(tick_ms=TICK_MS, container_check_ms=CONTAINER_CHECK_MS),
             insecure=True,
         )
 
     def start(self, host: SimHost) -> None:
         self._starts[host.name] = self._starts.get(host.name, 0) + 1
-        host.start(lambda ports: self._main(host, ports), "node")
+        host.start(lambda host_env: self._main(host, host_env), "node")
 
     restart = start
 
-    async def _main(self, host: SimHost, ports: World) -> None:
+    async def _main(self, host: SimHost, host_env: Environment) -> None:
         number = self.hosts.index(host) + 1
-        registry = recording_registry(self.parts.member.registry, number, self.recorder)
-        parts = replace(self.parts, member=replace(self.parts.member, registry=registry))
-        node = Node(self.config(host), ports, self._logger(host), self._fatal(host), parts)
+        registry = recording_registry(self.components.member.registry, number, self.recorder)
+        components = replace(self.components, member=replace(self.components.member, registry=registry))
+        node = Node(self.config(host), host_env, self._logger(host), self._fatal(host), components)
         self.nodes[host.name] = node
         try:
             await node.start()
@@ -124,8 +124,8 @@ class SimCluster:
 
     def _logger(self, host: SimHost) -> Callable[..., None]:
         def log(event: str, **fields: Any) -> None:
-            self.world.trace.event(self.world.loop.time(), host.name, event, " ".join(f"{k}={v}" for k, v in fields.items()))
-            self.world.probe(event)
+            self.env.trace.event(self.env.loop.time(), host.name, event, " ".join(f"{k}={v}" for k, v in fields.items()))
+            self.env.probe(event)
             self.on_event(host, event)
             if event == "damaged data set aside" and host.name not in self._tampered:
                 what = f"{host.name} found damage that nobody did: {fields.get('why')}"
@@ -156,24 +156,24 @@ class SimCluster:
 
     # --- judging -------------------------------------------------------------------------------------------------------------
 
-    def judge_stops(self) -> None:
+    def classify_stops(self) -> None:
         """Sort the ends of nodes into those that a faulty disk explains and those that nothing does."""
-        for failure in self.world.failures:
+        for failure in self.env.failures:
             text = f"{failure.host} at {failure.at_s:.3f} s: {type(failure.error).__name__}: {failure.error}"
             if isinstance(failure.error, StorageError | DamageError):
                 self.stops.append(text)
             else:
                 self.violations.append(Violation("node-stopped", f"{failure.task}: {text}"))
 
-    def tampered(self, name: str) -> None:
+    def mark_tampered(self, name: str) -> None:
         """Somebody damages what the host has stored: it may find that out at any time."""
         self._tampered[name] = None
 
-    def suspect(self, name: str) -> None:
+    def mark_suspect(self, name: str) -> None:
         """Its stored data may be silently damaged: only a restart, which reads it all, shows whether it is whole."""
         self._suspects[name] = self._starts.get(name, 0)
 
-    def is_whole(self, host: SimHost) -> bool:
+    def is_recovered(self, host: SimHost) -> bool:
         """Has a damaged or wiped host got back all it should have? (The nemesis asks before it damages another.)"""
         return self._suspects.get(host.name) != self._starts.get(host.name) and self.is_caught_up(host)
 
@@ -196,9 +196,9 @@ class SimCluster:
         """Does it believe to?"""
         return host.is_running and host.name in self.nodes and self.nodes[host.name].is_leader
 
-    def has_gap(self, but: str) -> bool:
+    def has_gap(self, excluding: str) -> bool:
         """Does any host but this one hold a slot that follows one which none of them has?"""
-        replicas = [self.nodes[host.name].member.replica for host in self.hosts if host.is_running and host.name != but]
+        replicas = [self.nodes[host.name].member.replica for host in self.hosts if host.is_running and host.name != excluding]
         engines = [replica.engine for replica in replicas if replica is not None]
         logs = [engine.log for engine in engines if isinstance(engine, Paxos)]
         chosen, last = max((log.chosen for log in logs), default=0), max((log.last for log in logs), default=0)

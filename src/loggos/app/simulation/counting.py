@@ -10,29 +10,29 @@ from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.engine import Paxos
 from loggos.consensus.leader import Leadership
 
-VoterLife = tuple[NodeId, Incarnation]
+VoterIncarnation = tuple[NodeId, Incarnation]
 # The engine that counted, the slot and the ballot, and whose votes it may have counted: a quorum of these must have the slot.
-Counted = Callable[[Paxos, Slot, Ballot, list[VoterLife]], None]
+OnChosen = Callable[[Paxos, Slot, Ballot, list[VoterIncarnation]], None]
 
 
-def counting(base: type[Any], counted: Counted) -> type[Any]:
+def vote_reporting_engine(base: type[Any], on_chosen: OnChosen) -> type[Any]:
     """An engine type that says what it takes for chosen because of votes."""
 
-    class Counting(base):  # type: ignore[misc]
+    class VoteReportingEngine(base):  # type: ignore[misc]
         def advance(self, lead: Leadership) -> None:
             before = self.log.chosen
             super().advance(lead)
-            self._tell_counted(before, lead.ballot, list(self.membership.voters))
+            self._report_chosen(before, lead.ballot, list(self.membership.voters))
 
         def learn_by_votes(self) -> None:
             before = self.log.chosen
             super().learn_by_votes()
-            self._tell_counted(before, self.leader_ballot, [self.node, self.leader])
+            self._report_chosen(before, self.leader_ballot, [self.node, self.leader])
 
-        def _tell_counted(self, before: Slot, ballot: Ballot, voters: list[NodeId]) -> None:
-            lives = [(node, self.membership.voters[node].incarnation) for node in voters if node in self.membership.voters]
+        def _report_chosen(self, before: Slot, ballot: Ballot, voters: list[NodeId]) -> None:
+            incarnations = [(node, self.membership.voters[node].incarnation) for node in voters if node in self.membership.voters]
             for slot in range(before + 1, self.log.chosen + 1):
-                counted(self, Slot(slot), ballot, lives)
+                on_chosen(self, Slot(slot), ballot, incarnations)
 
-    Counting.__name__ = base.__name__
-    return Counting
+    VoteReportingEngine.__name__ = base.__name__
+    return VoteReportingEngine

@@ -13,22 +13,22 @@ from dataclasses import dataclass, field, replace
 from itertools import zip_longest
 from typing import Any, Final
 
-from loggos.app.simulation.jobs import Crash, Processes, Recorded, Task, play, play_recorded, source_state
+from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner, RecordedRun, SeedTask, run_task, run_task_recorded, source_fingerprint
 from loggos.app.simulation.scenario import RunReport
 from loggos.check import Violation
 
-SEEDS_A_PROCESS: Final = 8  # its start costs as much as a fifth of a seed
-Ran = RunReport | Crash
-Place = tuple[int, bool]  # of a task, and whether this is its second run
+SEEDS_PER_PROCESS: Final = 8  # its start costs as much as a fifth of a seed
+RunOutcome = RunReport | ProcessCrash
+RunKey = tuple[int, bool]  # of a task, and whether this is its second run
 
 
 @dataclass(slots=True)
-class Finding:
+class SeedResult:
     """One seed, explored. `again`: its second run, if it had one."""
 
-    task: Task
-    first: Ran
-    again: Ran | None = None
+    task: SeedTask
+    first: RunOutcome
+    again: RunOutcome | None = None
     divergence: list[str] = field(default_factory=list)
 
     @property
@@ -43,7 +43,7 @@ class Finding:
         one, two = self.first, self.again
         if isinstance(one, RunReport) and isinstance(two, RunReport):
             return one.digest != two.digest or one.violations != two.violations
-        return not (isinstance(one, Crash) and isinstance(two, Crash) and one.message == two.message)
+        return not (isinstance(one, ProcessCrash) and isinstance(two, ProcessCrash) and one.message == two.message)
 
     @property
     def violations(self) -> list[Violation]:
@@ -51,7 +51,7 @@ class Finding:
         found = []
         if self.diverges:
             found.append(Violation("determinism", "; ".join(self.divergence) or "its two runs differ"))
-        if isinstance(self.first, Crash):
+        if isinstance(self.first, ProcessCrash):
             found.append(Violation("crash", self.first.message))
         else:
             found += self.first.violations
@@ -65,14 +65,14 @@ class Finding:
 class Explorer:
     """Explores tasks. `findings` yields each as soon as it is known, in no fixed order."""
 
-    def __init__(self, processes: Processes, jobs: int, once: bool = False) -> None:
+    def __init__(self, processes: ProcessRunner, jobs: int, once: bool = False) -> None:
         assert jobs >= 1, jobs
         self.processes, self.jobs, self.once = processes, jobs, once
-        self._source = source_state()  # as it was when the exploration began
+        self._source = source_fingerprint()  # as it was when the exploration began
 
-    def findings(self, tasks: Sequence[Task]) -> Iterator[Finding]:
-        self._source = source_state()
-        known: dict[Place, Ran] = {}
+    def findings(self, tasks: Sequence[SeedTask]) -> Iterator[SeedResult]:
+        self._source = source_fingerprint()
+        known: dict[RunKey, RunOutcome] = {}
         units = self._units(tasks)
         twice = {place[0] for places, _ in units for place in places if place is not None and place[1]}
         for places, results in self._over_processes(units):
@@ -84,18 +84,18 @@ class Explorer:
                 if first is not None and (again is not None or number not in twice):
                     yield self._finding(tasks[number], first, again)
 
-    def _finding(self, task: Task, first: Ran, again: Ran | None) -> Finding:
-        finding = Finding(task, first, again)
+    def _finding(self, task: SeedTask, first: RunOutcome, again: RunOutcome | None) -> SeedResult:
+        finding = SeedResult(task, first, again)
         if finding.diverges:
             finding.divergence = self.explain_divergence(finding)
         return finding
 
-    def _units(self, tasks: Sequence[Task]) -> list[tuple[list[Place | None], list[Task]]]:
+    def _units(self, tasks: Sequence[SeedTask]) -> list[tuple[list[RunKey | None], list[SeedTask]]]:
         """What each process runs, and what its results are. Where all fit into one, a second one has the second run, with another
         seed before it."""
-        size = max(1, min(SEEDS_A_PROCESS, -(-len(tasks) // self.jobs)))
+        size = max(1, min(SEEDS_PER_PROCESS, -(-len(tasks) // self.jobs)))
         firsts = range(0, len(tasks), size)
-        units: list[tuple[list[Place | None], list[Task]]] = []
+        units: list[tuple[list[RunKey | None], list[SeedTask]]] = []
         for first in firsts:
             numbers = range(first, min(first + size, len(tasks)))
             units.append(([(number, False) for number in numbers], [tasks[number] for number in numbers]))
@@ -110,33 +110,33 @@ class Explorer:
             played.append(tasks[again])
         return units
 
-    def _over_processes(self, units: Sequence[tuple[Any, list[Task]]]) -> Iterator[tuple[Any, list[Ran]]]:
+    def _over_processes(self, units: Sequence[tuple[Any, list[SeedTask]]]) -> Iterator[tuple[Any, list[RunOutcome]]]:
         """As many processes at a time as there are jobs."""
-        yield from over_threads(self.jobs, units, lambda unit: (unit[0], self._run(unit[1])), self.processes)
+        yield from map_in_threads(self.jobs, units, lambda unit: (unit[0], self._run(unit[1])), self.processes)
 
-    def _run(self, tasks: Sequence[Task]) -> list[Ran]:
+    def _run(self, tasks: Sequence[SeedTask]) -> list[RunOutcome]:
         """In one process; behind a run that ends it, in another."""
-        results: list[Ran] = []
+        results: list[RunOutcome] = []
         while len(results) < len(tasks):
-            ran = self.processes.run([(play, (task,)) for task in tasks[len(results) :]])
-            died_at = next((number for number, result in enumerate(ran) if isinstance(result, Crash)), len(ran))
+            ran = self.processes.run([(run_task, (task,)) for task in tasks[len(results) :]])
+            died_at = next((number for number, result in enumerate(ran) if isinstance(result, ProcessCrash)), len(ran))
             results += ran[: died_at + 1]
         return results
 
     # --- divergence ----------------------------------------------------------------------------------------------------------
 
-    def explain_divergence(self, finding: Finding) -> list[str]:
+    def explain_divergence(self, finding: SeedResult) -> list[str]:
         """Where two runs of one seed part: the first second by the checkpoints, the first line by running both once more."""
         first, again = finding.first, finding.again
-        if source_state() != self._source:
+        if source_fingerprint() != self._source:
             return ["its two runs differ, but so did the program: its source was changed meanwhile; run it again"]
         if not (isinstance(first, RunReport) and isinstance(again, RunReport)):
             return [f"one run ended with {_end_of(first)}, the other with {_end_of(again)}"]
         lines = [f"its two runs have the hashes {first.digest} and {again.digest}", first_second_of_difference(first, again)]
         other = replace(finding.task, seed=finding.task.seed + 1, schedule=None)
-        fresh = self.processes.call(play_recorded, finding.task)
-        later = self.processes.run([(play, (other,)), (play_recorded, (finding.task,))])[1]
-        if isinstance(fresh, Recorded) and isinstance(later, Recorded):
+        fresh = self.processes.call(run_task_recorded, finding.task)
+        later = self.processes.run([(run_task, (other,)), (run_task_recorded, (finding.task,))])[1]
+        if isinstance(fresh, RecordedRun) and isinstance(later, RecordedRun):
             lines.append(first_line_of_difference(fresh.report.lines, later.report.lines))
         return lines
 
@@ -158,11 +158,11 @@ def first_line_of_difference(one: Sequence[str], two: Sequence[str]) -> str:
     return "recorded once more, both have the same lines: the difference comes and goes, or is hashed but not shown"
 
 
-def _end_of(run: Ran | None) -> str:
-    return run.message if isinstance(run, Crash) else "a verdict"
+def _end_of(run: RunOutcome | None) -> str:
+    return run.message if isinstance(run, ProcessCrash) else "a verdict"
 
 
-def over_threads(jobs: int, items: Sequence[Any], work: Callable[[Any], Any], processes: Processes) -> Iterator[Any]:
+def map_in_threads(jobs: int, items: Sequence[Any], work: Callable[[Any], Any], processes: ProcessRunner) -> Iterator[Any]:
     """Results in the order they come; never more than `jobs` at a time. When the caller leaves early, the processes end."""
     threads = ThreadPoolExecutor(jobs, "explorer")
     try:

@@ -33,13 +33,13 @@ from typing import Final
 
 from loggos.app.build import Node
 from loggos.app.simulation.cluster import PEER_PORT, SimCluster
-from loggos.app.simulation.pace import Pace
+from loggos.app.simulation.pace import SlowDiskCheck
 from loggos.coordination.commands import MACHINE_ID, REQUESTS_HEADER
 from loggos.coordination.sessions import Session
 from loggos.sim.inodes import all_files
-from loggos.sim.nemesis import DEFAULT_WEIGHTS, Args, Arguments, Nemesis, Schedule, Step
-from loggos.sim.trace import Draws
-from loggos.sim.world import SimHost, SimWorld
+from loggos.sim.nemesis import DEFAULT_WEIGHTS, Args, Arguments, Nemesis, FaultSchedule, FaultStep
+from loggos.sim.trace import RandomStream
+from loggos.sim.world import SimHost, SimEnvironment
 
 CRASHING: Final = ("crash", "power_cut", "power_cut_all", "wipe", "rot", "sync_error", "write_error", "tear")
 BATCHES_AFTER: Final = 3  # journal batches after silent damage that make it mid-log damage
@@ -47,8 +47,8 @@ DEPOSING: Final = {"stutter": 8, "muzzle": 6, "doze": 4, "crash": 4, "isolate": 
 EVENTS: Final = ("leader", "leader", "promise", "promise", "promise", "snapshot", "snapshot installed", "serves")
 AMBUSHES_MAX: Final = 3  # waiting at once
 ALONE_S: Final = 0.4  # awake; then it notices
-GAP_LOOK_S: Final = 0.002
-GAP_LOOKS_MAX: Final = 100
+GAP_POLL_S: Final = 0.002
+GAP_POLLS_MAX: Final = 100
 REPLACED_S: Final = 1.0  # until another leads
 USURPER_WAITS_S: Final = 3.0  # for the next leader
 TEAR_TRIES_MAX: Final = 30
@@ -57,95 +57,95 @@ ECHO_GAP: Final = 1_000  # operations missing: far more than one connection of a
 SET_ASIDE: Final = "damaged-"  # nobody reads what lies there
 
 
-def _ambush(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _ambush(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     return {
-        "event": draws.choice(EVENTS),
-        "action": draws.choice(["crash", "crash", "power_cut", "pause", "wipe"]),
-        "delay_s": round(draws.expovariate(1 / 0.002), 6),
-        "for_s": round(0.03 + 3 * draws.random() ** 3, 3),
-        "times": draws.choice([1, 1, 2, 3]),
+        "event": rng.choice(EVENTS),
+        "action": rng.choice(["crash", "crash", "power_cut", "pause", "wipe"]),
+        "delay_s": round(rng.expovariate(1 / 0.002), 6),
+        "for_s": round(0.03 + 3 * rng.random() ** 3, 3),
+        "times": rng.choice([1, 1, 2, 3]),
     }
 
 
-def _seesaw(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _seesaw(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     names = list(voters)
-    draws.shuffle(names)
+    rng.shuffle(names)
     half = len(names) // 2
-    turns = draws.randint(3, 8)
+    turns = rng.randint(3, 8)
     return {
         "between": names[0],
         "sides": [names[1 : 1 + half], names[1 + half :]],
-        "turns_s": [round(draws.uniform(0.05, 0.45), 3) for _ in range(turns)],
-        "struck": [draws.chance(0.6) for _ in range(turns)],
-        "delay_s": round(draws.expovariate(1 / 0.0007), 6),
-        "down_s": round(draws.uniform(0.01, 0.2), 3),
-        "skips": draws.choice([0, 0, 0, 1]),
+        "turns_s": [round(rng.uniform(0.05, 0.45), 3) for _ in range(turns)],
+        "struck": [rng.chance(0.6) for _ in range(turns)],
+        "delay_s": round(rng.expovariate(1 / 0.0007), 6),
+        "down_s": round(rng.uniform(0.01, 0.2), 3),
+        "skips": rng.choice([0, 0, 0, 1]),
     }
 
 
-def _depose(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    how = draws.choices(list(DEPOSING), list(DEPOSING.values()))[0]
-    until_replaced = how in ("stutter", "muzzle", "doze") or draws.chance(0.5)
-    for_s = round(0.1 + 2 * draws.random() ** 2, 3) + (REPLACED_S if until_replaced else 0.0)
+def _depose(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    how = rng.choices(list(DEPOSING), list(DEPOSING.values()))[0]
+    until_replaced = how in ("stutter", "muzzle", "doze") or rng.chance(0.5)
+    for_s = round(0.1 + 2 * rng.random() ** 2, 3) + (REPLACED_S if until_replaced else 0.0)
     return {
         "how": how,
         "for_s": for_s,
-        "rejects": draws.chance(0.8),
-        "after_s": round(draws.uniform(0.055, 0.15), 4),
-        "slow_s": draws.choice([0.0, 1.5, 1.5]),
-        "one_slow": draws.chance(0.5),
-        "young_s": draws.choice([0.0, round(draws.uniform(0.1, 0.6), 3), round(draws.uniform(0.1, 0.6), 3)]),
+        "rejects": rng.chance(0.8),
+        "after_s": round(rng.uniform(0.055, 0.15), 4),
+        "slow_s": rng.choice([0.0, 1.5, 1.5]),
+        "one_slow": rng.chance(0.5),
+        "young_s": rng.choice([0.0, round(rng.uniform(0.1, 0.6), 3), round(rng.uniform(0.1, 0.6), 3)]),
     }
 
 
-def _usurp(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _usurp(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     return {
-        "alone_s": round(draws.uniform(0.1, 0.35), 3),
-        "for_s": round(draws.uniform(0.9, 2.0), 3),
-        "crowned": draws.choice(["settled", "elected"]),
-        "delay_s": round(draws.uniform(0.0, 0.006), 6),
+        "alone_s": round(rng.uniform(0.1, 0.35), 3),
+        "for_s": round(rng.uniform(0.9, 2.0), 3),
+        "crowned": rng.choice(["settled", "elected"]),
+        "delay_s": round(rng.uniform(0.0, 0.006), 6),
     }
 
 
-def _trail(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _trail(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     return {
-        "host": draws.choice(voters),
-        "delay_s": round(draws.uniform(0.3, 0.45), 3),
-        "chases": draws.randint(1, 4),
+        "host": rng.choice(voters),
+        "delay_s": round(rng.uniform(0.3, 0.45), 3),
+        "chases": rng.randint(1, 4),
         "clients": others,
     }
 
 
-def _tear(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    slow_s, for_s = round(draws.uniform(0.05, 0.35), 3), round(0.02 + draws.random() ** 2, 3)
-    return {"host": draws.choice(voters), "slow_s": slow_s, "for_s": for_s}
+def _tear(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    slow_s, for_s = round(rng.uniform(0.05, 0.35), 3), round(0.02 + rng.random() ** 2, 3)
+    return {"host": rng.choice(voters), "slow_s": slow_s, "for_s": for_s}
 
 
-def _lag(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    host = draws.choice(voters)
+def _lag(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    host = rng.choice(voters)
     groups = [[host], [name for name in voters if name != host]]
-    return {"host": host, "groups": groups, "for_s": round(draws.uniform(0.3, 1.3), 3), "is_slow": draws.chance(0.7)}
+    return {"host": host, "groups": groups, "for_s": round(rng.uniform(0.3, 1.3), 3), "is_slow": rng.chance(0.7)}
 
 
-def _echo(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    how = draws.choice(["repeat", "gap", "gap", "former", "former"])
-    return {"how": how, "which": round(draws.random(), 6), "where": round(draws.random(), 6)}
+def _echo(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    how = rng.choice(["repeat", "gap", "gap", "former", "former"])
+    return {"how": how, "which": round(rng.random(), 6), "where": round(rng.random(), 6)}
 
 
-def _leap(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _leap(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     """From a minute to a year."""
-    return {"milliseconds": int(10 ** draws.uniform(4.8, 10.5)) * draws.choice([1, 1, -1])}
+    return {"milliseconds": int(10 ** rng.uniform(4.8, 10.5)) * rng.choice([1, 1, -1])}
 
 
-def _slow_syncs(draws: Draws, voters: list[str], others: list[str]) -> Args:
+def _slow_syncs(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
     """Long enough for several writes, and for another leader."""
-    sync_s = round(0.3 + 1.7 * draws.random() ** 2, 3)
-    return {"sync_s": sync_s, "for_s": round(3 + 8 * sync_s, 3), "alone": draws.chance(0.5)}
+    sync_s = round(0.3 + 1.7 * rng.random() ** 2, 3)
+    return {"sync_s": sync_s, "for_s": round(3 + 8 * sync_s, 3), "alone": rng.chance(0.5)}
 
 
-def _sync_error(draws: Draws, voters: list[str], others: list[str]) -> Args:
-    for_s = round(0.05 + draws.random() ** 2, 3)
-    return {"host": draws.choice(voters), "for_s": for_s, "crash_after_s": round(for_s + 0.6 * draws.random(), 3)}
+def _sync_error(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    for_s = round(0.05 + rng.random() ** 2, 3)
+    return {"host": rng.choice(voters), "for_s": for_s, "crash_after_s": round(for_s + 0.6 * rng.random(), 3)}
 
 
 ARGUMENTS: Final[dict[str, Arguments]] = {
@@ -155,23 +155,23 @@ ARGUMENTS: Final[dict[str, Arguments]] = {
 WEIGHTS: Final = {**DEFAULT_WEIGHTS, "ambush": 6, "seesaw": 2, "depose": 12, "usurp": 6, "trail": 3, "tear": 6, "lag": 5}
 
 
-class CarefulNemesis(Nemesis):
+class ClusterNemesis(Nemesis):
     """Keeps double faults out of the schedule."""
 
-    def __init__(self, world: SimWorld, voters: Sequence[str], schedule: Schedule, cluster: SimCluster) -> None:
-        super().__init__(world, voters, schedule, cluster)
+    def __init__(self, env: SimEnvironment, voters: Sequence[str], schedule: FaultSchedule, cluster: SimCluster) -> None:
+        super().__init__(env, voters, schedule, cluster)
         self._cluster = cluster
         self._ambushes: list[Args] = []
-        cluster.on_event = self._spring
-        cluster.recorder.on_answer = self._answers
+        cluster.on_event = self._on_node_event
+        cluster.recorder.on_answer = self._on_first_reply
         self._muzzle: Args | None = None  # for whoever leads when it has answered a client before all others
         self._usurpation: Args | None = None  # waits for the next leader
-        self._is_paced = False  # disks are slow, and how the cell takes it is judged
+        self._is_slow_disk_phase = False  # disks are slow, and how the cell takes it is judged
         self._silent: dict[str, int | None] = {}  # host → its journal's batches when the silent damage ended; None: it goes on
 
-    def perform(self, step: Step) -> None:
+    def perform(self, step: FaultStep) -> None:
         names = [step.args["host"]] if "host" in step.args else list(step.args.get("hosts", ()))
-        if step.action in CRASHING and any(self._is_fresh(name) for name in names):
+        if step.action in CRASHING and any(self._has_fresh_damage(name) for name in names):
             self.skipped += 1
             return
         super().perform(step)
@@ -179,15 +179,15 @@ class CarefulNemesis(Nemesis):
     def _do_ambush(self, args: Args) -> None:
         self._ambushes = [*self._ambushes, *[args] * args["times"]][-AMBUSHES_MAX:]
 
-    def _spring(self, host: SimHost, event: str) -> None:
+    def _on_node_event(self, host: SimHost, event: str) -> None:
         if self._is_healed:
             return
         usurpation = self._usurpation
         if usurpation is not None and event == usurpation["crowned"] and host.name != usurpation["host"]:
             if event == "settled":
-                self._crown(host, usurpation)
+                self._silence_new_leader(host, usurpation)
             else:  # its first entry is on its way
-                self.world.loop.call_later(usurpation["delay_s"], self._crown, host, usurpation, context=self.world.context)
+                self.env.loop.call_later(usurpation["delay_s"], self._silence_new_leader, host, usurpation, context=self.env.context)
         waiting = next((a for a in self._ambushes if a["event"] == event and a.get("host", host.name) == host.name), None)
         if waiting is None:
             return
@@ -195,8 +195,8 @@ class CarefulNemesis(Nemesis):
         if waiting.get("skips"):
             self._ambushes.append({**waiting, "skips": waiting["skips"] - 1})
             return
-        strike = Step(0.0, waiting["action"], {"host": host.name, "for_s": waiting["for_s"], "silent": False, "survival": None})
-        self.world.loop.call_later(waiting["delay_s"], self._strike, strike, context=self.world.context)
+        strike = FaultStep(0.0, waiting["action"], {"host": host.name, "for_s": waiting["for_s"], "silent": False, "survival": None})
+        self.env.loop.call_later(waiting["delay_s"], self._strike, strike, context=self.env.context)
 
     def _do_depose(self, args: Args) -> None:
         """Whoever leads now is hit; isolated, it keeps its clients, and leads on until it notices."""
@@ -205,12 +205,12 @@ class CarefulNemesis(Nemesis):
             return
         others = [name for name in self.voters if name != leader.name]
         more = {"host": leader.name, "groups": [[leader.name], others], "silent": False, "survival": None}
-        strike = Step(0.0, args["how"], {**args, **more})
+        strike = FaultStep(0.0, args["how"], {**args, **more})
         if args["how"] in ("doze", "muzzle", "stutter") or not args["slow_s"]:
             self.perform(strike)
             return
         self._slow_disks(others[-1:] if args["one_slow"] else others, args["slow_s"])
-        self.world.loop.call_later(args["after_s"], self._strike, strike, context=self.world.context)
+        self.env.loop.call_later(args["after_s"], self._strike, strike, context=self.env.context)
 
     def _slow_disks(self, names: list[str], seconds: float) -> None:
         for name in names:
@@ -229,8 +229,8 @@ class CarefulNemesis(Nemesis):
             return
         for position, one in enumerate(self.voters):
             for two in self.voters[position + 1 :]:
-                self.world.network.reset_connections(one, two)
-        self.world.loop.call_later(args["young_s"], self._stutter_young, args, context=self.world.context)
+                self.env.network.reset_connections(one, two)
+        self.env.loop.call_later(args["young_s"], self._stutter_young, args, context=self.env.context)
 
     def _stutter_young(self, args: Args) -> None:
         leader = self._cluster.leader()
@@ -239,27 +239,27 @@ class CarefulNemesis(Nemesis):
 
     def _stutter(self, args: Args) -> None:
         """What the leader says to others breaks off; what they say to it does not."""
-        for end in self.world.network.ends_of(args["host"]):
+        for end in self.env.network.endpoints_of(args["host"]):
             if end.remote[1] == PEER_PORT:
                 end.out.cut_off()
                 end.fail(ConnectionResetError(errno.ECONNRESET, "connection lost (one side only)"))
-        self._watch_gap(args, GAP_LOOKS_MAX)
+        self._watch_gap(args, GAP_POLLS_MAX)
 
-    def _watch_gap(self, args: Args, looks: int) -> None:
+    def _watch_gap(self, args: Args, polls: int) -> None:
         """The leader is gone as soon as the others hold what follows a slot that none of them has, and soon in any case."""
-        if not looks or self._cluster.has_gap(but=args["host"]):
-            self._strike(Step(0.0, "power_cut", args))
+        if not polls or self._cluster.has_gap(excluding=args["host"]):
+            self._strike(FaultStep(0.0, "power_cut", args))
         else:
-            self.world.loop.call_later(GAP_LOOK_S, self._watch_gap, args, looks - 1, context=self.world.context)
+            self.env.loop.call_later(GAP_POLL_S, self._watch_gap, args, polls - 1, context=self.env.context)
 
     def _do_muzzle(self, args: Args) -> None:
         self._muzzle = args
 
-    def _answers(self, node: int) -> None:
+    def _on_first_reply(self, node: int) -> None:
         """A node applied a command before all others, and answers its client; the news for the others is on its way. While their
         disks are slow, the next leader is long in finding out what was chosen."""
         args, name = self._muzzle, self.voters[node - 1]
-        if args is None or self._is_healed or not self._cluster.leads(self.world.hosts[name]):
+        if args is None or self._is_healed or not self._cluster.leads(self.env.hosts[name]):
             return
         self._muzzle = None
         self._silence(name, args["for_s"])
@@ -284,11 +284,11 @@ class CarefulNemesis(Nemesis):
             return
         pairs = [(leader.name, other) for other in self.voters if other != leader.name]
         for one, two in pairs:
-            self.world.network.reject(one, two)
+            self.env.network.reject(one, two)
         self._usurpation = {**args, "host": leader.name, "pairs": pairs}
         self._later(USURPER_WAITS_S, lambda usurpation=self._usurpation: self._end_usurpation(usurpation))  # type: ignore[misc]
 
-    def _crown(self, host: SimHost, usurpation: Args) -> None:
+    def _silence_new_leader(self, host: SimHost, usurpation: Args) -> None:
         """There is another leader, and its first entry is chosen, or on its way."""
         if usurpation is self._usurpation and not self._is_healed:
             self._silence(host.name, usurpation["for_s"])
@@ -299,25 +299,25 @@ class CarefulNemesis(Nemesis):
         leader = self._cluster.leader()
         if leader is None or leader.name == args["host"]:
             return
-        link = self.world.network.link_between(leader.name, args["host"])
+        link = self.env.network.link_between(leader.name, args["host"])
         link.extra_s = args["delay_s"]
-        self.world.network.count_fault("slow link", link)
+        self.env.network.count_fault("slow link", link)
         self._later((args["chases"] + 1) * args["delay_s"], lambda: setattr(link, "extra_s", 0.0))
         for chase in range(args["chases"]):
-            self.world.loop.call_later((chase + 1) * args["delay_s"], self._chase, args, context=self.world.context)
+            self.env.loop.call_later((chase + 1) * args["delay_s"], self._chase, args, context=self.env.context)
 
     def _chase(self, args: Args) -> None:
         if not self._is_healed:
             for client in args["clients"]:
                 for name in self.voters:
                     if name != args["host"]:
-                        self.world.network.reset_connections(name, client)
+                        self.env.network.reset_connections(name, client)
 
     def _end_usurpation(self, usurpation: Args) -> None:
         if self._usurpation is usurpation:
             self._usurpation = None
             for one, two in usurpation["pairs"]:
-                self.world.network.allow(one, two)
+                self.env.network.allow(one, two)
 
     def _do_echo(self, args: Args) -> None:
         """At a node that does not serve the session, so that no client there waits for another answer."""
@@ -330,7 +330,7 @@ class CarefulNemesis(Nemesis):
         if nodes:
             node = nodes[int(args["where"] * len(nodes))]
             forged = _forge(command, args["how"], node.machine.sessions.get(session))
-            self.world.hosts[self.voters[node.config.id - 1]].start(lambda ports: _propose(node, forged), "echo")
+            self.env.hosts[self.voters[node.config.id - 1]].start(lambda host_env: _propose(node, forged), "echo")
 
     def _do_tear(self, args: Args) -> None:
         """The disk is slow for a while, so that much is written at once; then the power goes."""
@@ -340,8 +340,8 @@ class CarefulNemesis(Nemesis):
 
     def _tear(self, args: Args, tries: int) -> None:
         """Now, if such a write is in progress; it is tried again for as long as the disk is slow, and then done anyway."""
-        if self._host(args).platter.journal_sectors >= TORN_SECTORS_MIN or not tries:
-            self._strike(Step(0.0, "power_cut", {"host": args["host"], "for_s": args["for_s"], "survival": "torn"}))
+        if self._host(args).device.journal_sectors >= TORN_SECTORS_MIN or not tries:
+            self._strike(FaultStep(0.0, "power_cut", {"host": args["host"], "for_s": args["for_s"], "survival": "torn"}))
         else:
             self._later(args["slow_s"] / 2 / (TEAR_TRIES_MAX + 1), lambda: self._tear(args, tries - 1))
 
@@ -354,19 +354,19 @@ class CarefulNemesis(Nemesis):
     def _do_slow_syncs(self, args: Args) -> None:
         """Every synced write takes so much longer, on all disks or on the leader's alone. For scenarios without other faults."""
         leader = self._cluster.leader()
-        if leader is None or self._is_paced:
+        if leader is None or self._is_slow_disk_phase:
             return
-        self._is_paced = True
+        self._is_slow_disk_phase = True
         for name in [leader.name] if args["alone"] else self.voters:
             self._set_fault({"host": name, "for_s": args["for_s"]}, "sync_s", args["sync_s"])
-            self.world.hosts[name].platter.fault("slow syncs", f"{args['sync_s']} s each")
-        pace = Pace(leader, self._cluster.ballot_of(leader), self._cluster.recorder.last, args["alone"])
-        self._later(args["for_s"], lambda: self._judge_pace(pace))
+            self.env.hosts[name].device.fault("slow syncs", f"{args['sync_s']} s each")
+        check = SlowDiskCheck(leader, self._cluster.ballot_of(leader), self._cluster.recorder.last, args["alone"])
+        self._later(args["for_s"], lambda: self._check_slow_disks(check))
 
-    def _judge_pace(self, pace: Pace) -> None:
-        self._is_paced = False
+    def _check_slow_disks(self, check: SlowDiskCheck) -> None:
+        self._is_slow_disk_phase = False
         if not self._is_healed:
-            self._cluster.violations += pace.judged(self._cluster)
+            self._cluster.violations += check.violations(self._cluster)
 
     def _do_lag(self, args: Args) -> None:
         if args["is_slow"]:
@@ -375,8 +375,8 @@ class CarefulNemesis(Nemesis):
 
     def _do_sync_error(self, args: Args) -> None:
         super()._do_sync_error(args)
-        strike = Step(0.0, "crash", {"host": args["host"], "for_s": 0.1, "silent": False})
-        self.world.loop.call_later(args["crash_after_s"], self._strike, strike, context=self.world.context)
+        strike = FaultStep(0.0, "crash", {"host": args["host"], "for_s": 0.1, "silent": False})
+        self.env.loop.call_later(args["crash_after_s"], self._strike, strike, context=self.env.context)
 
     def _do_seesaw(self, args: Args) -> None:
         one, two = args["sides"]
@@ -394,11 +394,11 @@ class CarefulNemesis(Nemesis):
         self._reject_for([(between, name) for name in args["sides"][turn % 2]], seconds)
         self._later(seconds, lambda: None if self._is_healed else self._turn_seesaw(args, turn + 1))
 
-    def _strike(self, step: Step) -> None:
+    def _strike(self, step: FaultStep) -> None:
         if not self._is_healed:
             self.perform(step)
 
-    def _is_fresh(self, name: str) -> bool:
+    def _has_fresh_damage(self, name: str) -> bool:
         """A crash now could pass silent damage for a torn tail."""
         if name not in self._silent:
             return False
@@ -422,9 +422,9 @@ class CarefulNemesis(Nemesis):
 
     def _begin_silent(self, args: Args) -> None:
         name = args["host"]
-        self._cluster.tampered(name)
+        self._cluster.mark_tampered(name)
         self._silent[name] = None
-        self._cluster.suspect(name)
+        self._cluster.mark_suspect(name)
         self._later(args["for_s"], lambda: self._end_silent(name))
 
     def _end_silent(self, name: str) -> None:
@@ -432,16 +432,16 @@ class CarefulNemesis(Nemesis):
 
     def rot(self, host: SimHost, sectors: int) -> str:
         """Rot anywhere but in the two newest journal segments, where the last batch lies; half of the time in the one before."""
-        files = all_files(host.platter.root)
+        files = all_files(host.device.root)
         spared = [path for path, _ in files if path.startswith("journal/")][-2:]
         spared += [path for path, node in files if not node.data]
         candidates = [(path, node) for path, node in files if path not in spared and not path.startswith(SET_ASIDE)]
         if not candidates:
             return ""
-        self._cluster.tampered(host.name)
+        self._cluster.mark_tampered(host.name)
         newest = [(path, node) for path, node in candidates if path.startswith("journal/")][-1:]
-        path, node = host.platter.draws.choice(newest if newest and host.platter.draws.chance(0.5) else candidates)
-        return host.platter.rot_at(path, host.platter.draws.randrange(len(node.data)), sectors)
+        path, node = host.device.rng.choice(newest if newest and host.device.rng.chance(0.5) else candidates)
+        return host.device.rot_at(path, host.device.rng.randrange(len(node.data)), sectors)
 
 
 def _forge(command: bytes, how: str, session: Session | None) -> bytes:

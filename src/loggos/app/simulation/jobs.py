@@ -20,35 +20,35 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import loggos
-from loggos.app.build import Parts
-from loggos.app.simulation.scenario import Run, RunReport, Scenario, scenario_for
+from loggos.app.build import Components
+from loggos.app.simulation.scenario import ScenarioRun, RunReport, Scenario, scenario_for
 from loggos.base.errors import ConfigError
 from loggos.base.limits import SIM_PROCESS_TIMEOUT_S
-from loggos.sim.nemesis import Schedule
+from loggos.sim.nemesis import FaultSchedule
 
 Call = tuple[Callable[..., Any], tuple[Any, ...]]
 SOURCE: Final = Path(loggos.__file__).parents[1]
 
 
 @dataclass(frozen=True, slots=True)
-class Task:
+class SeedTask:
     """One run. `plant`: "package.module:name" of other Parts, or of a function that gives them; "" for the real ones."""
 
     seed: int
     scenario: Scenario | None = None
     plant: str = ""
-    schedule: Schedule | None = None
+    schedule: FaultSchedule | None = None
     record: bool = False
 
     @property
-    def played(self) -> Scenario:
+    def effective_scenario(self) -> Scenario:
         return self.scenario or scenario_for(self.seed)
 
-    def with_schedule(self, schedule: Schedule) -> Task:
+    def with_schedule(self, schedule: FaultSchedule) -> SeedTask:
         return replace(self, schedule=schedule)
 
 
-class Recorded(NamedTuple):
+class RecordedRun(NamedTuple):
     """A run with its readable lines, and when each operation of the log was first applied: (index, time)."""
 
     report: RunReport
@@ -56,7 +56,7 @@ class Recorded(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Crash:
+class ProcessCrash:
     """A call that gave no result: its process ended, or did not end."""
 
     message: str
@@ -66,38 +66,38 @@ class Crash:
 # --- what the processes run ----------------------------------------------------------------------------------------------
 
 
-def parts_of(plant: str) -> Parts:
+def load_components(plant: str) -> Components:
     """The parts that a task names. ConfigError when there are none of that name."""
     if not plant:
-        return Parts()
+        return Components()
     module_name, _, name = plant.partition(":")
     try:
         found = getattr(import_module(module_name), name)
     except (ImportError, AttributeError) as error:
         raise ConfigError(f"no parts called {plant!r} (package.module:name): {error}") from None
-    parts = found if isinstance(found, Parts) else found()
-    if not isinstance(parts, Parts):
+    components = found if isinstance(found, Components) else found()
+    if not isinstance(components, Components):
         raise ConfigError(f"{plant!r} is neither Parts nor a function that gives them")
-    return parts
+    return components
 
 
-def _run_of(task: Task) -> Run:
-    return Run(task.seed, task.played, parts_of(task.plant), task.schedule, task.record)
+def _run_of(task: SeedTask) -> ScenarioRun:
+    return ScenarioRun(task.seed, task.effective_scenario, load_components(task.plant), task.schedule, task.record)
 
 
-def play(task: Task) -> RunReport:
+def run_task(task: SeedTask) -> RunReport:
     """Run it here."""
     return _run_of(task).execute()
 
 
-def play_recorded(task: Task) -> Recorded:
+def run_task_recorded(task: SeedTask) -> RecordedRun:
     """Run it here, with every line."""
     run = _run_of(replace(task, record=True))
     report = run.execute()
-    return Recorded(report, [(entry.index, entry.applied_at or 0.0) for entry in run.recorder.log])
+    return RecordedRun(report, [(entry.index, entry.applied_at or 0.0) for entry in run.recorder.log])
 
 
-def schedule_of(task: Task) -> Schedule:
+def schedule_of(task: SeedTask) -> FaultSchedule:
     """What the nemesis would do in it."""
     return _run_of(task).schedule
 
@@ -112,7 +112,7 @@ def serve() -> None:
             results.flush()
 
 
-def source_state() -> int:
+def source_fingerprint() -> int:
     """Changes when a file of the program does: each process reads it anew, so it must not change between two runs."""
     stats = [(str(path), path.stat()) for path in sorted(SOURCE.glob("loggos/**/*.py"))]
     return zlib.crc32(repr([(path, stat.st_size, stat.st_mtime_ns) for path, stat in stats]).encode())
@@ -121,7 +121,7 @@ def source_state() -> int:
 # --- processes -----------------------------------------------------------------------------------------------------------
 
 
-class Processes:
+class ProcessRunner:
     """Starts such processes; `stop` ends those that run. Safe to use from several threads."""
 
     def __init__(self, timeout_s: float = SIM_PROCESS_TIMEOUT_S) -> None:
@@ -179,9 +179,9 @@ def _unpickle_all(data: bytes) -> Iterable[Any]:
             return  # it died in the middle of one
 
 
-def _crash_of(code: int, errors: bytes) -> Crash:
+def _crash_of(code: int, errors: bytes) -> ProcessCrash:
     text = errors.decode(errors="replace").strip()
-    return Crash(text.splitlines()[-1] if text else f"the process ended with code {code}", text)
+    return ProcessCrash(text.splitlines()[-1] if text else f"the process ended with code {code}", text)
 
 
 if __name__ == "__main__":

@@ -17,15 +17,15 @@ from typing import Any, Final
 
 from loggos.app.reports import check_report_path, write_report
 from loggos.app.simulation import report
-from loggos.app.simulation.explore import Explorer, Finding, over_threads
-from loggos.app.simulation.jobs import Crash, Processes, Recorded, Task, parts_of, play_recorded
-from loggos.app.simulation.progress import Progress
+from loggos.app.simulation.explore import Explorer, SeedResult, map_in_threads
+from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner, RecordedRun, SeedTask, load_components, run_task_recorded
+from loggos.app.simulation.progress import SeedProgress
 from loggos.app.simulation.scenario import DEFAULT_ROTATION, SCENARIOS
-from loggos.app.simulation.shrinking import Shrinker, Shrunk
+from loggos.app.simulation.shrinking import Shrinker, ShrinkResult
 from loggos.base.errors import ConfigError
 from loggos.base.limits import SIM_SEEDS_MAX, SIM_SHRINK_RUNS_MAX, SIM_SHRUNK_FAILURES_MAX
-from loggos.sim.nemesis import Schedule
-from loggos.tables.text import text_of
+from loggos.sim.nemesis import FaultSchedule
+from loggos.tables.text import decode_text
 
 TRACE_LINES: Final = 400
 TRACE_FILE: Final = "--trace-file"
@@ -98,7 +98,7 @@ def main(arguments: Sequence[str]) -> int:
     except ConfigError as error:
         print(f"loggos sim: {error}", file=sys.stderr)
         return 2
-    processes = Processes()
+    processes = ProcessRunner()
     try:
         return _Command(options, tasks, processes).run()
     except ConfigError as error:  # a file that could not be written after all
@@ -110,17 +110,17 @@ def main(arguments: Sequence[str]) -> int:
         return 130
 
 
-def _tasks(options: argparse.Namespace) -> list[Task]:
-    parts_of(options.plant)
+def _tasks(options: argparse.Namespace) -> list[SeedTask]:
+    load_components(options.plant)
     scenario = SCENARIOS[options.scenario] if options.scenario else None
     schedule = read_schedule(options.schedule) if options.schedule else None
-    return [Task(seed, scenario, options.plant, schedule) for seed in options.seeds]
+    return [SeedTask(seed, scenario, options.plant, schedule) for seed in options.seeds]
 
 
-def read_schedule(path: Path) -> Schedule:
+def read_schedule(path: Path) -> FaultSchedule:
     """A saved schedule. ConfigError when the file holds none."""
     try:
-        return Schedule.from_json(text_of(path.read_bytes(), str(path)))
+        return FaultSchedule.from_json(decode_text(path.read_bytes(), str(path)))
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from None
     except (ValueError, KeyError, TypeError) as error:
@@ -130,11 +130,11 @@ def read_schedule(path: Path) -> Schedule:
 class _Command:
     """One call, its options understood."""
 
-    def __init__(self, options: argparse.Namespace, tasks: list[Task], processes: Processes) -> None:
+    def __init__(self, options: argparse.Namespace, tasks: list[SeedTask], processes: ProcessRunner) -> None:
         self.options, self.tasks, self.processes = options, tasks, processes
         self.totals = report.Totals()
-        self.failures: list[Finding] = []
-        self.shrunk: dict[int, tuple[Shrunk, str]] = {}
+        self.failures: list[SeedResult] = []
+        self.shrunk: dict[int, tuple[ShrinkResult, str]] = {}
 
     def run(self) -> int:
         return self._trace() if self.options.trace else self._explore()
@@ -148,7 +148,7 @@ class _Command:
     def _explore(self) -> int:
         began = time.monotonic()
         explorer = Explorer(self.processes, self.options.jobs, self.options.once)
-        with Progress(len(self.tasks)) as progress:
+        with SeedProgress(len(self.tasks)) as progress:
             for finding in explorer.findings(self.tasks):
                 self.totals.add(finding)
                 progress.advance(report.progress_line(finding), len(self.totals.failed))
@@ -168,7 +168,7 @@ class _Command:
         chosen = self.failures[:SIM_SHRUNK_FAILURES_MAX]
         if chosen:
             print(f"shrinking the schedule of {len(chosen)} of {len(self.failures)} failures …", file=sys.stderr, flush=True)
-        pairs = over_threads(self.options.jobs, chosen, lambda each: (each, shrinker.shrink(each)), self.processes)
+        pairs = map_in_threads(self.options.jobs, chosen, lambda each: (each, shrinker.shrink(each)), self.processes)
         for finding, shrunk in pairs:
             if shrunk is not None:
                 try:
@@ -179,9 +179,9 @@ class _Command:
                 self.shrunk[finding.task.seed] = (shrunk, file)
                 self._say(report.shrunk_lines(finding, shrunk, file))
 
-    def _save(self, finding: Finding, shrunk: Shrunk) -> str:
+    def _save(self, finding: SeedResult, shrunk: ShrinkResult) -> str:
         """ConfigError: the directory does not take it."""
-        file: Path = self.options.save / f"{finding.task.seed}-{finding.task.played.name}.json"
+        file: Path = self.options.save / f"{finding.task.seed}-{finding.task.effective_scenario.name}.json"
         try:
             self.options.save.mkdir(parents=True, exist_ok=True)
             file.write_text(shrunk.schedule.to_json() + "\n", encoding="utf-8")
@@ -196,7 +196,7 @@ class _Command:
             failures.append(
                 {
                     "seed": finding.task.seed,
-                    "scenario": finding.task.played.name,
+                    "scenario": finding.task.effective_scenario.name,
                     "violations": [violation._asdict() for violation in finding.violations],
                     "replay": report.command_for(finding.task),
                     "schedule": shrunk[1] if shrunk else None,
@@ -207,11 +207,11 @@ class _Command:
     # --- one seed, explained -------------------------------------------------------------------------------------------------
 
     def _trace(self) -> int:
-        recorded = self.processes.call(play_recorded, self.tasks[0])
-        if isinstance(recorded, Crash):
+        recorded = self.processes.call(run_task_recorded, self.tasks[0])
+        if isinstance(recorded, ProcessCrash):
             self._say([recorded.text or recorded.message, f"seed {self.tasks[0].seed} FAILED: {recorded.message}"])
             return 1
-        assert isinstance(recorded, Recorded)
+        assert isinstance(recorded, RecordedRun)
         if self.options.trace_file is not None:
             write_report(self.options.trace_file, "\n".join(recorded.report.lines) + "\n", TRACE_FILE)
         self._say(list(report.trace_lines(recorded, self.options.trace_lines)))

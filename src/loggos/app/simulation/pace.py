@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class SlowDiskCheck:
     """The cell when its disks became slow. `alone`: only its leader's did."""
 
     leader: SimHost
@@ -21,7 +21,7 @@ class Pace:
     index: int
     alone: bool
 
-    def judged(self, cluster: SimCluster) -> list[Violation]:
+    def violations(self, cluster: SimCluster) -> list[Violation]:
         """After a time that is enough for several writes."""
         found, now = [], cluster.leader()
         if cluster.recorder.last == self.index:

@@ -11,16 +11,16 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from loggos.app.build import Parts
-from loggos.coordination.machine import CoordinationMachine
+from loggos.app.build import Components
+from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import CoordinationService
-from loggos.node.agreement import Agreement
+from loggos.node.agreement import ConsistencyChecker
 from loggos.node.digests import Verdict
 from loggos.node.replica import Replica
 
 Probe = Callable[[str], None]
 
-OF_ENGINES: Final = (
+ENGINE_PROBES: Final = (
     "gap filled",
     "entry adopted",
     "primary order dropped a batch",
@@ -30,7 +30,7 @@ OF_ENGINES: Final = (
     "rejoin chosen",
     "reads failed with their leader",
 )
-OF_MACHINES: Final = (
+STATE_MACHINE_PROBES: Final = (
     "expire refused by a touch",
     "repeat dropped",
     "gap in a session refused",
@@ -38,8 +38,8 @@ OF_MACHINES: Final = (
     "container deleted",
     "container spared by a child",
 )
-OF_REPLICAS: Final = ("forward refused", "full digests agreed", "scrub gave way")
-OF_SERVICES: Final = ("commands with unknown fate",)
+REPLICA_PROBES: Final = ("forward refused", "full digests agreed", "scrub gave way")
+SERVICE_PROBES: Final = ("commands with unknown fate",)
 # What nodes log by themselves. "writes stop" is missing: it must never be reached.
 LOGGED: Final = (
     "torn tail cut",
@@ -55,17 +55,17 @@ LOGGED: Final = (
     "snapshot installed",
     "no snapshot",
 )
-KNOWN: Final = (*OF_ENGINES, *OF_MACHINES, *OF_REPLICAS, *OF_SERVICES, *LOGGED)
+KNOWN: Final = (*ENGINE_PROBES, *STATE_MACHINE_PROBES, *REPLICA_PROBES, *SERVICE_PROBES, *LOGGED)
 
 
-def probing(parts: Parts, probe: Probe) -> Parts:
+def with_probes(components: Components, probe: Probe) -> Components:
     """The same parts, watched."""
-    engine = parts.member.engine
-    member = replace(parts.member, replica=probing_replica(parts.member.replica, probe))
+    engine = components.member.engine
+    member = replace(components.member, replica=probing_replica(components.member.replica, probe))
     if isinstance(engine, type):
         member = replace(member, engine=probing_engine(engine, probe))
-    machine, service = probing_machine(parts.machine, probe), probing_service(parts.service, probe)
-    return replace(parts, member=member, machine=machine, service=service)
+    machine, service = probing_machine(components.machine, probe), probing_service(components.service, probe)
+    return replace(components, member=member, machine=machine, service=service)
 
 
 def probing_engine(base: Any, probe: Probe) -> Any:
@@ -79,32 +79,32 @@ def probing_engine(base: Any, probe: Probe) -> Any:
             return super().adopted_entry(lead, accepted)
 
         def is_superseded(self, entry: Any) -> bool:
-            return _told(probe, "primary order dropped a batch", super().is_superseded(entry))
+            return _count_if(probe, "primary order dropped a batch", super().is_superseded(entry))
 
         def may_learn(self, entry: Any, ballot: Any) -> bool:
-            return not _told(probe, "chosen elsewhere, fetched", not super().may_learn(entry, ballot))
+            return not _count_if(probe, "chosen elsewhere, fetched", not super().may_learn(entry, ballot))
 
         def must_catch_up(self, message: Any) -> bool:
-            return _told(probe, "candidate gave up behind a compaction", super().must_catch_up(message))
+            return _count_if(probe, "candidate gave up behind a compaction", super().must_catch_up(message))
 
         def quorum_is_heard(self, lead: Any) -> bool:
-            return not _told(probe, "leader without a quorum", not super().quorum_is_heard(lead))
+            return not _count_if(probe, "leader without a quorum", not super().quorum_is_heard(lead))
 
         def change_member(self, *arguments: Any) -> Any:
             probe("rejoin chosen")
             return super().change_member(*arguments)
 
         def reads_failed(self, lead: Any) -> None:
-            _told(probe, "reads failed with their leader", bool(self.rounds or self.waiting))
+            _count_if(probe, "reads failed with their leader", bool(self.rounds or self.waiting))
             super().reads_failed(lead)
 
     return ProbingEngine
 
 
-def probing_machine(base: type[CoordinationMachine], probe: Probe) -> type[CoordinationMachine]:
+def probing_machine(base: type[CoordinationStateMachine], probe: Probe) -> type[CoordinationStateMachine]:
     class ProbingMachine(base):  # type: ignore[valid-type,misc]
         def may_expire(self, session: Any, last_seen: int) -> bool:
-            return not _told(probe, "expire refused by a touch", not super().may_expire(session, last_seen))
+            return not _count_if(probe, "expire refused by a touch", not super().may_expire(session, last_seen))
 
         def may_reap(self, path: bytes, pzxid: int) -> bool:
             may: bool = super().may_reap(path, pzxid)
@@ -113,14 +113,14 @@ def probing_machine(base: type[CoordinationMachine], probe: Probe) -> type[Coord
 
         def repeats(self, session: Any, first_sequence: int) -> int:
             count: int = super().repeats(session, first_sequence)
-            _told(probe, "repeat dropped", count > 0)
+            _count_if(probe, "repeat dropped", count > 0)
             return count
 
         def is_gap(self, session: Any, first_sequence: int) -> bool:
-            return _told(probe, "gap in a session refused", super().is_gap(session, first_sequence))
+            return _count_if(probe, "gap in a session refused", super().is_gap(session, first_sequence))
 
         def is_other_generation(self, session: Any, generation: int) -> bool:
-            return _told(probe, "older connection refused", super().is_other_generation(session, generation))
+            return _count_if(probe, "older connection refused", super().is_other_generation(session, generation))
 
     return ProbingMachine
 
@@ -140,17 +140,17 @@ def probing_replica(base: type[Replica], probe: Probe) -> type[Replica]:
             probe("forward refused")
             super()._on_refused(*arguments)
 
-        def make_agreement(self) -> Agreement:
+        def make_agreement(self) -> ConsistencyChecker:
             return probing_agreement(type(super().make_agreement()), probe)(self)
 
     return ProbingReplica
 
 
-def probing_agreement(base: type[Agreement], probe: Probe) -> type[Agreement]:
+def probing_agreement(base: type[ConsistencyChecker], probe: Probe) -> type[ConsistencyChecker]:
     class ProbingAgreement(base):  # type: ignore[valid-type,misc]
-        def judge(self, compared: Any, *told: Any) -> Verdict:
-            verdict: Verdict = super().judge(compared, *told)
-            _told(probe, "full digests agreed", compared is self.full and verdict is Verdict.AGREED)
+        def judge(self, compared: Any, *arguments: Any) -> Verdict:
+            verdict: Verdict = super().judge(compared, *arguments)
+            _count_if(probe, "full digests agreed", compared is self.full and verdict is Verdict.AGREED)
             return verdict
 
         def gave_way(self) -> None:
@@ -160,7 +160,7 @@ def probing_agreement(base: type[Agreement], probe: Probe) -> type[Agreement]:
     return ProbingAgreement
 
 
-def _told(probe: Probe, name: str, is_rare: bool) -> bool:
+def _count_if(probe: Probe, name: str, is_rare: bool) -> bool:
     if is_rare:
         probe(name)
     return is_rare

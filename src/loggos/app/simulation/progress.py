@@ -11,7 +11,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeElapsed
 from rich.progress import Progress as Bar
 
 
-class Progress:
+class SeedProgress:
     """Use with `with`."""
 
     def __init__(self, seeds: int) -> None:
@@ -21,7 +21,7 @@ class Progress:
             self._bar = Bar(*columns, TimeElapsedColumn(), TimeRemainingColumn(), console=Console(stderr=True), transient=True)
             self._task = self._bar.add_task("seeds", total=seeds, failed=0)
 
-    def __enter__(self) -> Progress:
+    def __enter__(self) -> SeedProgress:
         if self._bar is not None:
             self._bar.start()
         return self
@@ -37,11 +37,11 @@ class Progress:
         else:
             print(line, file=sys.stderr, flush=True)
 
-    def interrupt(self, say: Callable[[], None]) -> None:
+    def interrupt(self, print_lines: Callable[[], None]) -> None:
         """Print something that stays, above the bar."""
         if self._bar is None:
-            say()
+            print_lines()
             return
         self._bar.stop()
-        say()
+        print_lines()
         self._bar.start()

@@ -19,7 +19,7 @@ from loggos.coordination import commands
 from loggos.coordination.commands import Outcome
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, REQUEST_HEAD, Reader
-from loggos.node.registry import PlainWay, Registry
+from loggos.node.registry import FastPath, StateMachineRegistry
 
 DIFFERENCES_MAX = 20
 RECENT_MAX = 48  # commands of clients that an echo may bring again
@@ -90,7 +90,7 @@ class LogRecorder:
         if outcome.replies:
             self.on_answer(node)
 
-    def owes(self, node: int, index: Index) -> None:
+    def reply_due(self, node: int, index: Index) -> None:
         """A node owes a client the answer of what it applied at `index`, in a machine's short way."""
         if self._newest == (node, index):
             self.on_answer(node)
@@ -147,13 +147,13 @@ class LogRecorder:
         ]
 
 
-def plain_outcome(batch: bytes, at: int) -> Outcome:
+def fast_path_outcome(batch: bytes, at: int) -> Outcome:
     """What a command that was applied in the machine's short way did."""
     _, session, generation, first_sequence, _ = commands.REQUESTS_HEADER.unpack_from(batch, at)
     return Outcome([OK], session, generation, first_sequence)
 
 
-def recording_registry(base: type[Registry], node: int, recorder: LogRecorder) -> type[Registry]:
+def recording_registry(base: type[StateMachineRegistry], node: int, recorder: LogRecorder) -> type[StateMachineRegistry]:
     """A registry type that tells the recorder what `node` applies."""
 
     class RecordingRegistry(base):  # type: ignore[valid-type,misc]
@@ -161,21 +161,21 @@ def recording_registry(base: type[Registry], node: int, recorder: LogRecorder) -
             recorder.applied(node, first, command, outcome, machine_id)
             super().outcome_of(machine_id, command, outcome, first)
 
-        def plain_way(self, machine_id: int) -> PlainWay | None:
-            way: PlainWay | None = super().plain_way(machine_id)
+        def plain_way(self, machine_id: int) -> FastPath | None:
+            way: FastPath | None = super().plain_way(machine_id)
             if way is None:
                 return None
 
             def recorded(batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> tuple[Any, ...] | None:
                 plain = way(batch, at, end, index, stamps)
                 if plain is not None:
-                    recorder.applied(node, index, batch[at:end], plain_outcome(batch, at))
+                    recorder.applied(node, index, batch[at:end], fast_path_outcome(batch, at))
                 return plain
 
             return recorded
 
         def plain_outcome_of(self, machine_id: int, index: Index, plain: object) -> None:
-            recorder.owes(node, index)
+            recorder.reply_due(node, index)
             super().plain_outcome_of(machine_id, index, plain)
 
     return RecordingRegistry

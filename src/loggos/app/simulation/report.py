@@ -11,10 +11,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from loggos.app.simulation.explore import Finding
-from loggos.app.simulation.jobs import Recorded, Task
+from loggos.app.simulation.explore import SeedResult
+from loggos.app.simulation.jobs import RecordedRun, SeedTask
 from loggos.app.simulation.probes import KNOWN
-from loggos.app.simulation.shrinking import Shrunk
+from loggos.app.simulation.shrinking import ShrinkResult
 from loggos.base.limits import SIM_VIOLATIONS_SHOWN_MAX
 from loggos.sim.loop import START_S
 
@@ -40,12 +40,12 @@ class Totals:
     scenarios: dict[str, int] = field(default_factory=dict)
     stops: int = 0
 
-    def add(self, finding: Finding) -> None:
+    def add(self, finding: SeedResult) -> None:
         self.seeds += 1
         self.twice += finding.again is not None
         if not finding.passed:
             self.failed.append(finding.task.seed)
-        name = finding.task.played.name
+        name = finding.task.effective_scenario.name
         self.scenarios[name] = self.scenarios.get(name, 0) + 1
         report = finding.report
         if report is None:
@@ -92,9 +92,9 @@ def _add(sums: dict[str, int], more: Mapping[str, int]) -> None:
 # --- one seed ------------------------------------------------------------------------------------------------------------
 
 
-def command_for(task: Task, schedule_file: str = "") -> str:
+def command_for(task: SeedTask, schedule_file: str = "") -> str:
     """The one command that replays a run and explains it."""
-    words = ["loggos sim", f"--seeds {task.seed}..{task.seed}", f"--scenario {task.played.name}"]
+    words = ["loggos sim", f"--seeds {task.seed}..{task.seed}", f"--scenario {task.effective_scenario.name}"]
     if task.plant:
         words.append(f"--plant {task.plant}")
     if schedule_file:
@@ -102,8 +102,8 @@ def command_for(task: Task, schedule_file: str = "") -> str:
     return " ".join([*words, "--trace"])
 
 
-def progress_line(finding: Finding) -> str:
-    seed, name, report = finding.task.seed, finding.task.played.name, finding.report
+def progress_line(finding: SeedResult) -> str:
+    seed, name, report = finding.task.seed, finding.task.effective_scenario.name, finding.report
     verdict = "ok    " if finding.passed else "FAILED"
     if report is None:
         return f"seed {seed:6d}  {name:<10} {verdict}"
@@ -114,11 +114,11 @@ def progress_line(finding: Finding) -> str:
     )
 
 
-def failure_lines(finding: Finding) -> list[str]:
+def failure_lines(finding: SeedResult) -> list[str]:
     """What is wrong with a seed, and how to see it again."""
     violations = finding.violations
     rules = ", ".join(dict.fromkeys(violation.rule for violation in violations))
-    lines = [f"seed {finding.task.seed} ({finding.task.played.name}) FAILED: {rules}"]
+    lines = [f"seed {finding.task.seed} ({finding.task.effective_scenario.name}) FAILED: {rules}"]
     for violation in violations[:SIM_VIOLATIONS_SHOWN_MAX]:
         message = violation.message if len(violation.message) <= MESSAGE_MAX else violation.message[:MESSAGE_MAX] + " …"
         lines.append(f"  {violation.rule}: {message}")
@@ -128,7 +128,7 @@ def failure_lines(finding: Finding) -> list[str]:
     return lines
 
 
-def shrunk_lines(finding: Finding, shrunk: Shrunk, file: str) -> list[str]:
+def shrunk_lines(finding: SeedResult, shrunk: ShrinkResult, file: str) -> list[str]:
     count = len(shrunk.schedule.steps)
     return [
         f"seed {finding.task.seed}: {shrunk.rule} with {count} of {shrunk.steps_before} steps (in {shrunk.runs} runs)",
@@ -172,7 +172,7 @@ def _counts(counts: Mapping[str, int]) -> str:
 # --- a trace -------------------------------------------------------------------------------------------------------------
 
 
-def violation_time(recorded: Recorded) -> float | None:
+def violation_time(recorded: RecordedRun) -> float | None:
     """When the first violation happened: a time that its message names, else when the log applied an index that it names."""
     applied_at = dict(recorded.applied_at)
     end_s = START_S + recorded.report.simulated_s
@@ -216,7 +216,7 @@ def chosen_lines(lines: Sequence[str], around: float | None, lines_max: int) -> 
         yield f"{'':12}  … {len(lines) - last - 1:,d} lines"
 
 
-def trace_lines(recorded: Recorded, lines_max: int) -> Iterable[str]:
+def trace_lines(recorded: RecordedRun, lines_max: int) -> Iterable[str]:
     """One run, step by step, with its verdict at the end."""
     report = recorded.report
     around = violation_time(recorded)

@@ -13,18 +13,18 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from loggos.app.build import Parts
-from loggos.app.simulation.client import History as Recorded
+from loggos.app.build import Components
+from loggos.app.simulation.client import ClientHistory as Recorded
 from loggos.app.simulation.client import SimClient
 from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.faults import ARGUMENTS, WEIGHTS, CarefulNemesis
+from loggos.app.simulation.faults import ARGUMENTS, WEIGHTS, ClusterNemesis
 from loggos.app.simulation.recorder import LogRecorder
-from loggos.app.simulation.workload import Brinkman, Mix, Worker
-from loggos.base.ports import World
+from loggos.app.simulation.workload import NearExpiryWorker, WorkloadMix, WorkloadClient
+from loggos.base.ports import Environment
 from loggos.check import History, Violation, WitnessRules, check_watches, check_witness
 from loggos.check.history import Outcome
-from loggos.sim.nemesis import Schedule, make_schedule
-from loggos.sim.world import SimWorld
+from loggos.sim.nemesis import FaultSchedule, make_schedule
+from loggos.sim.world import SimEnvironment
 
 HEAL_S: Final = 40.0  # from the end of all faults to a cell that is whole again
 LATE_S: Final = (0.0, 0.0, 0.0, 2.5)  # of the last node at the first start: others say that they wait for it
@@ -48,7 +48,7 @@ class Scenario:
     chaos_s: float = 12.0
     gap_s: float = 0.45
     lasting_s: float = 3.0
-    mix: Mix = field(default_factory=Mix)
+    mix: WorkloadMix = field(default_factory=WorkloadMix)
     weights: dict[str, float] = field(default_factory=lambda: _with_echoes(**WEIGHTS))
     regions: bool = False
     is_watched_at_rest: bool = True  # clients that only ping must keep their sessions, also when the leader is lost
@@ -71,7 +71,7 @@ SCENARIOS: Final = {
     for scenario in (
         Scenario("default"),
         Scenario("five", nodes=5, clients=5),
-        Scenario("regions", regions=True, mix=Mix(session_timeouts_ms=(3_000, 6_000), answer_s=3.0, depth=8), operations_min=200),
+        Scenario("regions", regions=True, mix=WorkloadMix(session_timeouts_ms=(3_000, 6_000), answer_s=3.0, depth=8), operations_min=200),
         Scenario("disks", is_watched_at_rest=False, weights=_with_echoes(
             crash=2, power_cut=6, power_cut_all=3, sync_error=3, write_error=1, ambush=2, depose=2, slow_disk=2, hang_disk=2,
             full_disk=5, isolate=1, tear=10, lag=2, rot=5, lose_write=2,
@@ -88,7 +88,7 @@ SCENARIOS: Final = {
             clock_jump=3, leap=3, clock_drift=4, pause=4, stall=4, crash=2, isolate=2, echo=4, depose=2,
         )),
         Scenario(
-            "slow_disks", clients=2, weights=_only(slow_syncs=1), chaos_s=36.0, gap_s=1.0, mix=Mix(think_s=0.15),
+            "slow_disks", clients=2, weights=_only(slow_syncs=1), chaos_s=36.0, gap_s=1.0, mix=WorkloadMix(think_s=0.15),
             operations_min=100, faults_min=1,
         ),
         Scenario("calm", weights=_only(stall=1), gap_s=5.0, faults_min=0),
@@ -121,26 +121,26 @@ class RunReport:
     faults: dict[str, int]
     probes: dict[str, int]
     stops: list[str]
-    schedule: Schedule
+    schedule: FaultSchedule
     lines: list[str] = field(default_factory=list)
     checkpoints: list[tuple[int, str]] = field(default_factory=list)
 
 
-class Run:
+class ScenarioRun:
     """One run, from its parts."""
 
-    def __init__(self, seed: int, scenario: Scenario, parts: Parts, schedule: Schedule | None, record: bool) -> None:
+    def __init__(self, seed: int, scenario: Scenario, components: Components, schedule: FaultSchedule | None, record: bool) -> None:
         self.scenario = scenario
-        self.world = SimWorld(seed, record=record)
-        self.recorder = LogRecorder(self.world.loop.time)
-        self.cluster = SimCluster(self.world, scenario.nodes, parts, self.recorder)
+        self.env = SimEnvironment(seed, record=record)
+        self.recorder = LogRecorder(self.env.loop.time)
+        self.cluster = SimCluster(self.env, scenario.nodes, components, self.recorder)
         self.history = Recorded()
         self.client_names = [f"c{i}" for i in range(1, scenario.clients + 2)]  # the last one is a Brinkman
         for name in self.client_names:
-            self.world.host(name)
+            self.env.host(name)
         voters = [host.name for host in self.cluster.hosts]
         self.schedule = schedule or make_schedule(
-            self.world.draws("schedule"),
+            self.env.rng("schedule"),
             voters,
             scenario.chaos_s,
             scenario.gap_s,
@@ -149,30 +149,30 @@ class Run:
             ARGUMENTS,
             scenario.lasting_s,
         )
-        self.nemesis = CarefulNemesis(self.world, voters, self.schedule, self.cluster)
+        self.nemesis = ClusterNemesis(self.env, voters, self.schedule, self.cluster)
         self.violations: list[Violation] = []
         self._is_quiet = self._stopping = False
         self._faults = 0  # that fired in the chaos
 
     def execute(self) -> RunReport:
-        with self.world:
-            self.world.run(self._play(), limit_s=self.scenario.chaos_s + 600)
-        self._judge()
+        with self.env:
+            self.env.run(self._run_phases(), limit_s=self.scenario.chaos_s + 600)
+        self._run_checks()
         return self._report()
 
     # --- phases --------------------------------------------------------------------------------------------------------------
 
-    async def _play(self) -> None:
+    async def _run_phases(self) -> None:
         if self.scenario.regions:
-            self.world.network.set_regions({f"r{i}": [host.name] for i, host in enumerate(self.cluster.hosts)})
+            self.env.network.set_regions({f"r{i}": [host.name] for i, host in enumerate(self.cluster.hosts)})
         await self._first_start()
         await self._until(self.cluster.converged, HEAL_S, "the cell did not form")
         self._start_clients()
         await asyncio.sleep(0.5)
         await self.nemesis.chaos()
-        self._faults = sum(self.world.trace.faults.values())
+        self._faults = sum(self.env.trace.faults.values())
         self.nemesis.heal()
-        healed_at, acknowledged = self.world.loop.time(), self._acknowledged()
+        healed_at, acknowledged = self.env.loop.time(), self._acknowledged()
         await self._until(lambda: self._acknowledged() > acknowledged + 20, HEAL_S, "no progress after all faults ended")
         await asyncio.sleep(SETTLE_S)
         if self.scenario.is_watched_at_rest:
@@ -187,7 +187,7 @@ class Run:
         *hosts, last = self.cluster.hosts
         for host in hosts:
             self.cluster.start(host)
-        await asyncio.sleep(self.world.draws("first start").choice(LATE_S))
+        await asyncio.sleep(self.env.rng("first start").choice(LATE_S))
         self.cluster.start(last)
 
     def _is_quiet_for(self, number: int) -> bool:
@@ -206,9 +206,9 @@ class Run:
         await asyncio.sleep(QUIET_S)
 
     async def _until(self, condition: Callable[[], bool], limit_s: float, what: str) -> None:
-        deadline = self.world.loop.time() + limit_s
+        deadline = self.env.loop.time() + limit_s
         while not condition():
-            if self.world.loop.time() > deadline:
+            if self.env.loop.time() > deadline:
                 states = [node.status() for node in self.cluster.running()]
                 self.violations.append(Violation("progress", f"{what} within {limit_s:.0f} s; nodes: {states}"))
                 return
@@ -216,18 +216,18 @@ class Run:
 
     def _start_clients(self) -> None:
         for number, name in enumerate(self.client_names, 1):
-            self.world.hosts[name].start(self._client_main(number, name), "worker")
+            self.env.hosts[name].start(self._client_main(number, name), "worker")
 
-    def _client_main(self, number: int, name: str) -> Callable[[World], Coroutine[Any, Any, None]]:
-        draws = self.world.draws(f"worker/{name}")
+    def _client_main(self, number: int, name: str) -> Callable[[Environment], Coroutine[Any, Any, None]]:
+        rng = self.env.rng(f"worker/{name}")
 
-        async def main(ports: World) -> None:
-            client = SimClient(number, self.cluster.addresses, 2_000, self.history, self.world.loop.time, ports.spawner)
-            worker = Brinkman if number > self.scenario.clients else Worker
+        async def main(host_env: Environment) -> None:
+            client = SimClient(number, self.cluster.addresses, 2_000, self.history, self.env.loop.time, host_env.spawner)
+            worker = NearExpiryWorker if number > self.scenario.clients else WorkloadClient
             mix, reads_only = self.scenario.mix, number in READERS
             if reads_only:  # little at a time and often: what is stale is so for a moment
                 mix = replace(mix, depth=1, think_s=mix.think_s / 2)
-            await worker(client, draws, mix, lambda: self._stopping, lambda: self._is_quiet_for(number), reads_only).run()
+            await worker(client, rng, mix, lambda: self._stopping, lambda: self._is_quiet_for(number), reads_only).run()
 
         return main
 
@@ -236,8 +236,8 @@ class Run:
 
     # --- judging -------------------------------------------------------------------------------------------------------------
 
-    def _judge(self) -> None:
-        self.cluster.judge_stops()
+    def _run_checks(self) -> None:
+        self.cluster.classify_stops()
         history = History(
             operations=self.history.operations,
             log=self.recorder.log,
@@ -264,15 +264,15 @@ class Run:
         return []
 
     def _report(self) -> RunReport:
-        trace = self.world.trace
+        trace = self.env.trace
         unknown = sum(1 for operation in self.history.operations if operation.outcome is Outcome.UNKNOWN)
         return RunReport(
-            seed=self.world.seed,
+            seed=self.env.seed,
             scenario=self.scenario.name,
-            digest=self.world.digest(),
+            digest=self.env.digest(),
             violations=self.violations,
-            simulated_s=self.world.simulated_s,
-            wall_s=self.world.wall_s,
+            simulated_s=self.env.simulated_s,
+            wall_s=self.env.wall_s,
             operations=len(self.history.operations),
             acknowledged=self._acknowledged(),
             unknown=unknown,
@@ -288,12 +288,12 @@ class Run:
 def run_seed(
     seed: int,
     scenario: Scenario | None = None,
-    parts: Parts | None = None,
-    schedule: Schedule | None = None,
+    components: Components | None = None,
+    schedule: FaultSchedule | None = None,
     record: bool = False,
 ) -> RunReport:
     """Run one seed to its verdict."""
-    return Run(seed, scenario or scenario_for(seed), parts or Parts(), schedule, record).execute()
+    return ScenarioRun(seed, scenario or scenario_for(seed), components or Components(), schedule, record).execute()
 
 
 def shortened(scenario: Scenario, chaos_s: float) -> Scenario:

@@ -15,20 +15,20 @@ from typing import Final
 
 from loggos.app.simulation.client import Disconnected, SessionEnded, SimClient
 from loggos.check.history import OK, Operation, Request
-from loggos.sim.trace import Draws
+from loggos.sim.trace import RandomStream
 
 ROOT: Final = "/w"
 KEYS: Final = tuple(f"/w/k{i}" for i in range(6))
 FRESH_KEYS: Final = 4  # read behind one sync
 QUEUE: Final = "/w/q"
 GROUP: Final = "/w/g"
-ROOMS: Final = tuple(f"/w/r{i}" for i in range(4))  # containers
-BRINK_TIMEOUT_MS: Final = 800
-BRINK_S: Final = (-0.02, 0.21)  # around the end of its timeout: leases end in steps, after a touch that was relayed
+CONTAINERS: Final = tuple(f"/w/r{i}" for i in range(4))  # containers
+NEAR_EXPIRY_TIMEOUT_MS: Final = 800
+NEAR_EXPIRY_OFFSET_S: Final = (-0.02, 0.21)  # around the end of its timeout: leases end in steps, after a touch that was relayed
 
 
 @dataclass(frozen=True, slots=True)
-class Mix:
+class WorkloadMix:
     """How the workload behaves. Seconds."""
 
     think_s: float = 0.08
@@ -40,20 +40,20 @@ class Mix:
     answer_s: float = 1.5  # that a client waits
 
 
-class Worker:
+class WorkloadClient:
     """One client process."""
 
     def __init__(
         self,
         client: SimClient,
-        draws: Draws,
-        mix: Mix,
+        rng: RandomStream,
+        mix: WorkloadMix,
         stopping: Callable[[], bool],
         is_quiet: Callable[[], bool],
         reads_only: bool = False,
     ) -> None:
         self._shares = _READS if reads_only else _SHARES
-        self.client, self._draws, self._mix, self._stopping, self._is_quiet = client, draws, mix, stopping, is_quiet
+        self.client, self._rng, self._mix, self._stopping, self._is_quiet = client, rng, mix, stopping, is_quiet
         self._moved = False
         self._written = 0
         self._versions: dict[str, int] = {}
@@ -65,20 +65,20 @@ class Worker:
                 await self._session()
             except SessionEnded:
                 self._versions, self._mine = {}, []
-                await asyncio.sleep(self._draws.uniform(0.01, 0.3))
+                await asyncio.sleep(self._rng.uniform(0.01, 0.3))
             except Disconnected:
-                await asyncio.sleep(self._rest_s())
+                await asyncio.sleep(self._reconnect_delay_s())
         self.client.disconnect()
 
-    def _rest_s(self) -> float:
+    def _reconnect_delay_s(self) -> float:
         """Before it connects again."""
-        return self._draws.uniform(0.01, 0.3)
+        return self._rng.uniform(0.01, 0.3)
 
     async def _session(self) -> None:
         """One connection's life."""
         if not self.client.session:
-            self.client.timeout_ms = self._draws.choice(self._mix.session_timeouts_ms)
-        await self.client.connect(self._draws.randrange(len(self.client.servers)))
+            self.client.timeout_ms = self._rng.choice(self._mix.session_timeouts_ms)
+        await self.client.connect(self._rng.randrange(len(self.client.servers)))
         if not self._versions:
             for path in (ROOT, QUEUE, GROUP):
                 await self.client.do(Request("create", path), self._mix.answer_s)
@@ -87,15 +87,15 @@ class Worker:
                 await self._keep_alive()
                 return
             await self._round()
-            if self._draws.chance(self._mix.move):
+            if self._rng.chance(self._mix.move):
                 raise Disconnected("moves on")
-            if self._draws.chance(self._mix.silence):
-                await asyncio.sleep(self.client.timeout_ms / 1000 * self._draws.uniform(0.8, 2.0))
-            await asyncio.sleep(self._draws.expovariate(1 / self._mix.think_s))
+            if self._rng.chance(self._mix.silence):
+                await asyncio.sleep(self.client.timeout_ms / 1000 * self._rng.uniform(0.8, 2.0))
+            await asyncio.sleep(self._rng.expovariate(1 / self._mix.think_s))
 
     async def _keep_alive(self) -> None:
         """Nothing but pings, half of the time on a connection of its own. What they keep alive must not expire."""
-        if not self._moved and self._draws.chance(0.5):
+        if not self._moved and self._rng.chance(0.5):
             self._moved = True
             raise Disconnected("moves on")
         self._moved = True
@@ -116,10 +116,10 @@ class Worker:
                 raise Disconnected("a ping was not answered")
 
     async def _round(self) -> None:
-        if self._draws.chance(self._mix.close):
+        if self._rng.chance(self._mix.close):
             await self.client.do(Request("close"), self._mix.answer_s)
             self.client.disconnect()
-            self.client.forget()
+            self.client.reset_session()
             raise SessionEnded
         futures = [self.client.send(request) for request in self._requests()]
         try:
@@ -143,19 +143,19 @@ class Worker:
 
     def _requests(self) -> list[Request]:
         """One round's requests, pipelined; linearizable reads are a sync and gets behind it."""
-        draws = self._draws
+        rng = self._rng
         requests: list[Request] = []
         kinds, shares = list(self._shares), list(self._shares.values())
-        for _ in range(draws.randint(1, self._mix.depth)):
-            requests.extend(draws.choices(kinds, shares)[0](self))
+        for _ in range(rng.randint(1, self._mix.depth)):
+            requests.extend(rng.choices(kinds, shares)[0](self))
         return requests
 
     def _value(self) -> bytes:
         self._written += 1
-        return f"{self.client.process}:{self._written}".encode() + b"." * self._draws.choice([0, 0, 20, 400])
+        return f"{self.client.process}:{self._written}".encode() + b"." * self._rng.choice([0, 0, 20, 400])
 
     def _key(self) -> str:
-        return self._draws.choice(KEYS)
+        return self._rng.choice(KEYS)
 
     def set(self) -> list[Request]:
         return [Request("set", self._key(), self._value())]
@@ -165,14 +165,14 @@ class Worker:
         return [Request("set", path, self._value(), version=self._versions.get(path, 0))]
 
     def get(self) -> list[Request]:
-        return [Request("get", self._key(), watch=self._draws.chance(0.3))]
+        return [Request("get", self._key(), watch=self._rng.chance(0.3))]
 
     def exists(self) -> list[Request]:
-        return [Request("exists", self._key(), watch=self._draws.chance(0.3))]
+        return [Request("exists", self._key(), watch=self._rng.chance(0.3))]
 
     def fresh_get(self) -> list[Request]:
         """Of several keys: what a server misses is often the newest write alone."""
-        paths = self._draws.sample(KEYS, FRESH_KEYS)
+        paths = self._rng.sample(KEYS, FRESH_KEYS)
         return [Request("sync", paths[0]), *(Request("get", path) for path in paths)]
 
     def create(self) -> list[Request]:
@@ -187,73 +187,73 @@ class Worker:
     def join(self) -> list[Request]:
         return [Request("create", f"{GROUP}/{self.client.process}-", self._value(), ephemeral=True, sequential=True)]
 
-    def visit(self) -> list[Request]:
+    def use_container(self) -> list[Request]:
         """A child of a container, which is made where it is missing: for a moment, or until it is removed."""
-        room = self._draws.choice(ROOMS)
-        path = f"{room}/{self.client.process}"
-        visit = [Request("create", room, container=True), Request("create", path, self._value(), ephemeral=True)]
-        return visit if self._draws.chance(0.2) else [*visit, Request("delete", path)]
+        container = self._rng.choice(CONTAINERS)
+        path = f"{container}/{self.client.process}"
+        use_container = [Request("create", container, container=True), Request("create", path, self._value(), ephemeral=True)]
+        return use_container if self._rng.chance(0.2) else [*use_container, Request("delete", path)]
 
     def remove(self) -> list[Request]:
         if not self._mine:
             return self.enqueue()
-        return [Request("delete", self._mine.pop(self._draws.randrange(len(self._mine))))]
+        return [Request("delete", self._mine.pop(self._rng.randrange(len(self._mine))))]
 
     def children(self) -> list[Request]:
-        return [Request("children", self._draws.choice([QUEUE, GROUP, ROOT]), watch=self._draws.chance(0.3))]
+        return [Request("children", self._rng.choice([QUEUE, GROUP, ROOT]), watch=self._rng.chance(0.3))]
 
     def multi(self) -> list[Request]:
         """Parts of every kind in any order, so that the one that fails has others before it."""
         one, two = self._key(), self._key()
         guard = Request("check", one, version=self._versions.get(one, 0))
-        other = self._draws.choice([self.create, self.delete, self.enqueue, self.join, self.set])()
+        other = self._rng.choice([self.create, self.delete, self.enqueue, self.join, self.set])()
         parts = [guard, Request("set", two, self._value()), Request("set", one, self._value()), *other]
-        self._draws.shuffle(parts)
+        self._rng.shuffle(parts)
         return [Request("multi", parts=tuple(parts))]
 
     def add_watch(self) -> list[Request]:
-        path = self._draws.choice([ROOT, GROUP, self._key()])
-        return [Request("add_watch", path, recursive=self._draws.chance(0.5))]
+        path = self._rng.choice([ROOT, GROUP, self._key()])
+        return [Request("add_watch", path, recursive=self._rng.chance(0.5))]
 
 
-class Brinkman(Worker):
+class NearExpiryWorker(WorkloadClient):
     """A client that acts at the end of its session's timeout, at a connection that stands or at a new one."""
 
     async def _session(self) -> None:
-        client, draws = self.client, self._draws
+        client, rng = self.client, self._rng
         if not client.session:
-            client.timeout_ms = BRINK_TIMEOUT_MS
-        await client.connect(draws.randrange(len(client.servers)))
+            client.timeout_ms = NEAR_EXPIRY_TIMEOUT_MS
+        await client.connect(rng.randrange(len(client.servers)))
         while not self._stopping():
             if self._is_quiet():
                 await self._keep_alive()
                 return
-            await client.do(draws.choice([self.set, self.join, self.set])()[0], self._mix.answer_s)
-            if draws.chance(0.2):
+            await client.do(rng.choice([self.set, self.join, self.set])()[0], self._mix.answer_s)
+            if rng.chance(0.2):
                 client.disconnect()
-            await asyncio.sleep(client.timeout_ms / 1000 + draws.uniform(*BRINK_S))
+            await asyncio.sleep(client.timeout_ms / 1000 + rng.uniform(*NEAR_EXPIRY_OFFSET_S))
             if not client.connected:
                 raise Disconnected("comes back at the last moment")
 
-    def _rest_s(self) -> float:
+    def _reconnect_delay_s(self) -> float:
         return 0.01
 
 
 _SHARES: Final = {
-    Worker.set: 22,
-    Worker.compare_and_set: 12,
-    Worker.get: 20,
-    Worker.exists: 6,
-    Worker.fresh_get: 8,
-    Worker.create: 10,
-    Worker.delete: 4,
-    Worker.enqueue: 4,
-    Worker.join: 3,
-    Worker.remove: 4,
-    Worker.visit: 1,
-    Worker.children: 5,
-    Worker.multi: 7,
-    Worker.add_watch: 0.5,
+    WorkloadClient.set: 22,
+    WorkloadClient.compare_and_set: 12,
+    WorkloadClient.get: 20,
+    WorkloadClient.exists: 6,
+    WorkloadClient.fresh_get: 8,
+    WorkloadClient.create: 10,
+    WorkloadClient.delete: 4,
+    WorkloadClient.enqueue: 4,
+    WorkloadClient.join: 3,
+    WorkloadClient.remove: 4,
+    WorkloadClient.use_container: 1,
+    WorkloadClient.children: 5,
+    WorkloadClient.multi: 7,
+    WorkloadClient.add_watch: 0.5,
 }
 # A client that only reads is not held up by writes that a deposed leader cannot bring through: it would see what is stale.
-_READS: Final = {Worker.fresh_get: 5, Worker.get: 3, Worker.exists: 1, Worker.children: 1}
+_READS: Final = {WorkloadClient.fresh_get: 5, WorkloadClient.get: 3, WorkloadClient.exists: 1, WorkloadClient.children: 1}

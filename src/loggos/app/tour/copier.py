@@ -14,7 +14,7 @@ from typing import Any, Final
 from confluent_kafka import Consumer, KafkaException, Producer
 
 GROUP: Final = "copier"
-TOGETHER: Final = 500  # records in one transaction
+BATCH_SIZE: Final = 500  # records in one transaction
 TIMEOUT_S: Final = 30.0
 QUIET: Final = {"log_level": 0}
 
@@ -29,14 +29,14 @@ def copy(servers: str, source: str, target: str) -> None:
     consumer.subscribe([source])
     copied = 0
     while True:
-        messages = [message for message in consumer.consume(TOGETHER, 1.0) if message.error() is None]
+        messages = [message for message in consumer.consume(BATCH_SIZE, 1.0) if message.error() is None]
         if messages:
-            copied += _together(producer, consumer, target, messages)
+            copied += _copy_batch(producer, consumer, target, messages)
             sys.stdout.write(f"{copied}\n")
             sys.stdout.flush()
 
 
-def _together(producer: Any, consumer: Any, target: str, messages: list[Any]) -> int:
+def _copy_batch(producer: Any, consumer: Any, target: str, messages: list[Any]) -> int:
     """One transaction. Gives how many records it copied: 0 if it came to nothing, and they will be read again."""
     producer.begin_transaction()
     try:

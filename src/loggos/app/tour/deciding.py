@@ -14,11 +14,11 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from loggos.app.tour.proofs import Proof
-from loggos.app.tour.unequal import Side
+from loggos.app.tour.unequal import PolicyResult
 from loggos.balance.farm.supermarket import supermarket, theory
 from loggos.balance.policies import make
 from loggos.des import laws
-from loggos.des.arrivals import feed, renewal
+from loggos.des.arrivals import schedule_arrivals, renewal
 from loggos.des.kernel import Kernel
 from loggos.des.station import FifoStation
 from loggos.des.statistics import quantile
@@ -27,7 +27,7 @@ from loggos.planner.advise.sample import SAMPLE_INTENT, sample_needs
 from loggos.planner.plan.capacity import model
 from loggos.planner.plan.intent import estimate
 from loggos.planner.plan.make import Plan, plan_text
-from loggos.planner.plan.survival import cases, survivors
+from loggos.planner.plan.survival import loss_cases, survivors
 
 THEORY_LOAD: Final = 0.9
 THEORY_CHOICES: Final = (1, 2, 3)
@@ -38,7 +38,7 @@ NODE_REQUESTS: Final = 200_000
 NODE_MARGIN: Final = 0.05  # what the formula for a quantile behind many servers may be off, to either side
 
 
-class Compared(NamedTuple):
+class TheoryComparison(NamedTuple):
     """Requests with `choices` choices at THEORY_LOAD: their mean time in service times, simulated and in theory."""
 
     choices: int
@@ -46,7 +46,7 @@ class Compared(NamedTuple):
     theory: float
 
 
-class Node(NamedTuple):
+class NodeLatency(NamedTuple):
     """One node of the plan with its share of the load after the losses: the planned quantile, simulated and by formula, in ms."""
 
     scenario: str
@@ -56,14 +56,14 @@ class Node(NamedTuple):
 
 
 @dataclass(slots=True)
-class Decisions:
+class PlanningResults:
     """All that the chapter did."""
 
     advice: Advice
     plan: Plan
-    node: Node
-    sides: list[Side]
-    compared: list[Compared]
+    node: NodeLatency
+    sides: list[PolicyResult]
+    compared: list[TheoryComparison]
 
 
 def sample_advice() -> Advice:
@@ -76,7 +76,7 @@ def sample_plan() -> Plan:
     return plan
 
 
-def against_theory() -> list[Compared]:
+def against_theory() -> list[TheoryComparison]:
     """The policy of the pool, one balancer, very many equal servers."""
     found = []
     for choices in THEORY_CHOICES:
@@ -90,70 +90,70 @@ def against_theory() -> list[Compared]:
             works=random.Random(6),
             equilibrium=choices,
         )
-        found.append(Compared(choices, sum(times) / len(times), theory(THEORY_LOAD, choices)))
+        found.append(TheoryComparison(choices, sum(times) / len(times), theory(THEORY_LOAD, choices)))
     return found
 
 
-def simulated_node(plan: Plan) -> Node:
+def simulated_node(plan: Plan) -> NodeLatency:
     """What a node gets when the scenario comes true that the plan is made for, and the losses that are to be survived happen."""
     intent, chosen = plan.intent, plan.chosen
     service, objective = intent.demand.service, intent.objective
     assert service is not None and objective.quantile is not None, "the sample names both"
     scenario = next(one for one in plan.expected.scenarios if one.name == chosen.binding.scenario)
-    load_per_s = scenario.per_s / left(plan, chosen.nodes)
+    load_per_s = scenario.per_s / surviving_nodes(plan, chosen.nodes)
     kernel, times_s = Kernel(), array("d")
     station = FifoStation(kernel, lambda came_s: times_s.append(kernel.now_s - came_s), servers=chosen.kind.cores)
     service_ms: float = getattr(estimate(service.mean_ms), scenario.level) / chosen.kind.speed
     work = laws.gamma(service_ms / 1000, service.cv2).sampler(random.Random(7))
     gaps = renewal(laws.gamma(1 / load_per_s, service.arrival_cv2), random.Random(8))
-    feed(kernel, islice(gaps, NODE_REQUESTS), lambda came_s: station.arrive(work(), came_s))
+    schedule_arrivals(kernel, islice(gaps, NODE_REQUESTS), lambda came_s: station.arrive(work(), came_s))
     kernel.run()
     simulated_ms = intent.demand.floor_ms + 1000 * quantile(sorted(times_s), objective.quantile)
     formula = model(intent.demand, chosen.kind, objective, intent.utilisation_max, scenario.level)
-    return Node(scenario.name, load_per_s, simulated_ms, formula.latency_ms(load_per_s, 1))
+    return NodeLatency(scenario.name, load_per_s, simulated_ms, formula.latency_ms(load_per_s, 1))
 
 
-def left(plan: Plan, nodes: int) -> int:
+def surviving_nodes(plan: Plan, nodes: int) -> int:
     """How many of so many nodes are left after the worst of the losses that are to be survived."""
-    return min(survivors(nodes, plan.intent.site, case) for case in cases(plan.intent.survive))
+    return min(survivors(nodes, plan.intent.site, case) for case in loss_cases(plan.intent.survive))
 
 
 # --- proofs ---------------------------------------------------------------------------------------------------------------
 
 
-def prove(told: Decisions) -> list[Proof]:
-    return [answered(told), fits_theory(told), keeps_objective(told), no_node_too_many(told)]
+def prove(results: PlanningResults) -> list[Proof]:
+    return [answered(results), fits_theory(results), keeps_objective(results), no_node_too_many(results)]
 
 
-def answered(told: Decisions) -> Proof:
-    def wrong() -> Iterator[str]:
-        for side in told.sides:
+def answered(results: PlanningResults) -> Proof:
+    def problems() -> Iterator[str]:
+        for side in results.sides:
             answered = len(side.latencies_s)
             if not side.sent or side.failed or answered != side.sent:
                 yield f"{side.contender.title}: of {side.sent} requests {answered} were answered, {side.failed} failed"
             if sum(side.served) != side.sent:
                 yield f"{side.contender.title}: the servers counted {sum(side.served)} of {side.sent} requests"
 
-    sent = sum(side.sent for side in told.sides)
+    sent = sum(side.sent for side in results.sides)
     evidence = f"{sent:,} requests, each counted by the client that sent it and by the server that worked on it"
-    return verdict("every request was answered once, under every policy", evidence, wrong(), "loggos/balance/pool")
+    return verdict("every request was answered once, under every policy", evidence, problems(), "loggos/balance/pool")
 
 
-def fits_theory(told: Decisions) -> Proof:
-    def wrong() -> Iterator[str]:
-        for one in told.compared:
+def fits_theory(results: PlanningResults) -> Proof:
+    def problems() -> Iterator[str]:
+        for one in results.compared:
             if abs(one.simulated / one.theory - 1) > THEORY_MARGIN:
                 yield f"{one.choices} choices: {one.simulated:.3f} service times, theory {one.theory:.3f}"
 
-    means = ", ".join(f"{one.simulated:.2f} ({one.theory:.2f})" for one in told.compared)
+    means = ", ".join(f"{one.simulated:.2f} ({one.theory:.2f})" for one in results.compared)
     evidence = f"{THEORY_CHOICES} choices at load {THEORY_LOAD}: {means} service times on average, in brackets the theory's"
-    return verdict("choices do what theory says of them", evidence, wrong(), "loggos/balance/farm/supermarket.py")
+    return verdict("choices do what theory says of them", evidence, problems(), "loggos/balance/farm/supermarket.py")
 
 
-def keeps_objective(told: Decisions) -> Proof:
-    objective, node = told.plan.intent.objective, told.node
+def keeps_objective(results: PlanningResults) -> Proof:
+    objective, node = results.plan.intent.objective, results.node
 
-    def wrong() -> Iterator[str]:
+    def problems() -> Iterator[str]:
         if node.simulated_ms > objective.latency_ms:
             yield f"simulated, the {objective.words} is {node.simulated_ms:.1f} ms"
         if abs(node.simulated_ms / node.formula_ms - 1) > NODE_MARGIN:
@@ -164,15 +164,15 @@ def keeps_objective(told: Decisions) -> Proof:
         f"(scenario {node.scenario}), "
         f"{node.formula_ms:.1f} ms by formula; {objective.latency_ms:g} ms are allowed"
     )
-    return verdict("after the losses the plan keeps its objective", evidence, wrong(), "loggos/planner/plan/capacity.py")
+    return verdict("after the losses the plan keeps its objective", evidence, problems(), "loggos/planner/plan/capacity.py")
 
 
-def no_node_too_many(told: Decisions) -> Proof:
-    chosen = told.plan.chosen
+def no_node_too_many(results: PlanningResults) -> Proof:
+    chosen = results.plan.chosen
     least = chosen.binding.alive
-    enough, fewer = left(told.plan, chosen.nodes), left(told.plan, chosen.nodes - 1)
+    enough, fewer = surviving_nodes(results.plan, chosen.nodes), surviving_nodes(results.plan, chosen.nodes - 1)
 
-    def wrong() -> Iterator[str]:
+    def problems() -> Iterator[str]:
         if enough < least:
             yield f"of {chosen.nodes} nodes {enough} are left, and {least} are needed"
         if fewer >= least and chosen.binding.nodes <= chosen.nodes - 1:
@@ -180,7 +180,7 @@ def no_node_too_many(told: Decisions) -> Proof:
 
     must = f"{least} {chosen.kind.name} nodes must be left"
     evidence = f"{must}; of {chosen.nodes} it is {enough}, of {chosen.nodes - 1} only {fewer}"
-    return verdict("the plan has no node too many", evidence, wrong(), "loggos/planner/plan/options.py")
+    return verdict("the plan has no node too many", evidence, problems(), "loggos/planner/plan/options.py")
 
 
 def verdict(title: str, evidence: str, problems: Iterator[str], look_at: str) -> Proof:

@@ -6,14 +6,14 @@ import asyncio
 import signal
 
 from loggos.app.tour import deciding, deciding_report
-from loggos.app.tour.deciding import Decisions
+from loggos.app.tour.deciding import PlanningResults
 from loggos.app.tour.proofs import Proof
-from loggos.app.tour.screen import Screen
-from loggos.app.tour.unequal import Load, Side, side_by_side
+from loggos.app.tour.screen import TourScreen
+from loggos.app.tour.unequal import LoadSpec, PolicyResult, side_by_side
 from loggos.host.loop import new_loop
 
 
-def run(screen: Screen, load: Load) -> tuple[Decisions, list[Proof]]:
+def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[Proof]]:
     """Decide everything, show it, and check it."""
     advice = deciding.sample_advice()
     screen.line(f"  an application: {advice.needs.name}, {', '.join(advice.needs.uses)}", "dim")
@@ -25,14 +25,14 @@ def run(screen: Screen, load: Load) -> tuple[Decisions, list[Proof]]:
     sizes = f"{load.servers} servers, {load.slow} of them at {load.slow_speed:g} of the others' speed"
     screen.event(f"load: {load.rate_per_s:,.0f} requests/s over {sizes}, for {load.seconds:.0f} s under each policy at once")
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        sides = runner.run(patiently(load))
-    told = Decisions(advice, plan, node, sides, deciding.against_theory())
-    proofs = deciding.prove(told)
-    show(screen, told, proofs)
-    return told, proofs
+        sides = runner.run(run_interruptibly(load))
+    results = PlanningResults(advice, plan, node, sides, deciding.against_theory())
+    proofs = deciding.prove(results)
+    show(screen, results, proofs)
+    return results, proofs
 
 
-async def patiently(load: Load) -> list[Side]:
+async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
     """The load. The first Ctrl-C ends it; a second one while it ends would only tear what is being closed."""
     task = asyncio.current_task()
     assert task is not None
@@ -55,12 +55,12 @@ async def patiently(load: Load) -> list[Side]:
         loop.remove_signal_handler(signal.SIGINT)
 
 
-def show(screen: Screen, told: Decisions, proofs: list[Proof]) -> None:
+def show(screen: TourScreen, results: PlanningResults, proofs: list[Proof]) -> None:
     """Tables, then one line per proof."""
     screen.line()
-    screen.table(deciding_report.COLUMNS, deciding_report.side_rows(told.sides))
+    screen.table(deciding_report.COLUMNS, deciding_report.side_rows(results.sides))
     screen.line()
-    screen.table(("choices", "simulated", "theory", "off by"), deciding_report.theory_rows(told))
+    screen.table(("choices", "simulated", "theory", "off by"), deciding_report.theory_rows(results))
     screen.line()
     for proof in proofs:
         screen.verdict(proof.holds, proof.title, proof.evidence)

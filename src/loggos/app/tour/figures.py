@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from loggos.app.tour.records import Fault, Story
+from loggos.app.tour.records import Fault, LockHistory
 
 LEADER_FAULTS = ("kill", "pause leader")
 
@@ -23,7 +23,7 @@ class Gap(NamedTuple):
     seconds: float
 
 
-class Spread(NamedTuple):
+class Percentiles(NamedTuple):
     """p50, p99 and the largest of some values; `number` of them."""
 
     p50: float
@@ -40,23 +40,23 @@ def percentile(values: Sequence[float], share: float) -> float:
     return sorted(values)[math.ceil(share * len(values)) - 1]
 
 
-def spread(values: Sequence[float]) -> Spread:
-    return Spread(percentile(values, 0.5), percentile(values, 0.99), max(values, default=0.0), len(values))
+def percentiles(values: Sequence[float]) -> Percentiles:
+    return Percentiles(percentile(values, 0.5), percentile(values, 0.99), max(values, default=0.0), len(values))
 
 
-def moments(story: Story) -> list[float]:
+def increment_times(story: LockHistory) -> list[float]:
     """When increments were accepted, ascending."""
     return sorted(record.at for record in story.increments)
 
 
-def waits(story: Story) -> list[float]:
+def waits(story: LockHistory) -> list[float]:
     """Seconds from asking for the lock to having it, of every holding that was used."""
     return [holding.acquired - holding.asked for holding in story.holdings if holding.increments]
 
 
-def throughput(story: Story) -> float:
+def throughput(story: LockHistory) -> float:
     """Accepted increments per second from the first to the last, all faults included."""
-    times = moments(story)
+    times = increment_times(story)
     return (len(times) - 1) / (times[-1] - times[0]) if len(times) > 1 and times[-1] > times[0] else 0.0
 
 
@@ -66,20 +66,20 @@ def longest_gap(times: Sequence[float], begin: float, end: float) -> float:
     return max(gaps, default=0.0)
 
 
-def gaps(story: Story) -> list[Gap]:
+def gaps(story: LockHistory) -> list[Gap]:
     """One for every fault, in order."""
-    times = moments(story)
+    times = increment_times(story)
     return [Gap(fault, longest_gap(times, fault.at, fault.settled)) for fault in story.faults]
 
 
-def failover_gaps(story: Story) -> list[Gap]:
+def failover_gaps(story: LockHistory) -> list[Gap]:
     """Those of the leader's faults only."""
     return [gap for gap in gaps(story) if gap.fault.kind in LEADER_FAULTS]
 
 
-def rates(story: Story, step_s: float) -> list[tuple[float, float]]:
+def rates(story: LockHistory, step_s: float) -> list[tuple[float, float]]:
     """Of increments."""
-    return per_second([at - story.began for at in moments(story)], step_s)
+    return per_second([at - story.began for at in increment_times(story)], step_s)
 
 
 def per_second(times: Sequence[float], step_s: float) -> list[tuple[float, float]]:

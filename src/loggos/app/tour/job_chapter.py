@@ -16,13 +16,13 @@ from typing import Any, Final
 from loggos.app.clusters import NODES
 from loggos.app.ports import WEBHDFS
 from loggos.app.tour.job_programs import inverted_index, word_count
-from loggos.app.tour.job_story import JobStory, Lines
+from loggos.app.tour.job_story import JobHistory, Lines
 from loggos.app.tour.processes import NodeProcesses, TourError
-from loggos.app.tour.screen import Screen
-from loggos.app.tour.text import Line
+from loggos.app.tour.screen import TourScreen
+from loggos.app.tour.text import TextLine
 from loggos.base.limits import TOUR_WAIT_S
 from loggos.client.files.filesystem import LoggosFileSystem
-from loggos.jobs.ledger.entries import Began, Committed, Entry, Failed, State
+from loggos.jobs.ledger.entries import Began, Committed, LedgerEntry, Failed, JobState
 from loggos.jobs.model import Job
 from loggos.jobs.records import Counters
 
@@ -30,14 +30,14 @@ SPLIT_BYTES: Final = 4 << 20
 COUNTING: Final = r"tr -s ' \t\r\v\f' '[\n*]' | sort | uniq -c"
 
 
-class Stores(NodeProcesses):
+class FileNodes(NodeProcesses):
     """Nodes that store files, too."""
 
     def config(self, node: int) -> str:
         return f'{super().config(node)}[files]\nport = {self.client_port(node) + WEBHDFS}\nsuperuser = "tour"\n'
 
 
-def _files(lines: list[Line]) -> dict[str, bytes]:
+def _files(lines: list[TextLine]) -> dict[str, bytes]:
     """Each begins with an empty line, so that none is taken for another encoding by its first bytes."""
     found = {}
     for number, (name, own) in enumerate(groupby(lines, lambda line: line.file)):
@@ -46,12 +46,12 @@ def _files(lines: list[Line]) -> dict[str, bytes]:
     return found or {"/text/empty": b"\n"}
 
 
-def _right_counts(files: dict[str, bytes]) -> Lines:
-    said = subprocess.check_output(["sh", "-c", COUNTING], input=b"".join(files.values()), env=os.environ | {"LC_ALL": "C"})
-    return {fields[1]: fields[0] for fields in map(bytes.split, said.split(b"\n")) if len(fields) == 2}
+def _expected_counts(files: dict[str, bytes]) -> Lines:
+    output = subprocess.check_output(["sh", "-c", COUNTING], input=b"".join(files.values()), env=os.environ | {"LC_ALL": "C"})
+    return {fields[1]: fields[0] for fields in map(bytes.split, output.split(b"\n")) if len(fields) == 2}
 
 
-def _right_index(files: dict[str, bytes]) -> Lines:
+def _expected_index(files: dict[str, bytes]) -> Lines:
     paths: dict[bytes, list[str]] = {}
     for path in sorted(files):
         for word in set(files[path].split()):
@@ -62,14 +62,14 @@ def _right_index(files: dict[str, bytes]) -> Lines:
 class JobChapter:
     """One run, in an empty directory."""
 
-    def __init__(self, directory: Path, lines: list[Line], screen: Screen) -> None:
+    def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
         self.directory, self.screen, self._files = directory, screen, _files(lines)
-        self.story = JobStory(len(self._files), sum(map(len, self._files.values())))
-        self.stores = Stores(directory)
+        self.story = JobHistory(len(self._files), sum(map(len, self._files.values())))
+        self.stores = FileNodes(directory)
         self._fs = LoggosFileSystem(self.stores.hosts(), user="tour")
         self._began_s, self._victim = time.monotonic(), 0
 
-    def run(self) -> JobStory:
+    def run(self) -> JobHistory:
         """TourError: something did not happen in time."""
         story, environment = self.story, dict(os.environ)
         os.environ.update(LOGGOS_JOBS=str(self.directory / "jobs"), HADOOP_USER_NAME="tour")
@@ -77,9 +77,9 @@ class JobChapter:
             self._store()
             replica, good = self._corrupt()
             counts, counters = self._job(word_count, "counts", self._kill_worker)
-            story.counts, story.words = (counts, _right_counts(self._files)), counters.get("words", 0)
+            story.counts, story.words = (counts, _expected_counts(self._files)), counters.get("words", 0)
             self._see_repair(replica, good)
-            story.index = self._job(inverted_index, "index", self._kill_node)[0], _right_index(self._files)
+            story.index = self._job(inverted_index, "index", self._kill_node)[0], _expected_index(self._files)
             self.stores.restart(self._victim)
             self._wait(self._is_whole, "the third replica of the index")
             self._event(f"node {self._victim} is back, and every block has three replicas", "green")
@@ -131,23 +131,23 @@ class JobChapter:
         self.story.damage_found, self.story.is_repaired = self._of_nodes("damageFound"), replica.read_bytes().startswith(good)
         self._event(f"{finder} has found the damage by its checksum, and node 1 has fetched the block again", "green")
 
-    def _job(self, job: Job, name: str, strike: Callable[[Entry, State], None]) -> tuple[Lines, Counters]:
-        def told(entry: Entry, state: State) -> None:
+    def _job(self, job: Job, name: str, inject_fault: Callable[[LedgerEntry, JobState], None]) -> tuple[Lines, Counters]:
+        def on_entry(entry: LedgerEntry, state: JobState) -> None:
             self.story.failed += isinstance(entry, Failed)
-            strike(entry, state)
+            inject_fault(entry, state)
 
         url = f"loggos://{self.stores.hosts()}"
-        result = job.run(f"{url}/text", f"{url}/{name}", told=told, workers=2, reducers=2, split_bytes=SPLIT_BYTES)
+        result = job.run(f"{url}/text", f"{url}/{name}", told=on_entry, workers=2, reducers=2, split_bytes=SPLIT_BYTES)
         lines = b"".join([self._fs.cat_file(f"/{name}/{file}") for file in result.files]).split(b"\n")[:-1]
         self._event(f"/{name} is published, with {len(lines):,} lines")
         return {word: rest for word, _, rest in (line.partition(b"\t") for line in lines)}, result.counters
 
-    def _kill_worker(self, entry: Entry, state: State) -> None:
+    def _kill_worker(self, entry: LedgerEntry, state: JobState) -> None:
         if isinstance(entry, Began) and state.attempts == 1:
             os.kill(int(entry.worker.rpartition(":")[2]), signal.SIGKILL)
             self._event(f"the worker that has task {entry.task} is killed", "red")
 
-    def _kill_node(self, entry: Entry, state: State) -> None:
+    def _kill_node(self, entry: LedgerEntry, state: JobState) -> None:
         if isinstance(entry, Committed) and not self._victim:
             self._victim = self.stores.leader()
             self.stores.kill(self._victim)

@@ -13,7 +13,7 @@ Lines = dict[bytes, bytes]  # by word
 
 
 @dataclass
-class JobStory:
+class JobHistory:
     """`counts`, `index`: as the jobs have them, and as they should be. `words`: by the job's counter."""
 
     files: int = 0
@@ -34,19 +34,19 @@ def _equal(title: str, found: Lines, right: Lines) -> Proof:
     return Proof(title, not wrong, evidence, "the nodes' logs")
 
 
-def prove(story: JobStory) -> list[Proof]:
+def prove(story: JobHistory) -> list[Proof]:
     total = sum(map(int, story.counts[1].values()))
     counted = f"{story.words:,} words of {total:,}; attempts that failed: {story.failed}"
-    mended = f"block {story.block} on node 1 {'has' if story.is_repaired else 'has not'} the bytes again that were written"
+    repaired = f"block {story.block} on node 1 {'has' if story.is_repaired else 'has not'} the bytes again that were written"
     return [
         _equal("the word count equals that of sort | uniq -c", *story.counts),
         _equal("the index names the files of each word", *story.index),
         Proof("the counter is exact", story.words == total, counted, "the nodes' logs"),
-        Proof("the corruption was found and repaired", story.damage_found > 0 and story.is_repaired, mended, "node 1's log"),
+        Proof("the corruption was found and repaired", story.damage_found > 0 and story.is_repaired, repaired, "node 1's log"),
     ]
 
 
-def job_body(story: JobStory, proofs: Sequence[Proof]) -> str:
+def job_body(story: JobHistory, proofs: Sequence[Proof]) -> str:
     intro = (
         f"{story.files:,} files of text, {story.size / 1e6:.1f} MB, were stored with three replicas. A word count and an "
         "inverted index ran over them while a block was corrupted on disk, and a worker and a node were killed."

@@ -36,10 +36,10 @@ from loggos.app.tour.records import (
     Refusal,
     Replica,
     Stale,
-    Story,
+    LockHistory,
     encode_record,
 )
-from loggos.app.tour.screen import Screen
+from loggos.app.tour.screen import TourScreen
 from loggos.base.limits import TOUR_POLL_S, TOUR_WAIT_S
 
 T = TypeVar("T")
@@ -50,7 +50,7 @@ PORTION: Final = 0.15  # of the work is kept back for each fault that is still t
 STARTS: Final = (0.10, 0.30, 0.50, 0.70)  # share of the work after which each fault may strike
 
 
-class Options(msgspec.Struct, frozen=True, kw_only=True):
+class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
     """`holding_max`: increments per holding. `session_s`: the workers' session timeout."""
 
     total: int = 2_000
@@ -62,9 +62,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 class LockChapter:
     """One run. `directory`: an empty one for data, logs and records. `story` is complete after `run`."""
 
-    def __init__(self, directory: Path, options: Options, screen: Screen) -> None:
+    def __init__(self, directory: Path, options: LockOptions, screen: TourScreen) -> None:
         self.options, self.screen, self.directory = options, screen, directory
-        self.story = Story(total=options.total, workers=options.workers)
+        self.story = LockHistory(total=options.total, workers=options.workers)
         self.nodes = NodeProcesses(directory)
         self.workers = WorkerProcesses(directory, self.receive)
         self.last_by_worker: dict[int, float] = {}
@@ -89,7 +89,7 @@ class LockChapter:
             self.screen.advance(len(self.story.increments))
 
     # --- the run ---
-    def run(self) -> Story:
+    def run(self) -> LockHistory:
         """Everything from the first process to the last reading. TourError if something does not happen in time."""
         try:
             seconds = self.nodes.start()
@@ -116,7 +116,7 @@ class LockChapter:
 
     def stop(self) -> None:
         """End every process of this run."""
-        with undisturbed(), ExitStack() as stack:
+        with ignoring_signals(), ExitStack() as stack:
             stack.callback(self._records.close)
             stack.callback(self.nodes.stop)
             stack.callback(self.workers.stop)
@@ -139,7 +139,7 @@ class LockChapter:
         """Let the workers go on up to what is kept back for the faults to come."""
         self.limit = self.options.total - int(faults_left * PORTION * self.options.total)
         for number in self.workers.numbers():
-            self.workers.say(number, f"limit {self.limit}")
+            self.workers.send_command(number, f"limit {self.limit}")
 
     def wait(self, condition: Callable[[], T], what: str) -> T:
         """Take in records until `condition` gives something true, which is returned."""
@@ -182,7 +182,7 @@ class LockChapter:
     def pause_holder(self) -> None:
         """A worker that holds the lock and has its write ready is paused until others have held the lock; then it writes."""
         number = self.story.increments[-1].worker
-        self.workers.say(number, "hold")
+        self.workers.send_command(number, "hold")
         self.wait(lambda: self.story.prepared, f"the holding of worker {number}")
         prepared = self.story.prepared[-1]
         fault = Fault(kind="pause holder", target=f"worker {number}", at=time.monotonic())
@@ -192,7 +192,7 @@ class LockChapter:
         self.wait(lambda: self.story.increments[-1].token > prepared.token, "the end of the paused worker's session")
         token = self.story.increments[-1].token
         self.screen.event(f"its session is over: worker {self.story.increments[-1].worker} has the lock (token {token:#x})")
-        self.workers.say(number, "go")
+        self.workers.send_command(number, "go")
         self.workers.resume(number)
         fault.back = time.monotonic()
         self.wait(lambda: self.story.stale, "the outcome of the stale write")
@@ -261,8 +261,8 @@ class LockChapter:
             self.screen.event(str(error), "red")  # the proof will show what differs
         for node, state in self.nodes.statuses().items():
             counter, stat = counters[node]
-            told = (counter.value, stat.version, counter.token)
-            self.story.replicas.append(Replica(node, *state_of(state), *told, *full_digest_of(state)))
+            counter_state = (counter.value, stat.version, counter.token)
+            self.story.replicas.append(Replica(node, *state_of(state), *counter_state, *full_digest_of(state)))
 
 
 def state_of(status: dict[str, Any]) -> tuple[int, int, str]:
@@ -290,7 +290,7 @@ def client_of(hosts: str, session_s: float) -> Iterator[KazooClient]:
 
 
 @contextmanager
-def undisturbed() -> Iterator[None]:
+def ignoring_signals() -> Iterator[None]:
     """Ending processes is not cut short by a second Ctrl-C: every step of it is bounded."""
     previous = {number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     try:

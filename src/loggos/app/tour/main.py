@@ -21,54 +21,54 @@ from loggos import __version__
 from loggos.app.bench import probe
 from loggos.app.reports import check_report_path, write_report
 from loggos.app.tour import figures
-from loggos.app.tour.lock_chapter import LockChapter, Options
+from loggos.app.tour.lock_chapter import LockChapter, LockOptions
 from loggos.app.tour.proofs import Proof, prove
-from loggos.app.tour.records import Story
+from loggos.app.tour.records import LockHistory
 from loggos.app.tour.report import lock_body, render
-from loggos.app.tour.screen import Screen
-from loggos.app.tour.unequal import Load
+from loggos.app.tour.screen import TourScreen
+from loggos.app.tour.unequal import LoadSpec
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.host.signals import stop_signals
 
 COMMANDS: Final = ("python3 dev.py tour", "loggos tour --report tour-report.html", "loggos tour --chapter 1")
 EXIT_OK, EXIT_FAILED, EXIT_INTERRUPTED = 0, 1, 130
-Played = tuple[list[Proof], str]  # what a chapter proved, and its part of the report
+ChapterOutput = tuple[list[Proof], str]  # what a chapter proved, and its part of the report
 Facts = Mapping[str, str]  # of the machine, as it was before the first chapter
 
 
-class Sizes(NamedTuple):
+class TourSizes(NamedTuple):
     """How large the chapters are; tests make them smaller."""
 
-    lock: Options = Options()
-    load: Load = Load()
+    lock: LockOptions = LockOptions()
+    load: LoadSpec = LoadSpec()
     lines: int = 60_000
     source: Path | None = None  # of the text
 
 
-class Told(NamedTuple):
+class ChapterResult(NamedTuple):
     """What came of a chapter: its exit code, and its part of the report ("": it has none)."""
 
     code: int
     body: str
 
 
-def run(chapter: int | None = None, report: Path = Path("tour-report.html"), sizes: Sizes = Sizes()) -> int:
+def run(chapter: int | None = None, report: Path = Path("tour-report.html"), sizes: TourSizes = TourSizes()) -> int:
     """Run one chapter, or all."""
     if chapter is not None and chapter not in CHAPTERS:
         known = ", ".join(f"{number} ({title})" for number, (title, _) in CHAPTERS.items())
         raise ConfigError(f"there is no chapter {chapter}: there is {known}")
     check_report_path(report)
-    screen = Screen()
+    screen = TourScreen()
     previous = {number: signal.signal(number, interrupt) for number in stop_signals() if number != signal.SIGINT}
     try:
         numbers = list(CHAPTERS) if chapter is None else [chapter]
-        facts = machine()
-        told = [CHAPTERS[number][1](number, screen, facts, sizes) for number in numbers]
-        if bodies := [one.body for one in told if one.body]:
+        facts = machine_facts()
+        results = [CHAPTERS[number][1](number, screen, facts, sizes) for number in numbers]
+        if bodies := [one.body for one in results if one.body]:
             write_report(report, render(bodies, {**facts, **software()}, COMMANDS))
             screen.line()
             screen.line(f"  the report is {report}")
-        return max(one.code for one in told)
+        return max(one.code for one in results)
     except KeyboardInterrupt:
         screen.line("interrupted; every process of the tour has ended")
         return EXIT_INTERRUPTED
@@ -81,17 +81,17 @@ def interrupt(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def machine() -> dict[str, str]:
+def machine_facts() -> dict[str, str]:
     with tempfile.TemporaryDirectory(prefix="loggos-tour-") as directory:
         return probe.machine_facts(Path(directory))
 
 
-def lock_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> Told:
+def lock_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
     options = sizes.lock
     title = CHAPTERS[number][0]
     screen.title(f"Chapter {number}: {title}")
 
-    def play(directory: Path) -> Played:
+    def play(directory: Path) -> ChapterOutput:
         screen.line(f"  {options.workers} workers, {options.total:,} increments; {facts['machine']}", "dim")
         story = LockChapter(directory, options, screen).run()
         proofs = prove(story)
@@ -101,7 +101,7 @@ def lock_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> Tol
     return in_directory(screen, play)
 
 
-def in_directory(screen: Screen, play: Callable[[Path], Played]) -> Told:
+def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> ChapterResult:
     """Play a chapter in a directory of its own, which is kept if something goes wrong."""
     directory = Path(tempfile.mkdtemp(prefix="loggos-tour-"))
     code, body = EXIT_FAILED, ""
@@ -118,24 +118,24 @@ def in_directory(screen: Screen, play: Callable[[Path], Played]) -> Told:
             screen.line(f"  what was left is kept in {directory}", "red")
         else:
             shutil.rmtree(directory, ignore_errors=True)
-    return Told(code, body)
+    return ChapterResult(code, body)
 
 
-def deciding_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> Told:
+def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
     screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
     try:
         from loggos.app.tour import deciding_chapter as chapter
-        from loggos.app.tour.deciding_report import deciding_body
+        from loggos.app.tour.deciding_report import planning_body
     except ModuleNotFoundError as error:
         if error.name not in ("numpy", "scipy"):
             raise
         screen.line(f"  left out: it needs {error.name}; install it with: pip install 'loggos[plan]'", "yellow")
-        return Told(EXIT_OK, "")
-    told, proofs = chapter.run(screen, sizes.load)
-    return Told(EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED, deciding_body(told, proofs))
+        return ChapterResult(EXIT_OK, "")
+    results, proofs = chapter.run(screen, sizes.load)
+    return ChapterResult(EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED, planning_body(results, proofs))
 
 
-def stream_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> Told:
+def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
     screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
     try:
         from loggos.app.tour.stream_chapter import StreamChapter
@@ -143,7 +143,7 @@ def stream_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> T
         if error.name != "confluent_kafka":
             raise
         screen.line("  left out: it needs a Kafka client; install it with: pip install 'loggos[streams]'", "yellow")
-        return Told(EXIT_OK, "")
+        return ChapterResult(EXIT_OK, "")
     from loggos.app.tour.stream_report import stream_body
     from loggos.app.tour.stream_story import prove as prove_streams
     from loggos.app.tour.text import lines
@@ -152,7 +152,7 @@ def stream_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> T
     where = sizes.source or "the Python standard library"
     screen.line(f"  {len(text):,} lines of {where}, to 6 partitions with 3 replicas each", "dim")
 
-    def play(directory: Path) -> Played:
+    def play(directory: Path) -> ChapterOutput:
         story = StreamChapter(directory, text, screen).run()
         proofs = prove_streams(story)
         screen.line()
@@ -164,7 +164,7 @@ def stream_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> T
     return in_directory(screen, play)
 
 
-def job_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> Told:
+def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
     from loggos.app.tour import job_story
     from loggos.app.tour.job_chapter import JobChapter
     from loggos.app.tour.text import lines
@@ -173,7 +173,7 @@ def job_chapter(number: int, screen: Screen, facts: Facts, sizes: Sizes) -> Told
     text = lines(sizes.source, sizes.lines)
     screen.line(f"  {len(text):,} lines of {sizes.source or 'the Python standard library'}, stored, counted and indexed", "dim")
 
-    def play(directory: Path) -> Played:
+    def play(directory: Path) -> ChapterOutput:
         story = JobChapter(directory, text, screen).run()
         screen.line()
         for proof in (proofs := job_story.prove(story)):
@@ -192,11 +192,11 @@ def software() -> dict[str, str]:
     }
 
 
-def show(screen: Screen, story: Story, proofs: list[Proof]) -> None:
+def show(screen: TourScreen, story: LockHistory, proofs: list[Proof]) -> None:
     """Figures, then one line per proof."""
-    waits = figures.spread(figures.waits(story))
+    waits = figures.percentiles(figures.waits(story))
     gaps = figures.failover_gaps(story)
-    fails = figures.spread([gap.seconds for gap in gaps])
+    fails = figures.percentiles([gap.seconds for gap in gaps])
     screen.line()
     screen.line(f"  {figures.throughput(story):,.0f} increments per second, all faults included")
     rows = [
@@ -213,7 +213,7 @@ def show(screen: Screen, story: Story, proofs: list[Proof]) -> None:
             screen.line(f"      look at {proof.look_at}")
 
 
-def fault_row(story: Story, gap: figures.Gap) -> tuple[str, str, str]:
+def fault_row(story: LockHistory, gap: figures.Gap) -> tuple[str, str, str]:
     fault, seconds = gap
     return f"{fault.kind} ({fault.target})", f"{fault.at - story.began:.1f} s", ms(seconds)
 
@@ -222,9 +222,9 @@ def ms(seconds: float) -> str:
     return f"{1000 * seconds:,.0f} ms"
 
 
-CHAPTERS: Final[dict[int, tuple[str, Callable[[int, Screen, Facts, Sizes], Told]]]] = {
+CHAPTERS: Final[dict[int, tuple[str, Callable[[int, TourScreen, Facts, TourSizes], ChapterResult]]]] = {
     1: ("a lock that survives", lock_chapter),
-    2: ("deciding well", deciding_chapter),
+    2: ("deciding well", planning_chapter),
     3: ("text through a topic", stream_chapter),
     4: ("files and jobs", job_chapter),
 }

@@ -42,7 +42,7 @@ class NodeProcesses(ProcessPerNode):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.paused: dict[int, None] = {}
-        self._warden: subprocess.Popen[bytes] | None = None
+        self._reaper: subprocess.Popen[bytes] | None = None
 
     def config_path(self, node: int) -> Path:
         return self.directory / f"node{node}.toml"
@@ -68,7 +68,7 @@ class NodeProcesses(ProcessPerNode):
 
     def spawn(self) -> None:
         command = [sys.executable, "-m", "loggos.app.tour.warden"]
-        self._warden = subprocess.Popen(command, stdin=subprocess.PIPE, env=child_environment(), start_new_session=True)
+        self._reaper = subprocess.Popen(command, stdin=subprocess.PIPE, env=child_environment(), start_new_session=True)
         for node in range(1, NODES + 1):
             self.config_path(node).write_text(self.config(node))
         for node in range(1, NODES + 1):
@@ -84,9 +84,9 @@ class NodeProcesses(ProcessPerNode):
             env=child_environment(),
             start_new_session=True,
         )
-        assert self._warden is not None and self._warden.stdin is not None
-        self._warden.stdin.write(b"%d\n" % self.processes[node].pid)
-        self._warden.stdin.flush()
+        assert self._reaper is not None and self._reaper.stdin is not None
+        self._reaper.stdin.write(b"%d\n" % self.processes[node].pid)
+        self._reaper.stdin.flush()
 
     def pause(self, node: int) -> None:
         super().pause(node)
@@ -100,8 +100,8 @@ class NodeProcesses(ProcessPerNode):
         super().stop()
         for process in self.processes.values():
             process.wait(TOUR_STOP_DEADLINE_S)
-        if self._warden is not None:
-            self._warden.communicate(timeout=TOUR_STOP_DEADLINE_S)  # its stdin ends, and so does it
+        if self._reaper is not None:
+            self._reaper.communicate(timeout=TOUR_STOP_DEADLINE_S)  # its stdin ends, and so does it
 
     def peer_ports(self, node: int) -> tuple[int, ...]:
         return (self.client_port(node) + PEER,)
@@ -188,7 +188,7 @@ class WorkerProcesses:
     def pid(self, number: int) -> int:
         return self._workers[number].process.pid
 
-    def say(self, number: int, line: str) -> None:
+    def send_command(self, number: int, line: str) -> None:
         """An order for one worker."""
         pipe = self._workers[number].process.stdin
         assert pipe is not None

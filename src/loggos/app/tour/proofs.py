@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from loggos.app.tour.records import RESOLVED, Increment, Replica, Stale, Story
+from loggos.app.tour.records import RESOLVED, Increment, Replica, Stale, LockHistory
 
 KILLS, LEADER_PAUSES, HOLDER_PAUSES = 2, 1, 1
 FAULTS_WANTED: Final = {"kill": KILLS, "pause leader": LEADER_PAUSES, "pause holder": HOLDER_PAUSES}
@@ -27,13 +27,13 @@ class Proof(NamedTuple):
     look_at: str
 
 
-def in_order(story: Story) -> list[Increment]:
+def in_order(story: LockHistory) -> list[Increment]:
     """The counter's history: accepted increments by the value they made."""
     return sorted(story.increments, key=lambda record: (record.after, record.at))
 
 
 # --- no stale increment was accepted ---
-def tokens_that_went_back(story: Story) -> Iterator[str]:
+def tokens_that_went_back(story: LockHistory) -> Iterator[str]:
     history = in_order(story)
     for earlier, later in pairwise(history):
         if later.token < earlier.token:
@@ -43,7 +43,7 @@ def tokens_that_went_back(story: Story) -> Iterator[str]:
             )
 
 
-def commits_out_of_order(story: Story) -> Iterator[str]:
+def commits_out_of_order(story: LockHistory) -> Iterator[str]:
     """The server's own numbering of writes must tell the same order as the values."""
     history = [record for record in in_order(story) if record.mzxid]
     for earlier, later in pairwise(history):
@@ -51,7 +51,7 @@ def commits_out_of_order(story: Story) -> Iterator[str]:
             yield f"{later.after} has zxid {later.mzxid:#x}, not above {earlier.mzxid:#x} of {earlier.after}"
 
 
-def stale_writes_accepted(story: Story) -> Iterator[str]:
+def stale_writes_accepted(story: LockHistory) -> Iterator[str]:
     """A paused holder's prepared write, sent after others had held the lock, must be refused."""
     for stale in story.stale:
         who = f"worker {stale.worker} with token {stale.token:#x}"
@@ -63,7 +63,7 @@ def stale_writes_accepted(story: Story) -> Iterator[str]:
             yield f"{who} made increments after its pause with its old token"
 
 
-def no_stale_increment(story: Story) -> Proof:
+def no_stale_increment(story: LockHistory) -> Proof:
     title = "No stale increment was accepted"
     problems = [*tokens_that_went_back(story), *commits_out_of_order(story), *stale_writes_accepted(story)]
     if not story.stale:
@@ -81,7 +81,7 @@ def describe_stale(stale: Stale) -> str:
 
 
 # --- none lost, none doubled ---
-def values_not_once(story: Story) -> Iterator[str]:
+def values_not_once(story: LockHistory) -> Iterator[str]:
     seen = Tally(record.after for record in story.increments)
     for value in range(1, story.total + 1):
         if seen[value] != 1:
@@ -90,19 +90,19 @@ def values_not_once(story: Story) -> Iterator[str]:
         yield f"{value} was made, which is outside 1 to {story.total}"
 
 
-def steps_not_one(story: Story) -> Iterator[str]:
+def steps_not_one(story: LockHistory) -> Iterator[str]:
     for record in story.increments:
         if record.after != record.before + 1:
             yield f"worker {record.worker} went from {record.before} to {record.after}"
 
 
-def sequences_twice(story: Story) -> Iterator[str]:
+def sequences_twice(story: LockHistory) -> Iterator[str]:
     for (worker, sequence), count in Tally((record.worker, record.sequence) for record in story.increments).items():
         if count > 1:
             yield f"worker {worker} counted its write {sequence} {count} times"
 
 
-def final_values_wrong(story: Story) -> Iterator[str]:
+def final_values_wrong(story: LockHistory) -> Iterator[str]:
     """The znode's version counts every write that was ever applied to it."""
     for replica in story.replicas:
         if (replica.value, replica.version) != (story.total, story.total):
@@ -111,7 +111,7 @@ def final_values_wrong(story: Story) -> Iterator[str]:
         yield "no node told its final value"
 
 
-def none_lost(story: Story) -> Proof:
+def none_lost(story: LockHistory) -> Proof:
     title = "None was lost and none was doubled"
     problems = [*values_not_once(story), *steps_not_one(story), *sequences_twice(story), *final_values_wrong(story)]
     if problems:
@@ -123,14 +123,14 @@ def none_lost(story: Story) -> Proof:
 
 
 # --- tokens strictly increase ---
-def tokens_shared(story: Story) -> Iterator[str]:
+def tokens_shared(story: LockHistory) -> Iterator[str]:
     owners: dict[int, int] = {}
     for record in in_order(story):
         if owners.setdefault(record.token, record.worker) != record.worker:
             yield f"token {record.token:#x} was used by worker {owners[record.token]} and worker {record.worker}"
 
 
-def handovers_not_upward(story: Story) -> Iterator[str]:
+def handovers_not_upward(story: LockHistory) -> Iterator[str]:
     """Holdings in the order in which their holders wrote: every next one's token must be greater."""
     order = list(dict.fromkeys((record.worker, record.token) for record in in_order(story)))
     for (worker, token), (next_worker, next_token) in pairwise(order):
@@ -138,7 +138,7 @@ def handovers_not_upward(story: Story) -> Iterator[str]:
             yield f"worker {next_worker} got token {next_token:#x} after worker {worker} had {token:#x}"
 
 
-def tokens_increase(story: Story) -> Proof:
+def tokens_increase(story: LockHistory) -> Proof:
     title = "Tokens strictly increase from holder to holder"
     problems = [*tokens_shared(story), *handovers_not_upward(story)]
     tokens = list(dict.fromkeys(record.token for record in in_order(story)))
@@ -151,12 +151,12 @@ def tokens_increase(story: Story) -> Proof:
 
 
 # --- replicas agree ---
-def replicas_equal(story: Story) -> Proof:
+def replicas_equal(story: LockHistory) -> Proof:
     title = "All replicas are equal"
     states = list(dict.fromkeys((r.slot, r.index, r.digest, r.token, r.full_slot, r.full_digest) for r in story.replicas))
-    told = "; ".join(f"node {replica.node}: {describe_state(replica)}" for replica in story.replicas)
+    details = "; ".join(f"node {replica.node}: {describe_state(replica)}" for replica in story.replicas)
     if len(states) != 1 or len(story.replicas) != story.nodes:
-        return failed(title, [told or "no node told its state"], "node*/node.log")
+        return failed(title, [details or "no node told its state"], "node*/node.log")
     first = story.replicas[0]
     if not first.full_slot:
         return failed(title, ["no node made a digest of its whole state: nothing is proven"], "node*/node.log")
@@ -171,7 +171,7 @@ def describe_state(replica: Replica) -> str:
 
 
 # --- the faults were real ---
-def faults_missing(story: Story) -> Iterator[str]:
+def faults_missing(story: LockHistory) -> Iterator[str]:
     caused = Tally(fault.kind for fault in story.faults)
     for kind, wanted in FAULTS_WANTED.items():
         if caused[kind] != wanted:
@@ -185,7 +185,7 @@ def faults_missing(story: Story) -> Iterator[str]:
             yield f"{fault.kind} of {fault.target} did not change the leader"
 
 
-def faults_struck(story: Story) -> Proof:
+def faults_struck(story: LockHistory) -> Proof:
     title = "The faults struck under load"
     problems = list(faults_missing(story))
     if problems:
@@ -200,7 +200,7 @@ def failed(title: str, problems: list[str], look_at: str) -> Proof:
     return Proof(title, False, "; ".join(problems[:SHOWN_MAX]) + more, look_at)
 
 
-PROOFS: Final[tuple[Callable[[Story], Proof], ...]] = (
+PROOFS: Final[tuple[Callable[[LockHistory], Proof], ...]] = (
     no_stale_increment,
     none_lost,
     tokens_increase,
@@ -209,6 +209,6 @@ PROOFS: Final[tuple[Callable[[Story], Proof], ...]] = (
 )
 
 
-def prove(story: Story) -> list[Proof]:
+def prove(story: LockHistory) -> list[Proof]:
     """Every claim of the chapter, in the order in which it is shown."""
     return [proof(story) for proof in PROOFS]

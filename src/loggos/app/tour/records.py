@@ -125,7 +125,7 @@ class Replica(msgspec.Struct, frozen=True):
     full_digest: str
 
 
-class Story(msgspec.Struct, kw_only=True):
+class LockHistory(msgspec.Struct, kw_only=True):
     """All that happened: the evidence that the proofs are made from."""
 
     total: int

@@ -13,7 +13,7 @@ from typing import Final
 
 from loggos.app.tour import figures
 from loggos.app.tour.proofs import Proof
-from loggos.app.tour.records import RESOLVED, Fault, Story
+from loggos.app.tour.records import RESOLVED, Fault, LockHistory
 from loggos.draw import charts
 from loggos.draw.page import page
 
@@ -43,13 +43,13 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[str]], words: Sequence
 
 
 def section(title: str, note: str, inner: str) -> str:
-    said = f'<p class="soft">{escape(note)}</p>' if note else ""
-    return f'<section><h2>{escape(title)}</h2>{said}<div class="card">{inner}</div></section>'
+    paragraph = f'<p class="soft">{escape(note)}</p>' if note else ""
+    return f'<section><h2>{escape(title)}</h2>{paragraph}<div class="card">{inner}</div></section>'
 
 
-def tiles(story: Story) -> str:
+def tiles(story: LockHistory) -> str:
     """The few numbers to remember."""
-    waits = figures.spread(figures.waits(story))
+    waits = figures.percentiles(figures.waits(story))
     fails = [gap.seconds for gap in figures.failover_gaps(story)]
     shown = [
         (f"{len(story.increments):,}", "increments, each exactly once"),
@@ -72,15 +72,15 @@ def proof_list(proofs: Sequence[Proof]) -> str:
     return '<ul class="proofs">' + "".join(items) + "</ul>"
 
 
-def throughput_plot(story: Story) -> str:
+def throughput_plot(story: LockHistory) -> str:
     marks = []
     for number, fault in enumerate(story.faults, 1):
         begin, end = fault.at - story.began, fault.back - story.began
-        marks.append(charts.Mark(str(number), begin, end, KINDS[fault.kind], f"{WORDS[fault.kind]}: {fault.target}"))
-    return charts.time_plot("increments per second over time", figures.rates(story, STEP_S), STEP_S, marks)
+        marks.append(charts.TimeSpan(str(number), begin, end, KINDS[fault.kind], f"{WORDS[fault.kind]}: {fault.target}"))
+    return charts.timeline_chart("increments per second over time", figures.rates(story, STEP_S), STEP_S, marks)
 
 
-def fault_rows(story: Story) -> list[tuple[str, ...]]:
+def fault_rows(story: LockHistory) -> list[tuple[str, ...]]:
     rows: list[tuple[str, ...]] = []
     for number, gap in enumerate(figures.gaps(story), 1):
         fault: Fault = gap.fault
@@ -91,24 +91,24 @@ def fault_rows(story: Story) -> list[tuple[str, ...]]:
     return rows
 
 
-def wait_plot(story: Story) -> str:
+def wait_plot(story: LockHistory) -> str:
     counts = figures.histogram([1000 * wait for wait in figures.waits(story)], WAIT_EDGES_MS)
     spans = pairwise(WAIT_EDGES_MS)
     names = [f"< {WAIT_EDGES_MS[0]}", *(f"{low:,}–{high:,}" for low, high in spans), f"≥ {WAIT_EDGES_MS[-1]:,}"]
     used = [place for place, count in enumerate(counts) if count] or [0]
     first, last = used[0], used[-1] + 1
     caption = "milliseconds from asking to holding"
-    return charts.columns("waits for the lock", names[first:last], counts[first:last], caption)
+    return charts.column_chart("waits for the lock", names[first:last], counts[first:last], caption)
 
 
-def gap_plot(story: Story) -> str:
+def gap_plot(story: LockHistory) -> str:
     rows = []
     for number, (fault, seconds) in enumerate(figures.gaps(story), 1):
         rows.append(charts.Bar(f"{number}  {fault.kind} ({fault.target})", seconds, seconds_ms(seconds), KINDS[fault.kind]))
-    return charts.bars("longest gap between increments around each fault", rows)
+    return charts.bar_chart("longest gap between increments around each fault", rows)
 
 
-def worker_rows(story: Story) -> list[tuple[str, ...]]:
+def worker_rows(story: LockHistory) -> list[tuple[str, ...]]:
     made = Tally(record.worker for record in story.increments)
     resolved = Tally(record.worker for record in story.increments if record.outcome == RESOLVED)
     held = Tally(holding.worker for holding in story.holdings)
@@ -120,9 +120,9 @@ def worker_rows(story: Story) -> list[tuple[str, ...]]:
     ]
 
 
-def spread_rows(story: Story) -> list[tuple[str, ...]]:
-    waits = figures.spread(figures.waits(story))
-    fails = figures.spread([gap.seconds for gap in figures.failover_gaps(story)])
+def spread_rows(story: LockHistory) -> list[tuple[str, ...]]:
+    waits = figures.percentiles(figures.waits(story))
+    fails = figures.percentiles([gap.seconds for gap in figures.failover_gaps(story)])
     return [
         (name, *(seconds_ms(value) for value in (spread.p50, spread.p99, spread.max)), f"{spread.number:,}")
         for name, spread in (("wait for the lock", waits), ("fail-over gap (leader faults)", fails))
@@ -148,7 +148,7 @@ def proof_section(proofs: Sequence[Proof]) -> str:
     return section("What was proven", verdict, proof_list(proofs))
 
 
-def lock_body(story: Story, proofs: Sequence[Proof]) -> str:
+def lock_body(story: LockHistory, proofs: Sequence[Proof]) -> str:
     """The chapter of the lock."""
     intro = (
         f"{story.workers} workers, each a process with a stock kazoo client, made {story.total:,} increments of one counter "

@@ -16,7 +16,7 @@ from rich.text import Text
 PLAIN_STEPS: Final = 10  # how often plain output tells the progress
 
 
-class Screen:
+class TourScreen:
     """Everything the tour prints goes through here."""
 
     def __init__(self, out: IO[str] | None = None) -> None:
@@ -24,7 +24,7 @@ class Screen:
         self.rich = Console(file=self.out, highlight=False) if self.out.isatty() else None
         self.began = time.monotonic()
         self._bar: Progress | None = None
-        self._total = self._told = 0
+        self._total = self._steps_shown = 0
         self._what = ""
 
     def line(self, text: str = "", style: str = "") -> None:
@@ -43,7 +43,7 @@ class Screen:
 
     # --- progress ---
     def start_bar(self, what: str, total: int) -> None:
-        self._what, self._total, self._told = what, total, 0
+        self._what, self._total, self._steps_shown = what, total, 0
         if self.rich is not None:
             columns = (TextColumn("  {task.description}"), BarColumn(40), MofNCompleteColumn(), TimeElapsedColumn())
             self._bar = Progress(*columns, console=self.rich, transient=True)
@@ -53,8 +53,8 @@ class Screen:
     def advance(self, done: int) -> None:
         if self._bar is not None:
             self._bar.update(self._bar.task_ids[0], completed=done)
-        elif self.rich is None and done * PLAIN_STEPS // self._total > self._told:
-            self._told = done * PLAIN_STEPS // self._total
+        elif self.rich is None and done * PLAIN_STEPS // self._total > self._steps_shown:
+            self._steps_shown = done * PLAIN_STEPS // self._total
             self.event(f"{done:,} of {self._total:,} {self._what}")
 
     def end_bar(self) -> None:
@@ -81,7 +81,7 @@ class Screen:
     def verdict(self, holds: bool, title: str, evidence: str) -> None:
         """One line for one proof."""
         mark, style = ("✓", "green") if holds else ("✗", "bold red")
-        mark = mark if can_say(self.out, mark) else ("ok" if holds else "FAILED")
+        mark = mark if can_encode(self.out, mark) else ("ok" if holds else "FAILED")
         if self.rich is not None:
             grid = Table.grid(padding=(0, 1, 0, 0))  # so that a long line goes on under its own beginning
             grid.add_row(Text("  " + mark, style), Text.assemble((title, "bold"), ": ", evidence))
@@ -90,7 +90,7 @@ class Screen:
             self.line(f"  {mark} {title}: {evidence}")
 
 
-def can_say(out: IO[str], text: str) -> bool:
+def can_encode(out: IO[str], text: str) -> bool:
     """Does the output's encoding have these characters?"""
     try:
         text.encode(getattr(out, "encoding", None) or "utf-8")

@@ -24,9 +24,9 @@ from loggos.app.clusters import NODES
 from loggos.app.ports import DATA, KAFKA
 from loggos.app.processes import child_environment
 from loggos.app.tour.processes import NodeProcesses, TourError
-from loggos.app.tour.screen import Screen
-from loggos.app.tour.stream_story import StreamStory, Struck
-from loggos.app.tour.text import Line
+from loggos.app.tour.screen import TourScreen
+from loggos.app.tour.stream_story import StreamHistory, BrokerFault
+from loggos.app.tour.text import TextLine
 from loggos.base.limits import TOUR_STOP_DEADLINE_S, TOUR_WAIT_S
 from loggos.streams.kafka.caller import Kafka
 
@@ -35,12 +35,12 @@ PARTITIONS: Final = 6
 READERS: Final = 3
 KILL_AT, PAUSE_AT = 0.25, 0.6  # share of the lines after which a broker is struck
 COPIER_KILLS: Final = 2
-TOGETHER: Final = 1_000  # lines that are sent at a time
+BATCH_SIZE: Final = 1_000  # lines that are sent at a time
 TRICKLE: Final = 20  # while a broker is away
 QUIET: Final = {"log_level": 0}
 
 
-class Options(msgspec.Struct, frozen=True, kw_only=True):
+class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
     """`source`: a text or a folder of them; None: the Python standard library."""
 
     lines: int = 60_000
@@ -65,9 +65,9 @@ class Brokers(NodeProcesses):
 class StreamChapter:
     """One run, in an empty directory."""
 
-    def __init__(self, directory: Path, lines: list[Line], screen: Screen) -> None:
+    def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
         self.directory, self.lines, self.screen = directory, lines, screen
-        self.story = StreamStory(total=len(lines))
+        self.story = StreamHistory(total=len(lines))
         self.brokers = Brokers(directory)
         self._acked: dict[int, list[float]] = {number: [] for number in range(PARTITIONS)}
         self._failures: list[str] = []
@@ -76,7 +76,7 @@ class StreamChapter:
         self._lock = threading.Lock()
         self._copier: subprocess.Popen[bytes] | None = None
 
-    def run(self) -> StreamStory:
+    def run(self) -> StreamHistory:
         """TourError: something did not happen in time."""
         readers = [self._reader(TOPIC, "readers", self.story.read) for _ in range(READERS)]
         try:
@@ -121,16 +121,16 @@ class StreamChapter:
         for future in made.values():
             future.result(TOUR_WAIT_S)
 
-    def _partitions(self, unasked: int = 0) -> list[Any]:
+    def _partitions(self, excluded: int = 0) -> list[Any]:
         """Of the topic, by the word of another node than `unasked`."""
-        with Kafka(",".join(self.brokers.address(node) for node in range(1, NODES + 1) if node != unasked)) as kafka:
+        with Kafka(",".join(self.brokers.address(node) for node in range(1, NODES + 1) if node != excluded)) as kafka:
             found: list[Any] = kafka.any().ask("Metadata", {"topics": [{"name": TOPIC}]}).topics[0].partitions
         return found
 
-    def _led_by(self, unasked: int = 0) -> dict[int, list[int]]:
+    def _led_by(self, excluded: int = 0) -> dict[int, list[int]]:
         """Partitions, by the node that leads them."""
         found: dict[int, list[int]] = {}
-        for partition in self._partitions(unasked):
+        for partition in self._partitions(excluded):
             found.setdefault(partition.leader_id, []).append(partition.partition_index)
         return found
 
@@ -143,7 +143,7 @@ class StreamChapter:
         self.screen.start_bar("lines", len(self.lines))
         for share, fault in ((KILL_AT, self._kill), (PAUSE_AT, self._pause), (1.0, None)):
             while self._sent < share * len(self.lines):
-                self._send_some(TOGETHER)
+                self._send_some(BATCH_SIZE)
             if fault is not None:
                 self._wait(lambda: self._poll() >= self._sent, "an acknowledgement")
                 fault()
@@ -155,9 +155,9 @@ class StreamChapter:
     def _send_some(self, count: int) -> None:
         """The next ones, as far as there is room for them on their way."""
         for line in self.lines[self._sent : self._sent + count]:
-            told: list[Any] = [("n", b"%d" % line.number)]
+            headers: list[Any] = [("n", b"%d" % line.number)]
             try:
-                self._producer.produce(TOPIC, line.text, line.file.encode(), headers=told, on_delivery=self._delivered)
+                self._producer.produce(TOPIC, line.text, line.file.encode(), headers=headers, on_delivery=self._delivered)
             except BufferError:
                 break
             self._sent += 1
@@ -175,22 +175,22 @@ class StreamChapter:
             self._acked[message.partition()].append(time.monotonic())
             self.screen.advance(sum(map(len, self._acked.values())))
 
-    def _strike(self, what: str, strike: Callable[[int], None], mend: Callable[[int], None]) -> None:
+    def _inject_fault(self, what: str, inject: Callable[[int], None], recover: Callable[[int], None]) -> None:
         """Hurt who leads most, and go on sending until others lead its partitions, and until it is in sync again."""
         led = self._led_by()
         node = max(led, key=lambda each: len(led[each]))
         began = time.monotonic()
-        strike(node)
+        inject(node)
         self.screen.event(f"node {node}, which leads {len(led[node])} of {PARTITIONS} partitions, is {what}", "red")
 
         def is_over() -> bool:
             self._send_some(TRICKLE)
-            led_by = self._led_by(unasked=node)
+            led_by = self._led_by(excluded=node)
             return node not in led_by and -1 not in led_by
 
         self._wait(is_over, "other leaders")
         self.screen.event(f"others lead its partitions after {time.monotonic() - began:.1f} s")
-        mend(node)
+        recover(node)
 
         def is_back() -> bool:
             self._send_some(TRICKLE)
@@ -200,7 +200,7 @@ class StreamChapter:
         back = time.monotonic()
         self._wait(lambda: self._poll() >= self._sent, "an acknowledgement")
         gap_s = max([self._gap(number, began) for number in led[node]])
-        self.story.faults.append(Struck(f"node {node} {what}", gap_s, began - self._began, back - self._began))
+        self.story.faults.append(BrokerFault(f"node {node} {what}", gap_s, began - self._began, back - self._began))
         self.screen.event(f"node {node} is back; {1000 * gap_s:,.0f} ms without an acknowledgement at the most", "green")
 
     def _gap(self, partition: int, since: float) -> float:
@@ -208,11 +208,11 @@ class StreamChapter:
         return max([later - earlier for earlier, later in pairwise(at)], default=0.0)
 
     def _kill(self) -> None:
-        self._strike("killed", self.brokers.kill, self.brokers.restart)
+        self._inject_fault("killed", self.brokers.kill, self.brokers.restart)
 
     def _pause(self) -> None:
         """When it wakes it believes that it still leads, and is refused."""
-        self._strike("paused", self.brokers.pause, self.brokers.resume)
+        self._inject_fault("paused", self.brokers.pause, self.brokers.resume)
 
     # --- reading -------------------------------------------------------------------------------------------------------------
 
@@ -229,10 +229,10 @@ class StreamChapter:
             messages: list[Any] = consumer.consume(1_000, 0.2)
             for message in messages:
                 if message.error() is None:
-                    place = message.partition(), message.offset()
+                    position = message.partition(), message.offset()
                     with self._lock:
-                        self.story.again += place in seen
-                        seen[place] = int(dict(message.headers())["n"])
+                        self.story.again += position in seen
+                        seen[position] = int(dict(message.headers())["n"])
         consumer.close()
 
     # --- the copy ------------------------------------------------------------------------------------------------------------
@@ -263,9 +263,9 @@ class StreamChapter:
     def _has_copied(self) -> bool:
         """Wait until the copier tells of a transaction. False: nothing is left for it."""
         assert self._copier is not None and self._copier.stdout is not None
-        said = self._copier.stdout
-        self._wait(lambda: select.select([said], [], [], 0)[0] or self._is_copied(), "a transaction of the copier")
-        return not self._is_copied() and bool(said.readline())
+        output = self._copier.stdout
+        self._wait(lambda: select.select([output], [], [], 0)[0] or self._is_copied(), "a transaction of the copier")
+        return not self._is_copied() and bool(output.readline())
 
     def _is_copied(self) -> bool:
         return len(self.story.copied) >= self.story.total

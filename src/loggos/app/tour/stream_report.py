@@ -9,14 +9,14 @@ from typing import Final
 from loggos.app.tour import figures
 from loggos.app.tour.proofs import Proof
 from loggos.app.tour.report import proof_section, seconds_ms, section, table
-from loggos.app.tour.stream_story import StreamStory
+from loggos.app.tour.stream_story import StreamHistory
 from loggos.draw import charts
 
 STEP_S: Final = 0.25  # of the plot over time
 COLUMNS: Final = ("", "fault", "at", "away", "longest gap")
 
 
-def stream_body(story: StreamStory, proofs: Sequence[Proof]) -> str:
+def stream_body(story: StreamHistory, proofs: Sequence[Proof]) -> str:
     """The chapter, as HTML."""
     intro = (
         f"{story.total:,} lines of text went through a topic whose partitions lie on three nodes of this machine, and were read "
@@ -24,13 +24,13 @@ def stream_body(story: StreamStory, proofs: Sequence[Proof]) -> str:
         f"{story.copier_kills} times amid its work."
     )
     marks = [
-        charts.Mark(str(number), fault.at_s, fault.back_s, "leader", fault.what) for number, fault in enumerate(story.faults, 1)
+        charts.TimeSpan(str(number), fault.at_s, fault.back_s, "leader", fault.what) for number, fault in enumerate(story.faults, 1)
     ]
     rows = [
         (str(number), fault.what, f"{fault.at_s:.1f} s", f"{fault.back_s - fault.at_s:.2f} s", seconds_ms(fault.gap_s))
         for number, fault in enumerate(story.faults, 1)
     ]
-    over_time = charts.time_plot("lines acknowledged per second", figures.per_second(story.acked_s, STEP_S), STEP_S, marks)
+    over_time = charts.timeline_chart("lines acknowledged per second", figures.per_second(story.acked_s, STEP_S), STEP_S, marks)
     gaps = "The longest time without an acknowledgement in a partition that the struck node led."
     parts = [
         proof_section(proofs),

@@ -10,10 +10,10 @@ import msgspec
 
 from loggos.app.tour.proofs import Proof
 
-Place = tuple[int, int]  # partition, offset
+RecordPosition = tuple[int, int]  # partition, offset
 
 
-class Struck(NamedTuple):
+class BrokerFault(NamedTuple):
     """A fault, and the longest time without an acknowledgement in a partition that the broker led."""
 
     what: str
@@ -22,23 +22,23 @@ class Struck(NamedTuple):
     back_s: float
 
 
-class StreamStory(msgspec.Struct):
+class StreamHistory(msgspec.Struct):
     """`total`: lines that were sent. `read`: by the group, line by place; `copied`: the same of the copy. `again`: records that
     the group got more than once, after a member or a broker was lost. `acked_s`: when each line was acknowledged, in order."""
 
     total: int
     seconds: float = 0.0
     acked_s: list[float] = msgspec.field(default_factory=list)
-    read: dict[Place, int] = msgspec.field(default_factory=dict)
-    copied: dict[Place, int] = msgspec.field(default_factory=dict)
+    read: dict[RecordPosition, int] = msgspec.field(default_factory=dict)
+    copied: dict[RecordPosition, int] = msgspec.field(default_factory=dict)
     again: int = 0
     copier_kills: int = 0
-    faults: list[Struck] = msgspec.field(default_factory=list)
+    faults: list[BrokerFault] = msgspec.field(default_factory=list)
 
 
-def once(numbers: Mapping[Place, int], total: int) -> Iterator[str]:
+def once(numbers: Mapping[RecordPosition, int], total: int) -> Iterator[str]:
     """What is missing, and what is there twice."""
-    seen: dict[int, Place] = {}
+    seen: dict[int, RecordPosition] = {}
     for place, number in numbers.items():
         if number in seen:
             yield f"line {number} is at {seen[number]} and at {place}"
@@ -48,14 +48,14 @@ def once(numbers: Mapping[Place, int], total: int) -> Iterator[str]:
         yield f"{len(missing)} lines are missing, the first is {missing[0]}"
 
 
-def in_order(numbers: Mapping[Place, int]) -> Iterator[str]:
+def in_order(numbers: Mapping[RecordPosition, int]) -> Iterator[str]:
     """Lines come in the order in which they were sent, within each partition."""
     for earlier, later in pairwise(sorted(numbers)):
         if earlier[0] == later[0] and numbers[earlier] > numbers[later]:
             yield f"line {numbers[earlier]} at {earlier} comes before line {numbers[later]}"
 
 
-def prove(story: StreamStory) -> list[Proof]:
+def prove(story: StreamHistory) -> list[Proof]:
     struck = ", ".join(fault.what for fault in story.faults)
     copied = f"{len(story.copied):,} lines, though the copier was killed {story.copier_kills} times amid a transaction"
     claims = [

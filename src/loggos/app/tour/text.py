@@ -14,7 +14,7 @@ from loggos.base.errors import ConfigError
 LINE_BYTES_MAX: Final = 10_000  # of a longer line the rest is left out
 
 
-class Line(NamedTuple):
+class TextLine(NamedTuple):
     """`number`: counted from 0 over all files."""
 
     number: int
@@ -34,12 +34,12 @@ def files(source: Path | None) -> Iterator[Path]:
     yield from found
 
 
-def lines(source: Path | None, most: int) -> list[Line]:
+def lines(source: Path | None, most: int) -> list[TextLine]:
     """The first ones, in order."""
     return list(islice(_all_lines(source), most))
 
 
-def _all_lines(source: Path | None) -> Iterator[Line]:
+def _all_lines(source: Path | None) -> Iterator[TextLine]:
     number = 0
     for path in files(source):
         try:
@@ -47,5 +47,5 @@ def _all_lines(source: Path | None) -> Iterator[Line]:
         except OSError:
             continue  # not for this user
         for text in data.splitlines():
-            yield Line(number, path.name, text[:LINE_BYTES_MAX])
+            yield TextLine(number, path.name, text[:LINE_BYTES_MAX])
             number += 1

@@ -24,14 +24,14 @@ from loggos.balance import HttpProbe, Pool
 from loggos.balance.middleware.header import HEADER, PROBE_PATH, parse_report, render_report
 from loggos.balance.middleware.meter import LoadMeter
 from loggos.balance.pool.calls import Verdict
-from loggos.balance.pool.http1 import Answer, Getter
+from loggos.balance.pool.http1 import ResponseHead, HttpGetter
 from loggos.balance.types import Endpoint
 
 HEAD_BYTES_MAX: Final = 4 << 10
 WORK_PATH: Final = "/work"
 
 
-class Contender(NamedTuple):
+class PolicyUnderTest(NamedTuple):
     """A policy as people would call it, and as it is made."""
 
     title: str
@@ -40,15 +40,15 @@ class Contender(NamedTuple):
 
 
 CONTENDERS: Final = (
-    Contender("round robin", "round_robin"),
-    Contender("two choices, own counts", "p2c"),
-    Contender("two choices, reported load", "p2c", MappingProxyType({"load": "reported", "probe": True})),
-    Contender("Prequal", "prequal"),
+    PolicyUnderTest("round robin", "round_robin"),
+    PolicyUnderTest("two choices, own counts", "p2c"),
+    PolicyUnderTest("two choices, reported load", "p2c", MappingProxyType({"load": "reported", "probe": True})),
+    PolicyUnderTest("Prequal", "prequal"),
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class LoadSpec:
     """What every policy gets. `utilisation`: of all servers together, if the work were shared in proportion to their speeds."""
 
     clients: int = 8  # each with a pool of its own that sees only what it sends itself
@@ -70,17 +70,17 @@ class Load:
 
     def departures_s(self) -> list[float]:
         """When requests leave, from the beginning on: a Poisson stream."""
-        dice, at, found = random.Random(self.seed), 0.0, []
-        while (at := at + dice.expovariate(self.rate_per_s)) < self.seconds:
+        rng, at, found = random.Random(self.seed), 0.0, []
+        while (at := at + rng.expovariate(self.rate_per_s)) < self.seconds:
             found.append(at)
         return found
 
 
 @dataclass(slots=True)
-class Side:
+class PolicyResult:
     """How one policy did."""
 
-    contender: Contender
+    contender: PolicyUnderTest
     speeds: list[float]
     sent: int = 0
     failed: int = 0
@@ -94,11 +94,11 @@ class Side:
         return slow / max(1, sum(self.served))
 
 
-class Server:
+class SimulatedServer:
     """One request at a time, first come first served; reports its load with every answer and at the probe path."""
 
-    def __init__(self, speed: float, service_s: float, dice: random.Random) -> None:
-        self.speed, self._service_s, self._dice = speed, service_s, dice
+    def __init__(self, speed: float, service_s: float, rng: random.Random) -> None:
+        self.speed, self._service_s, self._dice = speed, service_s, rng
         self.served = 0
         self.address = ""
         self._meter = LoadMeter()
@@ -148,21 +148,21 @@ class Server:
             self._meter.finished(ticket, time.monotonic())
 
 
-def verdict(answer: Answer) -> Verdict:
+def verdict(answer: ResponseHead) -> Verdict:
     return Verdict(ok=answer.status == 200, report=parse_report(answer.headers.get(HEADER)))
 
 
-class Bench:
+class PolicyExperiment:
     """One policy, its servers, and the load on them."""
 
-    def __init__(self, contender: Contender, load: Load) -> None:
-        dice = random.Random(load.seed + 1)
-        self._servers = [Server(speed, load.service_s, random.Random(dice.random())) for speed in load.speeds]
-        self._getter = Getter(WORK_PATH)
+    def __init__(self, contender: PolicyUnderTest, load: LoadSpec) -> None:
+        rng = random.Random(load.seed + 1)
+        self._servers = [SimulatedServer(speed, load.service_s, random.Random(rng.random())) for speed in load.speeds]
+        self._getter = HttpGetter(WORK_PATH)
         self._load = load
-        self.side = Side(contender, load.speeds)
+        self.side = PolicyResult(contender, load.speeds)
 
-    async def run(self, departures_s: list[float], begin_s: float) -> Side:
+    async def run(self, departures_s: list[float], begin_s: float) -> PolicyResult:
         """Send everything, wait for every answer, stop the servers."""
         contender, side = self.side.contender, self.side
         for server in self._servers:
@@ -199,12 +199,12 @@ class Bench:
             self.side.left_s.append(departure_s)
             self.side.latencies_s.append(time.monotonic() - due_s)
 
-    async def _send(self, endpoint: Endpoint) -> Answer:
+    async def _send(self, endpoint: Endpoint) -> ResponseHead:
         return await self._getter.get(endpoint.name)
 
 
-async def side_by_side(load: Load, contenders: tuple[Contender, ...] = CONTENDERS) -> list[Side]:
+async def side_by_side(load: LoadSpec, contenders: tuple[PolicyUnderTest, ...] = CONTENDERS) -> list[PolicyResult]:
     """Every contender under the same load in the same seconds."""
     departures_s = load.departures_s()
     begin_s = time.monotonic() + 0.2  # when every server listens
-    return list(await asyncio.gather(*(Bench(one, load).run(departures_s, begin_s) for one in contenders)))
+    return list(await asyncio.gather(*(PolicyExperiment(one, load).run(departures_s, begin_s) for one in contenders)))

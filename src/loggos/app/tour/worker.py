@@ -55,7 +55,7 @@ UNKNOWN: Final = (ConnectionLoss, OperationTimeoutError, SessionExpiredError)  #
 EXIT_ABANDONED: Final = 3
 
 
-class Orders:
+class WorkerCommands:
     """What the tour says on stdin. Its end means that the tour is gone: so is this process, at once."""
 
     def __init__(self, limit: int) -> None:
@@ -122,7 +122,7 @@ class Answer:
 class Worker:
     """`holding_max`: increments per holding of the lock."""
 
-    def __init__(self, client: KazooClient, number: int, total: int, orders: Orders, holding_max: int) -> None:
+    def __init__(self, client: KazooClient, number: int, total: int, orders: WorkerCommands, holding_max: int) -> None:
         self.client, self.number, self.total, self.orders, self.holding_max = client, number, total, orders, holding_max
         self.sequence = 0
         self.sessions = 1
@@ -132,7 +132,7 @@ class Worker:
         if state == KazooState.LOST:
             self.sessions += 1
 
-    def tell(self, record: Record) -> None:
+    def report(self, record: Record) -> None:
         os.write(sys.stdout.fileno(), encode_record(record) + b"\n")
 
     def read(self) -> tuple[Counter, Any]:
@@ -147,7 +147,7 @@ class Worker:
         while value < self.total:
             self.orders.wait_for_more(value)
             value = self.hold_once()
-        self.tell(Finished(self.number, time.monotonic(), self.sessions))
+        self.report(Finished(self.number, time.monotonic(), self.sessions))
 
     def hold_once(self) -> int:
         """Take the lock, increment a few times, let go. Gives the counter's value as last seen."""
@@ -162,7 +162,7 @@ class Worker:
             token = stat.czxid
             value, done = self.increment_under(guard, stat.version, token)
         lock.release()
-        self.tell(Holding(self.number, token, asked, acquired, time.monotonic(), done))
+        self.report(Holding(self.number, token, asked, acquired, time.monotonic(), done))
         return value
 
     def increment_under(self, guard: str, guard_version: int, token: int) -> tuple[int, int]:
@@ -190,12 +190,12 @@ class Worker:
     def write_after_pause(self, write: Write) -> bool:
         """Wait to be paused and resumed with the write ready, then send it, and say what became of it."""
         after = write.before.value + 1
-        self.tell(Prepared(self.number, write.token, after, time.monotonic()))
+        self.report(Prepared(self.number, write.token, after, time.monotonic()))
         self.orders.wait_for_go()
         answer = self.send(write)
         counter, _ = self.read()
         now = time.monotonic()
-        self.tell(Stale(self.number, write.token, after, now, answer.answers, answer.applied, counter.value, counter.token))
+        self.report(Stale(self.number, write.token, after, now, answer.answers, answer.applied, counter.value, counter.token))
         return self.settle(write, answer)
 
     # --- one write ---
@@ -236,11 +236,11 @@ class Worker:
         """Record the outcome; True if the increment is in."""
         after, now = write.before.value + 1, time.monotonic()
         if not answer.applied:
-            self.tell(Refusal(self.number, write.sequence, write.token, after, now, answer.answers))
+            self.report(Refusal(self.number, write.sequence, write.token, after, now, answer.answers))
             return False
         earlier = answer.answers[:-1]
         before = write.before.value
-        self.tell(Increment(self.number, write.sequence, write.token, before, after, answer.mzxid, now, answer.outcome, earlier))
+        self.report(Increment(self.number, write.sequence, write.token, before, after, answer.mzxid, now, answer.outcome, earlier))
         return True
 
 
@@ -262,7 +262,7 @@ def main(arguments: list[str] | None = None) -> int:
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     patient = {"max_tries": -1, "delay": TOUR_RETRY_S, "max_delay": 10 * TOUR_RETRY_S}
     client = KazooClient(options.hosts, timeout=options.session_s, connection_retry=patient, command_retry=patient)
-    orders = Orders(options.limit)
+    orders = WorkerCommands(options.limit)
     client.start(timeout=60.0)
     worker = Worker(client, options.number, options.total, orders, options.holding_max)
     worker.run()

@@ -24,8 +24,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from loggos.balance.adapters.http import MISSING, planned, verdict
-from loggos.balance.adapters.upload import Upload
-from loggos.balance.pool.calls import Call, CallPlan, Verdict
+from loggos.balance.adapters.upload import StreamedBody
+from loggos.balance.pool.calls import AsyncCall, CallPlan, Verdict
 from loggos.balance.pool.errors import BudgetExhaustedError, DeadlineExceededError, PoolError
 from loggos.base.errors import ConfigError
 
@@ -33,9 +33,9 @@ try:
     import aiohttp
     from yarl import URL
 
-    from loggos.balance.adapters.aiohttp_request import Request, Socket
-    from loggos.balance.adapters.aiohttp_route import routed
-    from loggos.balance.adapters.aiohttp_socket import hung_up, judged, open_socket
+    from loggos.balance.adapters.aiohttp_request import RequestContext, WebSocketContext
+    from loggos.balance.adapters.aiohttp_route import route_session
+    from loggos.balance.adapters.aiohttp_socket import discard_handshake, classify_handshake, open_socket
 except ImportError as error:
     raise ConfigError(MISSING.format(library="aiohttp", module=__name__)) from error
 
@@ -63,7 +63,7 @@ class BalancedSession:
             raise ConfigError(f"base URL {base_url!r}: give a scheme and the name of the service, such as http://users")
         self._origin = self._base.origin()
         self._pool = pool
-        self._given = session
+        self._external_session = session
         self._session = session
         self._options = options
         self._key = key
@@ -75,39 +75,39 @@ class BalancedSession:
             self._session = aiohttp.ClientSession(**self._options)
         return self._session
 
-    def request(self, method: str, url: str | URL, **arguments: Any) -> Request:
+    def request(self, method: str, url: str | URL, **arguments: Any) -> RequestContext:
         """`async with` it, or await it. `url`: a path of the service, or a whole URL."""
-        return Request(self, method.upper(), url, arguments)
+        return RequestContext(self, method.upper(), url, arguments)
 
-    def get(self, url: str | URL, **arguments: Any) -> Request:
+    def get(self, url: str | URL, **arguments: Any) -> RequestContext:
         return self.request("GET", url, **arguments)
 
-    def head(self, url: str | URL, *, allow_redirects: bool = False, **arguments: Any) -> Request:
+    def head(self, url: str | URL, *, allow_redirects: bool = False, **arguments: Any) -> RequestContext:
         return self.request("HEAD", url, allow_redirects=allow_redirects, **arguments)
 
-    def options(self, url: str | URL, **arguments: Any) -> Request:
+    def options(self, url: str | URL, **arguments: Any) -> RequestContext:
         return self.request("OPTIONS", url, **arguments)
 
-    def post(self, url: str | URL, **arguments: Any) -> Request:
+    def post(self, url: str | URL, **arguments: Any) -> RequestContext:
         return self.request("POST", url, **arguments)
 
-    def put(self, url: str | URL, **arguments: Any) -> Request:
+    def put(self, url: str | URL, **arguments: Any) -> RequestContext:
         return self.request("PUT", url, **arguments)
 
-    def patch(self, url: str | URL, **arguments: Any) -> Request:
+    def patch(self, url: str | URL, **arguments: Any) -> RequestContext:
         return self.request("PATCH", url, **arguments)
 
-    def delete(self, url: str | URL, **arguments: Any) -> Request:
+    def delete(self, url: str | URL, **arguments: Any) -> RequestContext:
         return self.request("DELETE", url, **arguments)
 
-    def ws_connect(self, url: str | URL, **arguments: Any) -> Socket:
+    def ws_connect(self, url: str | URL, **arguments: Any) -> WebSocketContext:
         """A websocket: `async with` it, or await it. Its end point counts as busy with it until it is closed."""
-        return Socket(self, url, arguments)
+        return WebSocketContext(self, url, arguments)
 
     async def close(self) -> None:
         """Closes its own aiohttp session; one that was given, and the pool, stay open."""
-        session, self._session = self._session, self._given
-        if session is not None and session is not self._given:
+        session, self._session = self._session, self._external_session
+        if session is not None and session is not self._external_session:
             await session.close()
 
     async def __aenter__(self) -> BalancedSession:
@@ -119,40 +119,40 @@ class BalancedSession:
     async def send(self, method: str, given: str | URL, arguments: dict[str, Any]) -> tuple[aiohttp.ClientResponse, Lease | None]:
         """The answer, its body unread, and the lease that must be closed with it; None: another host answered."""
         session = self.session
-        url = self._whole(given)
+        url = self._absolute_url(given)
         if url is None or url.origin() != self._origin:
             return await session.request(method, url or given, **arguments), None
         plan = self._plan(method, url, arguments)
         check = arguments.get("raise_for_status")
         check = session.raise_for_status if check is None else check
         arguments = {**arguments, "raise_for_status": False}  # an answer is judged as one, and raised at the end
-        made = inspect.isasyncgen(arguments.get("data"))  # as it is sent, which happens once
+        is_streamed = inspect.isasyncgen(arguments.get("data"))  # as it is sent, which happens once
 
         async def send(lease: Lease) -> aiohttp.ClientResponse:
             upload = None
-            if made:
-                upload = Upload(lease)
-                arguments["data"] = upload.passed(arguments["data"])
-            way = routed(session, self._origin, lease)
+            if is_streamed:
+                upload = StreamedBody(lease)
+                arguments["data"] = upload.wrap(arguments["data"])
+            routed_session = route_session(session, self._origin, lease)
             try:
-                return await way.request(method, url, **arguments)
+                return await routed_session.request(method, url, **arguments)
             except (asyncio.CancelledError, TimeoutError):
                 if upload is not None:
-                    upload.cut_short()
+                    upload.on_cancelled()
                 raise
             except (ValueError, RuntimeError):  # a request that cannot be written, a session that is closed
                 lease.given_up()
                 raise
             finally:
-                way.detach()
+                routed_session.detach()
 
-        def judge(response: aiohttp.ClientResponse) -> Verdict:
+        def classify(response: aiohttp.ClientResponse) -> Verdict:
             if response.history and response.url.origin() != self._origin:
                 return Verdict()  # redirected: another host's answer
             return verdict(response.status, response.headers, may_repeat=plan.idempotent)
 
         try:
-            response, lease = await Call(self._pool, send, plan, judge, _discard).run()
+            response, lease = await AsyncCall(self._pool, send, plan, classify, _discard).run()
         except PoolError as error:
             raise _translated(error) from error
         try:
@@ -168,15 +168,15 @@ class BalancedSession:
 
     async def connect(self, given: str | URL, arguments: dict[str, Any]) -> aiohttp.ClientWebSocketResponse:
         """The open websocket; its lease ends with its connection."""
-        url = self._whole(given)
+        url = self._absolute_url(given)
         if url is not None and url.scheme in WEBSOCKET:
             url = url.with_scheme(WEBSOCKET[url.scheme])
         if url is None or url.origin() != self._origin:
-            elsewhere: aiohttp.ClientWebSocketResponse = await self.session.ws_connect(url or given, **arguments)
-            return elsewhere
+            socket: aiohttp.ClientWebSocketResponse = await self.session.ws_connect(url or given, **arguments)
+            return socket
         plan, send = self._plan("GET", url, {}), partial(open_socket, self.session, url, arguments)
         try:
-            opened, lease = await Call(self._pool, send, plan, judged, hung_up).run()
+            opened, lease = await AsyncCall(self._pool, send, plan, classify_handshake, discard_handshake).run()
         except PoolError as error:
             raise _translated(error) from error
         if isinstance(opened, aiohttp.ClientResponseError):
@@ -186,7 +186,7 @@ class BalancedSession:
         opened.connection.add_callback(lease.close)
         return opened.socket
 
-    def _whole(self, url: str | URL) -> URL | None:
+    def _absolute_url(self, url: str | URL) -> URL | None:
         """None: it is no URL, and aiohttp will say so."""
         try:
             return self._base.join(URL(url))

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Pending(Coroutine[Any, Any, T]):
+class LazyCoroutine(Coroutine[Any, Any, T]):
     """Something that is not begun yet."""
 
     _running: Coroutine[Any, Any, T] | None = None
@@ -48,21 +48,21 @@ class Pending(Coroutine[Any, Any, T]):
             self._running.close()
 
 
-class Request(Pending[aiohttp.ClientResponse]):
+class RequestContext(LazyCoroutine[aiohttp.ClientResponse]):
     """Awaited, it gives the answer with its whole body."""
 
     def __init__(self, session: BalancedSession, method: str, url: str | URL, arguments: dict[str, Any]) -> None:
         self._session = session
-        self._what = (method, url, arguments)
-        self._answer: tuple[aiohttp.ClientResponse, Lease | None] | None = None
+        self._arguments = (method, url, arguments)
+        self._result: tuple[aiohttp.ClientResponse, Lease | None] | None = None
 
     async def __aenter__(self) -> aiohttp.ClientResponse:
-        self._answer = await self._session.send(*self._what)
-        return self._answer[0]
+        self._result = await self._session.send(*self._arguments)
+        return self._result[0]
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        assert self._answer is not None
-        response, lease = self._answer
+        assert self._result is not None
+        response, lease = self._result
         try:
             response.release()
         finally:
@@ -70,7 +70,7 @@ class Request(Pending[aiohttp.ClientResponse]):
                 lease.close(error)
 
     async def _begin(self) -> aiohttp.ClientResponse:
-        response, lease = await self._session.send(*self._what)
+        response, lease = await self._session.send(*self._arguments)
         try:
             body = await response.read()
         except BaseException as error:
@@ -84,12 +84,12 @@ class Request(Pending[aiohttp.ClientResponse]):
         return response
 
 
-class Socket(Pending[aiohttp.ClientWebSocketResponse]):
+class WebSocketContext(LazyCoroutine[aiohttp.ClientWebSocketResponse]):
     """A websocket."""
 
     def __init__(self, session: BalancedSession, url: str | URL, arguments: dict[str, Any]) -> None:
         self._session = session
-        self._what = (url, arguments)
+        self._arguments = (url, arguments)
         self._socket: aiohttp.ClientWebSocketResponse | None = None
 
     async def __aenter__(self) -> aiohttp.ClientWebSocketResponse:
@@ -101,7 +101,7 @@ class Socket(Pending[aiohttp.ClientWebSocketResponse]):
         await self._socket.close()
 
     def _begin(self) -> Coroutine[Any, Any, aiohttp.ClientWebSocketResponse]:
-        return self._session.connect(*self._what)
+        return self._session.connect(*self._arguments)
 
 
 def _stream(body: bytes) -> aiohttp.StreamReader:

@@ -22,18 +22,18 @@ if TYPE_CHECKING:
     from loggos.balance.pool.lease import Lease
 
 
-def routed(session: aiohttp.ClientSession, service: URL, lease: Lease) -> aiohttp.ClientSession:
+def route_session(session: aiohttp.ClientSession, service: URL, lease: Lease) -> aiohttp.ClientSession:
     """The session, for one request: it shares all with `session`, but connections to `service` go to the end point. To be
     detached at the end."""
-    way = copy.copy(session)
+    routed_session = copy.copy(session)
     if session.connector is not None:
-        way._connector = cast(aiohttp.BaseConnector, _Connector(session.connector, service, lease))
-    return way
+        routed_session._connector = cast(aiohttp.BaseConnector, _RoutingConnector(session.connector, service, lease))
+    return routed_session
 
 
-def connection_of(way: aiohttp.ClientSession) -> aiohttp.connector.Connection:
+def connection_of(routed_session: aiohttp.ClientSession) -> aiohttp.connector.Connection:
     """The connection that a routed session had last."""
-    connection: aiohttp.connector.Connection = cast(_Connector, way.connector).connection
+    connection: aiohttp.connector.Connection = cast(_RoutingConnector, routed_session.connector).connection
     return connection
 
 
@@ -44,7 +44,7 @@ def _server(scheme: str, name: str) -> URL:
     return URL.build(scheme=scheme, host=host, port=port)
 
 
-class _Connector:
+class _RoutingConnector:
     """A connector, but for the way to the service."""
 
     def __init__(self, connector: aiohttp.BaseConnector, service: URL, lease: Lease) -> None:
@@ -66,7 +66,7 @@ class _Connector:
         req.url = server if req.proxy is None else url.with_host(server.host or "").with_port(server.port)
         if url.scheme == "https" and req.server_hostname is None:
             req.server_hostname = url.host
-        queue: Any = _Queue()
+        queue: Any = _QueueTrace()
         try:
             self.connection = await self._connector.connect(req, [*traces, queue], **limits)
             self._lease.reached()
@@ -80,7 +80,7 @@ class _Connector:
                 req.url = url
 
 
-class _Queue:
+class _QueueTrace:
     """Hears, as aiohttp's traces do, whether a request waits for the connector's limit."""
 
     waiting = False
@@ -92,8 +92,8 @@ class _Queue:
         self.waiting = False
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[None]]:
-        return _nothing
+        return _ignore_event
 
 
-async def _nothing(*_: object) -> None:
+async def _ignore_event(*_: object) -> None:
     """What else happens to a connection."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import aiohttp
 from yarl import URL
 
-from loggos.balance.adapters.aiohttp_route import connection_of, routed
+from loggos.balance.adapters.aiohttp_route import connection_of, route_session
 from loggos.balance.adapters.http import verdict
 from loggos.balance.pool.calls import GOOD, Verdict
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from loggos.balance.pool.lease import Lease
 
 
-class Opened(NamedTuple):
+class OpenWebSocket(NamedTuple):
     """A websocket and what it runs on."""
 
     socket: aiohttp.ClientWebSocketResponse
@@ -27,26 +27,26 @@ class Opened(NamedTuple):
 
 async def open_socket(
     session: aiohttp.ClientSession, url: URL, arguments: dict[str, Any], lease: Lease
-) -> Opened | aiohttp.ClientResponseError:
+) -> OpenWebSocket | aiohttp.ClientResponseError:
     """At the lease's end point; `url`: the service's. `arguments`: aiohttp's."""
-    way = routed(session, url.origin(), lease)
+    routed_session = route_session(session, url.origin(), lease)
     try:
-        return Opened(await way.ws_connect(url, **arguments), connection_of(way))
-    except aiohttp.ClientResponseError as refusal:
-        return refusal
+        return OpenWebSocket(await routed_session.ws_connect(url, **arguments), connection_of(routed_session))
+    except aiohttp.ClientResponseError as rejection:
+        return rejection
     except (ValueError, RuntimeError):  # what cannot be sent, a session that is closed
         lease.given_up()
         raise
     finally:
-        way.detach()
+        routed_session.detach()
 
 
-def judged(answer: Opened | aiohttp.ClientResponseError) -> Verdict:
+def classify_handshake(result: OpenWebSocket | aiohttp.ClientResponseError) -> Verdict:
     """What it says of the end point. Nothing was said yet that may not be said again."""
-    return GOOD if isinstance(answer, Opened) else verdict(answer.status, answer.headers or {}, may_repeat=True)
+    return GOOD if isinstance(result, OpenWebSocket) else verdict(result.status, result.headers or {}, may_repeat=True)
 
 
-async def hung_up(answer: Opened | aiohttp.ClientResponseError) -> None:
+async def discard_handshake(result: OpenWebSocket | aiohttp.ClientResponseError) -> None:
     """Lets go of one that is not used."""
-    if isinstance(answer, Opened):
-        await answer.socket.close()
+    if isinstance(result, OpenWebSocket):
+        await result.socket.close()

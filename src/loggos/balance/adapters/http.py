@@ -45,10 +45,10 @@ def verdict(
     if headers is None or isinstance(headers, str):
         headers = {HEADER: value} if (value := headers or load) else {}
     retry = may_repeat and status in RETRIED
-    return Verdict(status < 500, parse_report(headers.get(HEADER)), retry, _patience_s(headers) if retry else 0.0)
+    return Verdict(status < 500, parse_report(headers.get(HEADER)), retry, _retry_after_s(headers) if retry else 0.0)
 
 
-def _patience_s(headers: Mapping[str, str]) -> float:
+def _retry_after_s(headers: Mapping[str, str]) -> float:
     """Seconds of `Retry-After`; 0: it is absent, over, or nonsense. A date is compared with the server's own `Date`."""
     value = headers.get("retry-after", "").strip()
     if value.isascii() and value.isdigit():

@@ -20,8 +20,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from loggos.balance.adapters.http import MISSING, planned, verdict
-from loggos.balance.adapters.upload import Upload
-from loggos.balance.pool.calls import Call, CallPlan, Judge, check_for_threads, run_in_thread
+from loggos.balance.adapters.upload import StreamedBody
+from loggos.balance.pool.calls import AsyncCall, CallPlan, Classifier, check_for_threads, run_in_thread
 from loggos.balance.pool.errors import BudgetExhaustedError, DeadlineExceededError, PoolError
 from loggos.balance.pool.members import split_address
 from loggos.base.errors import ConfigError
@@ -29,7 +29,7 @@ from loggos.base.errors import ConfigError
 try:
     import httpx
 
-    from loggos.balance.adapters.httpx_service import Service
+    from loggos.balance.adapters.httpx_service import ServiceMatcher
 except ImportError as error:
     raise ConfigError(MISSING.format(library="httpx", module=__name__)) from error
 
@@ -41,20 +41,20 @@ UNSENT = (httpx.ConnectError, httpx.ConnectTimeout)
 Key = Callable[[httpx.Request], bytes | None]
 
 
-class _Balanced:
+class _BaseTransport:
     """What both transports decide alike."""
 
     def __init__(self, pool: Pool, key: Key | None, service: str | None) -> None:
         self._pool = pool
         self._key = key
-        self._service = Service(pool, service)
+        self._service = ServiceMatcher(pool, service)
 
     def _plan(self, request: httpx.Request) -> CallPlan:
         plan = planned(self._pool.plan, request.method, isinstance(request.stream, httpx.ByteStream), UNSENT)
         return plan if self._key is None else replace(plan, key=self._key(request))
 
     @staticmethod
-    def _judge(plan: CallPlan) -> Judge[httpx.Response]:
+    def _classifier(plan: CallPlan) -> Classifier[httpx.Response]:
         return lambda response: verdict(response.status_code, response.headers, may_repeat=plan.idempotent)
 
     def _addressed(self, request: httpx.Request, lease: Lease) -> httpx.Request:
@@ -87,23 +87,23 @@ class _Upload(httpx.AsyncByteStream, httpx.SyncByteStream):
 
     def __init__(self, stream: httpx.AsyncByteStream | httpx.SyncByteStream, lease: Lease) -> None:
         self._stream = stream
-        self._upload = Upload(lease)
+        self._upload = StreamedBody(lease)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         assert isinstance(self._stream, httpx.AsyncByteStream)
         try:
-            async for part in self._upload.passed(self._stream):
-                yield part
+            async for chunk in self._upload.wrap(self._stream):
+                yield chunk
         except asyncio.CancelledError:  # httpx reads no answer before the body was sent
-            self._upload.cut_short()
+            self._upload.on_cancelled()
             raise
 
     def __iter__(self) -> Iterator[bytes]:
         assert isinstance(self._stream, httpx.SyncByteStream)
-        return self._upload.passed_in_thread(self._stream)
+        return self._upload.wrap_sync(self._stream)
 
 
-class _Progress:
+class _ProgressTrace:
     """Hears httpx's trace of a request. Until there is any, the request waits for the client's own limit of connections."""
 
     def __init__(self, trace: Callable[[str, dict[str, Any]], Awaitable[None]] | None) -> None:
@@ -116,7 +116,7 @@ class _Progress:
             await self._trace(event, details)
 
 
-class AsyncBalancedTransport(_Balanced, httpx.AsyncBaseTransport):
+class AsyncBalancedTransport(_BaseTransport, httpx.AsyncBaseTransport):
     """For `httpx.AsyncClient`. `transport`: what sends (default: httpx's own); `key(request)`: for policies that hash; `service`:
     scheme and name of what the pool stands for, such as "http://users" (default: what the first request names).
 
@@ -135,7 +135,7 @@ class AsyncBalancedTransport(_Balanced, httpx.AsyncBaseTransport):
         self._transport = transport if transport is not None else httpx.AsyncHTTPTransport()
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        if self._service.is_left(request):
+        if self._service.is_external(request):
             try:
                 return await self._transport.handle_async_request(request)
             except httpx.ConnectError as error:
@@ -147,7 +147,7 @@ class AsyncBalancedTransport(_Balanced, httpx.AsyncBaseTransport):
             addressed = self._addressed(request, lease)
             if not (plan.try_timeout_s or plan.deadline_s) or not isinstance(self._transport, httpx.AsyncHTTPTransport):
                 return await self._transport.handle_async_request(addressed)
-            progress = addressed.extensions["trace"] = _Progress(addressed.extensions.get("trace"))
+            progress = addressed.extensions["trace"] = _ProgressTrace(addressed.extensions.get("trace"))
             try:
                 return await self._transport.handle_async_request(addressed)
             except BaseException:
@@ -156,7 +156,7 @@ class AsyncBalancedTransport(_Balanced, httpx.AsyncBaseTransport):
                 raise
 
         try:
-            response, lease = await Call(self._pool, send, plan, self._judge(plan), httpx.Response.aclose).run()
+            response, lease = await AsyncCall(self._pool, send, plan, self._classifier(plan), httpx.Response.aclose).run()
         except PoolError as error:
             raise _translated(error, request) from error
         assert isinstance(response.stream, httpx.AsyncByteStream)
@@ -176,8 +176,8 @@ class _AsyncBody(httpx.AsyncByteStream):
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         try:
-            async for part in self._stream:
-                yield part
+            async for chunk in self._stream:
+                yield chunk
         except BaseException as error:
             self._lease.close(error)
             raise
@@ -189,7 +189,7 @@ class _AsyncBody(httpx.AsyncByteStream):
             self._lease.close()
 
 
-class BalancedTransport(_Balanced, httpx.BaseTransport):
+class BalancedTransport(_BaseTransport, httpx.BaseTransport):
     """For `httpx.Client`; otherwise as `AsyncBalancedTransport`. The client's timeouts bound a try. ConfigError: the pool's plan
     asks for what only asyncio can do."""
 
@@ -206,7 +206,7 @@ class BalancedTransport(_Balanced, httpx.BaseTransport):
         self._transport = transport if transport is not None else httpx.HTTPTransport()
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
-        if self._service.is_left(request):
+        if self._service.is_external(request):
             try:
                 return self._transport.handle_request(request)
             except httpx.ConnectError as error:
@@ -218,7 +218,7 @@ class BalancedTransport(_Balanced, httpx.BaseTransport):
             return self._transport.handle_request(self._addressed(request, lease))
 
         try:
-            response, lease = run_in_thread(self._pool, send, plan, self._judge(plan), httpx.Response.close)
+            response, lease = run_in_thread(self._pool, send, plan, self._classifier(plan), httpx.Response.close)
         except PoolError as error:
             raise _translated(error, request) from error
         assert isinstance(response.stream, httpx.SyncByteStream)

@@ -22,17 +22,17 @@ from loggos.base.errors import ConfigError
 if TYPE_CHECKING:
     from loggos.balance.pool.pool import Pool
 
-ASKED: Final = "loggos.asked"  # the extension that holds the note
+ORIGINAL_REQUEST: Final = "loggos.asked"  # the extension that holds the note
 
 
-class Asked(NamedTuple):
+class OriginalRequest(NamedTuple):
     """What the caller asked for, and which service's requests go to the pool."""
 
     url: httpx.URL
     service: str | None
 
 
-class Service:
+class ServiceMatcher:
     """What `pool` stands for: `name`, such as "http://users", or what the first request names. ConfigError: no such name."""
 
     def __init__(self, pool: Pool, name: str | None) -> None:
@@ -40,24 +40,24 @@ class Service:
         self._named = name is not None
         self._origin = None if name is None else _origin(_checked(name))
 
-    def is_left(self, request: httpx.Request) -> bool:
+    def is_external(self, request: httpx.Request) -> bool:
         """Whether the request is for another server than the pool's."""
-        asked = request.extensions.get(ASKED)
-        if asked is None:
-            if self._origin is None and self._may_be_named(request.url):
+        original = request.extensions.get(ORIGINAL_REQUEST)
+        if original is None:
+            if self._origin is None and self._may_be_service(request.url):
                 self._origin = _origin(request.url)
-            asked = request.extensions[ASKED] = Asked(request.url, self._origin)
-        return bool(_origin(request.url) != asked.service)
+            original = request.extensions[ORIGINAL_REQUEST] = OriginalRequest(request.url, self._origin)
+        return bool(_origin(request.url) != original.service)
 
     def adopts(self, request: httpx.Request, error: httpx.ConnectError) -> bool:
         """Whether a host that could not be reached is another name of the service: the caller named it, and nobody knows it."""
-        asked = request.extensions[ASKED]
-        if self._named or asked.url != request.url or not _is_unknown(error):
+        original = request.extensions[ORIGINAL_REQUEST]
+        if self._named or original.url != request.url or not _is_unknown_host(error):
             return False
-        request.extensions[ASKED] = asked._replace(service=_origin(request.url))
+        request.extensions[ORIGINAL_REQUEST] = original._replace(service=_origin(request.url))
         return True
 
-    def _may_be_named(self, url: httpx.URL) -> bool:
+    def _may_be_service(self, url: httpx.URL) -> bool:
         """Any name may be the service's. An address with a port means that very server, unless it is in the pool."""
         members = self._pool.endpoints()
         if url.port is None or not _is_address(url.host) or not members:
@@ -85,7 +85,7 @@ def _is_address(host: str) -> bool:
     return True
 
 
-def _is_unknown(error: BaseException) -> bool:
+def _is_unknown_host(error: BaseException) -> bool:
     """Whether the name service says that there is no such host. (That it cannot tell is another matter.)"""
     cause: BaseException | None = error
     while cause is not None and not isinstance(cause, socket.gaierror):

@@ -9,44 +9,44 @@ if TYPE_CHECKING:
     from loggos.balance.pool.lease import Lease
 
 
-class Upload:
+class StreamedBody:
     """The parts of one body. An error in making one excuses the end point; `awaited`: the next one is not made yet."""
 
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
-        self.awaited = False
+        self.is_waiting_for_caller = False
 
-    async def passed(self, parts: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+    async def wrap(self, chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
         """The same parts."""
-        source = aiter(parts)
+        source = aiter(chunks)
         while True:
-            self.awaited = True
+            self.is_waiting_for_caller = True
             try:
-                part = await anext(source)
+                chunk = await anext(source)
             except StopAsyncIteration:
-                self.awaited = False
+                self.is_waiting_for_caller = False
                 return
             except BaseException as error:
                 if isinstance(error, Exception):  # not where a client stops sending, since the server has answered or is gone
                     self._lease.given_up()
                 raise
-            self.awaited = False
-            yield part
+            self.is_waiting_for_caller = False
+            yield chunk
 
-    def passed_in_thread(self, parts: Iterable[bytes]) -> Iterator[bytes]:
+    def wrap_sync(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """The same, for threads."""
-        source = iter(parts)
+        source = iter(chunks)
         while True:
             try:
-                part = next(source)
+                chunk = next(source)
             except StopIteration:
                 return
             except BaseException:
                 self._lease.given_up()
                 raise
-            yield part
+            yield chunk
 
-    def cut_short(self) -> None:
+    def on_cancelled(self) -> None:
         """The time for the request is over, or nobody wants it any more."""
-        if self.awaited:
+        if self.is_waiting_for_caller:
             self._lease.given_up()

@@ -1,6 +1,6 @@
 """What a farm asks of a balancer, and the balancer that has nothing but a policy.
 
-`loggos.balance.balancer.Balancer`, with its filters and guards, is a `Chooser`; `Bare` makes one of a policy.
+`loggos.balance.balancer.Balancer`, with its filters and guards, is a `Chooser`; `PolicyChooser` makes one of a policy.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ class Chooser(Protocol):
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None: ...
 
-    def mark(self, name: str, well: bool) -> None: ...
+    def set_health(self, name: str, healthy: bool) -> None: ...
 
     def may_send(self, now_s: float) -> object | None: ...
 
     def choose(self, now_s: float, key: bytes | None = None, avoid: Collection[str] = ()) -> Endpoint | None: ...
 
-    def started(self, name: str, now_s: float, *, again: bool = False) -> None: ...
+    def started(self, name: str, now_s: float, *, is_repeat: bool = False) -> None: ...
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: Report | None = None) -> None: ...
 
@@ -33,7 +33,7 @@ class Chooser(Protocol):
     def may_retry(self, now_s: float) -> bool: ...
 
 
-class Bare:
+class PolicyChooser:
     """A `Chooser` of a policy alone: whoever is not marked down may be chosen, everything may be sent, nothing is tried again."""
 
     __slots__ = ("_among", "_down", "_endpoints", "_policy", "probed", "probes_wanted")
@@ -50,8 +50,8 @@ class Bare:
         self._endpoints = self._among = tuple(endpoints)
         self._policy.update(self._endpoints, now_s)
 
-    def mark(self, name: str, well: bool) -> None:
-        if well:
+    def set_health(self, name: str, healthy: bool) -> None:
+        if healthy:
             self._down.pop(name, None)
         else:
             self._down[name] = None
@@ -63,7 +63,7 @@ class Bare:
     def choose(self, now_s: float, key: bytes | None = None, avoid: Collection[str] = ()) -> Endpoint | None:
         return self._policy.pick(now_s, self._among, key)
 
-    def started(self, name: str, now_s: float, *, again: bool = False) -> None:
+    def started(self, name: str, now_s: float, *, is_repeat: bool = False) -> None:
         self._policy.started(name, now_s)
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: Report | None = None) -> None:

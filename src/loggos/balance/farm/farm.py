@@ -16,17 +16,17 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import TypeAlias
 
-from loggos.balance.farm.bare import Bare, Chooser
-from loggos.balance.farm.gauge import Gauge, Meter
-from loggos.balance.farm.result import Result, answered
-from loggos.balance.farm.scenario import Failure, Kind, Scenario, Server
+from loggos.balance.farm.bare import PolicyChooser, Chooser
+from loggos.balance.farm.gauge import SimulatedMeter, Meter
+from loggos.balance.farm.result import FarmResult, successful_requests
+from loggos.balance.farm.scenario import ServerFailure, FailureKind, FarmScenario, FarmServer
 from loggos.balance.types import Dice, Policy
-from loggos.des.arrivals import feed, poisson, recorded
+from loggos.des.arrivals import schedule_arrivals, poisson, recorded
 from loggos.des.kernel import Kernel, Timer
-from loggos.des.station import FifoStation, SharingStation, Station
+from loggos.des.station import FifoStation, ProcessorSharingStation, Station
 
-Streams: TypeAlias = Callable[[str], Dice]
-Make: TypeAlias = Callable[[Dice], Policy | Chooser]
+RandomStreams: TypeAlias = Callable[[str], Dice]
+ChooserFactory: TypeAlias = Callable[[Dice], Policy | Chooser]
 
 
 class _Host:
@@ -34,7 +34,7 @@ class _Host:
 
     __slots__ = ("busy_before_s", "endpoint", "meter", "sent", "server", "station")
 
-    def __init__(self, server: Server, station: Station, meter: Meter) -> None:
+    def __init__(self, server: FarmServer, station: Station, meter: Meter) -> None:
         self.server = server
         self.endpoint = server.endpoint
         self.station = station
@@ -43,7 +43,7 @@ class _Host:
         self.busy_before_s = 0.0  # in the warm-up
 
 
-class _Try:
+class _Attempt:
     """A request on its way to one server."""
 
     __slots__ = ("arrived_s", "chooser", "host", "is_open", "key", "number", "sent_s", "ticket", "timer", "tried", "work_s")
@@ -61,9 +61,9 @@ class _Try:
         self.timer: Timer | None = None
         self.is_open = False  # its balancer waits for the answer
 
-    def again(self) -> _Try:
+    def next_attempt(self) -> _Attempt:
         """The next try, elsewhere."""
-        other = _Try(self.number, self.chooser, self.arrived_s, self.work_s, self.key)
+        other = _Attempt(self.number, self.chooser, self.arrived_s, self.work_s, self.key)
         other.tried = (*self.tried, self.host.endpoint.name)
         return other
 
@@ -71,7 +71,7 @@ class _Try:
 class Farm:
     """One run of a scenario. `meter`: what servers measure their own load with."""
 
-    def __init__(self, scenario: Scenario, make: Make, streams: Streams, *, meter: Callable[[], Meter] = Gauge) -> None:
+    def __init__(self, scenario: FarmScenario, make: ChooserFactory, streams: RandomStreams, *, meter: Callable[[], Meter] = SimulatedMeter) -> None:
         self._scenario = scenario
         self._streams = streams
         self._kernel = Kernel()
@@ -82,7 +82,7 @@ class Farm:
         for chooser in self._choosers:
             chooser.update(endpoints, 0.0)
         self._chooser_of = streams("balancers").random
-        self._work = _works(scenario, streams)
+        self._work = _work_sampler(scenario, streams)
         self._key_of = streams("keys").random
         self._keys = [b"key %d" % number for number in range(scenario.keys)]
         self._arrivals_s = array("d")
@@ -91,18 +91,18 @@ class Farm:
         self._warm_s = 0.0
         self._busy_s: list[float] = []
 
-    def run(self) -> Result:
+    def run(self) -> FarmResult:
         """Runs to the end of the last request."""
         for failure in self._scenario.failures:
-            self._kernel.at(failure.at_s, self._fails, failure)
+            self._kernel.at(failure.at_s, self._start_failure, failure)
             if failure.until_s < math.inf:
-                self._kernel.at(failure.until_s, self._returns, failure)
-        feed(self._kernel, _arrivals(self._scenario, self._streams), self._arrive)
+                self._kernel.at(failure.until_s, self._end_failure, failure)
+        schedule_arrivals(self._kernel, _arrivals(self._scenario, self._streams), self._arrive)
         events = self._kernel.run()
         assert self._arrived == self._scenario.arrivals, "not every request has arrived"
         scenario = self._scenario
-        arrived_s, latencies = answered(self._arrivals_s, self._latencies_s, scenario.warm_up, scenario.work.mean_s)
-        return Result(
+        arrived_s, latencies = successful_requests(self._arrivals_s, self._latencies_s, scenario.warm_up, scenario.work.mean_s)
+        return FarmResult(
             latencies=latencies,
             arrived_s=arrived_s,
             utilisation=tuple(self._busy_s),
@@ -113,8 +113,8 @@ class Farm:
             events=events,
         )
 
-    def _host(self, server: Server) -> _Host:
-        kind = SharingStation if server.is_sharing else FifoStation
+    def _host(self, server: FarmServer) -> _Host:
+        kind = ProcessorSharingStation if server.is_sharing else FifoStation
         return _Host(server, kind(self._kernel, self._served, servers=server.workers, speed=server.speed), self._new_meter())
 
     # --- requests --------------------------------------------------------------------------------------------------------
@@ -129,13 +129,13 @@ class Farm:
         key = self._keys[int(self._key_of() * len(self._keys))] if self._keys else None
         work_s = self._work()
         if chooser.may_send(now_s) is None:
-            self._send(_Try(number, chooser, now_s, work_s, key), now_s)
+            self._send(_Attempt(number, chooser, now_s, work_s, key), now_s)
         else:
             self._count_failure(number)
         if self._arrived == self._scenario.arrivals:
             self._last_arrived(now_s)
 
-    def _send(self, request: _Try, now_s: float) -> None:
+    def _send(self, request: _Attempt, now_s: float) -> None:
         chooser = request.chooser
         endpoint = chooser.choose(now_s, request.key, request.tried)
         if endpoint is None:
@@ -147,19 +147,19 @@ class Farm:
         request.is_open = True
         host.sent += 1
         self._open += 1
-        chooser.started(name, now_s, again=bool(request.tried))
+        chooser.started(name, now_s, is_repeat=bool(request.tried))
         is_up = host.station.is_up
         if is_up:
             request.ticket = host.meter.started(now_s)
             host.station.arrive(request.work_s, request)
             if self._scenario.timeout_s < math.inf:
                 request.timer = self._kernel.timer(self._scenario.timeout_s, self._fail, request)
-        for asked in chooser.probes_wanted(now_s):
-            self._probe(chooser, asked)
+        for target in chooser.probes_wanted(now_s):
+            self._probe(chooser, target)
         if not is_up:
             self._fail(request)  # refused at once
 
-    def _served(self, request: _Try | None) -> None:
+    def _served(self, request: _Attempt | None) -> None:
         if request is None:
             return  # the work of a probe
         now_s, host = self._kernel.now_s, request.host
@@ -170,17 +170,17 @@ class Farm:
             report = host.meter.report(now_s)
             request.chooser.finished(host.endpoint.name, now_s, now_s - request.sent_s, True, report)
 
-    def _fail(self, request: _Try) -> None:
+    def _fail(self, request: _Attempt) -> None:
         """It was refused, lost or takes too long: once more elsewhere, if that is allowed."""
         now_s, chooser = self._kernel.now_s, request.chooser
         self._close(request)
         chooser.finished(request.host.endpoint.name, now_s, now_s - request.sent_s, False)
         if len(request.tried) + 1 < self._scenario.tries and chooser.may_retry(now_s):
-            self._send(request.again(), now_s)
+            self._send(request.next_attempt(), now_s)
         else:
             self._count_failure(request.number)
 
-    def _close(self, request: _Try) -> None:
+    def _close(self, request: _Attempt) -> None:
         assert request.is_open, "a request ended twice"
         request.is_open = False
         self._open -= 1
@@ -194,14 +194,14 @@ class Farm:
 
     def _probe(self, chooser: Chooser, name: str) -> None:
         self._probes += 1
-        asked = (chooser, self._hosts[name])
+        target = (chooser, self._hosts[name])
         if self._scenario.probe_delay_s:
-            self._kernel.after(self._scenario.probe_delay_s / 2.0, self._looked_at, asked)
+            self._kernel.after(self._scenario.probe_delay_s / 2.0, self._answer_probe, target)
         else:
-            self._looked_at(asked)
+            self._answer_probe(target)
 
-    def _looked_at(self, asked: tuple[Chooser, _Host]) -> None:
-        chooser, host = asked
+    def _answer_probe(self, target: tuple[Chooser, _Host]) -> None:
+        chooser, host = target
         if not host.station.is_up or host.station.speed == 0.0:
             return  # no answer
         now_s = self._kernel.now_s
@@ -210,40 +210,40 @@ class Farm:
             host.station.arrive(self._scenario.probe_work_s, None)
         name = host.endpoint.name
         if self._scenario.probe_delay_s:
-            answer = lambda _: chooser.probed(name, self._kernel.now_s, report)
-            self._kernel.after(self._scenario.probe_delay_s / 2.0, answer)
+            response = lambda _: chooser.probed(name, self._kernel.now_s, report)
+            self._kernel.after(self._scenario.probe_delay_s / 2.0, response)
         else:
             chooser.probed(name, now_s, report)
 
     # --- failures --------------------------------------------------------------------------------------------------------
 
-    def _fails(self, failure: Failure) -> None:
+    def _start_failure(self, failure: ServerFailure) -> None:
         host = self._hosts[failure.server]
-        if failure.kind is Kind.DIES:
+        if failure.kind is FailureKind.DIES:
             host.meter = self._new_meter()
             for request in host.station.fail():
                 if request is not None and request.is_open:
                     self._fail(request)
         else:
-            host.station.set_speed(host.server.speed * failure.factor if failure.kind is Kind.SLOWS else 0.0)
-        self._notice_later(failure)
+            host.station.set_speed(host.server.speed * failure.factor if failure.kind is FailureKind.SLOWS else 0.0)
+        self._schedule_detection(failure)
 
-    def _returns(self, failure: Failure) -> None:
+    def _end_failure(self, failure: ServerFailure) -> None:
         station = self._hosts[failure.server].station
-        if failure.kind is Kind.DIES:
+        if failure.kind is FailureKind.DIES:
             station.repair()
         else:
             station.set_speed(self._hosts[failure.server].server.speed)
-        self._notice_later(failure)
+        self._schedule_detection(failure)
 
-    def _notice_later(self, failure: Failure) -> None:
+    def _schedule_detection(self, failure: ServerFailure) -> None:
         """Whoever answers slowly still answers: only death and silence are noticed."""
-        if failure.kind is not Kind.SLOWS and self._scenario.noticed_after_s < math.inf:
-            self._kernel.after(self._scenario.noticed_after_s, self._notice, self._hosts[failure.server])
+        if failure.kind is not FailureKind.SLOWS and self._scenario.noticed_after_s < math.inf:
+            self._kernel.after(self._scenario.noticed_after_s, self._update_health, self._hosts[failure.server])
 
-    def _notice(self, host: _Host) -> None:
+    def _update_health(self, host: _Host) -> None:
         for chooser in self._choosers:
-            chooser.mark(host.endpoint.name, host.station.is_up and host.station.speed > 0.0)
+            chooser.set_health(host.endpoint.name, host.station.is_up and host.station.speed > 0.0)
 
     # --- measuring -------------------------------------------------------------------------------------------------------
 
@@ -259,23 +259,23 @@ class Farm:
             self._busy_s.append(busy_s / (passed_s * host.server.workers) if passed_s else 0.0)
 
 
-def _works(scenario: Scenario, streams: Streams) -> Callable[[], float]:
+def _work_sampler(scenario: FarmScenario, streams: RandomStreams) -> Callable[[], float]:
     if scenario.recording is not None and scenario.recording.works_s:
         return iter(scenario.recording.works_s).__next__
     return scenario.work.sampler(streams("works"))
 
 
-def _arrivals(scenario: Scenario, streams: Streams) -> Iterator[float]:
+def _arrivals(scenario: FarmScenario, streams: RandomStreams) -> Iterator[float]:
     if scenario.recording is not None:
         return recorded(scenario.recording.arrivals_s)
     return islice(poisson(scenario.rate_per_s, streams("arrivals")), scenario.requests)
 
 
 def _chooser(made: Policy | Chooser) -> Chooser:
-    return Bare(made) if isinstance(made, Policy) else made
+    return PolicyChooser(made) if isinstance(made, Policy) else made
 
 
-def run(scenario: Scenario, make: Make, streams: Streams, *, meter: Callable[[], Meter] = Gauge) -> Result:
+def run(scenario: FarmScenario, make: ChooserFactory, streams: RandomStreams, *, meter: Callable[[], Meter] = SimulatedMeter) -> FarmResult:
     """What a scenario shows under a policy: a function of its arguments, the same every time.
 
     make     gives a balancer its policy, or the whole `Balancer`, with a stream of chance of its own; called in their order

@@ -52,7 +52,7 @@ class _Level:
         self.median_s = in_order[middle] if len(in_order) % 2 else (in_order[middle - 1] + in_order[middle]) / 2
 
 
-class Gauge:
+class SimulatedMeter:
     """A `Meter` for simulated servers."""
 
     __slots__ = ("_in_flight", "_levels")

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from loggos.base.errors import InputError
-from loggos.des.statistics import CONFIDENCE, SECTIONS, Estimate, mean, over_runs, quantile, quantile_of, sectioned
+from loggos.des.statistics import CONFIDENCE, SECTIONS, Estimate, mean, replication_estimate, quantile, quantile_of, batch_estimate
 
 QUANTILES = (0.5, 0.99, 0.999)
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class FarmResult:
     """One run, after its warm-up.
 
     latencies    of the requests that were answered well, in the order of their arrival
@@ -40,13 +40,13 @@ class Result:
     @property
     def mean(self) -> Estimate:
         """The mean latency, with its interval."""
-        return sectioned(self._answered())
+        return batch_estimate(self._answered())
 
     def quantile(self, share: float) -> Estimate:
         """A quantile of the latency, with its interval. The parts from which it is known are long enough to hold it."""
         values = self._answered()
         sections = max(2, min(SECTIONS, int(len(values) * (1.0 - share) / 10)))
-        return sectioned(values, quantile_of(share), sections=sections)
+        return batch_estimate(values, quantile_of(share), sections=sections)
 
     def during(self, from_s: float, until_s: float) -> array[float]:
         """The latencies of the requests that arrived in [from_s, until_s): before, during or after a failure, say."""
@@ -66,7 +66,7 @@ class Result:
 
 
 @dataclass(frozen=True, slots=True)
-class Summary:
+class LatencySummary:
     """Mean, p50, p99 and p99.9 of the latency over independent runs."""
 
     mean: Estimate
@@ -78,16 +78,16 @@ class Summary:
         return "/".join(f"{estimate.value:.3g}" for estimate in (self.mean, self.p50, self.p99, self.p999))
 
 
-def summary(results: Sequence[Result], confidence: float = CONFIDENCE) -> Summary:
+def summary(results: Sequence[FarmResult], confidence: float = CONFIDENCE) -> LatencySummary:
     """What several runs with streams of their own agree on. Raises InputError for fewer than two."""
     columns = zip(*(result.row() for result in results), strict=True)
-    estimates = [over_runs(column, confidence) for column in columns]
-    return Summary(*estimates) if estimates else Summary(*(over_runs(()),) * 4)
+    estimates = [replication_estimate(column, confidence) for column in columns]
+    return LatencySummary(*estimates) if estimates else LatencySummary(*(replication_estimate(()),) * 4)
 
 
-def answered(
+def successful_requests(
     arrived_s: array[float], latencies_s: array[float], warm_up: int, unit_s: float
 ) -> tuple[array[float], array[float]]:
     """Arrivals in seconds and latencies in units of `unit_s`, of those after the warm-up whose latency is a number."""
-    kept = [place for place in range(warm_up, len(latencies_s)) if not math.isnan(latencies_s[place])]
-    return array("d", [arrived_s[place] for place in kept]), array("d", [latencies_s[place] / unit_s for place in kept])
+    kept = [index for index in range(warm_up, len(latencies_s)) if not math.isnan(latencies_s[index])]
+    return array("d", [arrived_s[index] for index in kept]), array("d", [latencies_s[index] / unit_s for index in kept])

@@ -16,13 +16,13 @@ from typing import Final
 from loggos.balance.types import Endpoint
 from loggos.base.errors import InputError
 from loggos.base.limits import FARM_BALANCERS_MAX, FARM_SERVERS_MAX
-from loggos.des.laws import Law, exponential
+from loggos.des.laws import Distribution, exponential
 
 WORK: Final = exponential(0.1)  # of a request, on a server of speed 1
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class FarmServer:
     """A server: `workers` of `speed` each, first come first served, or all requests at once if `is_sharing`."""
 
     name: str
@@ -48,7 +48,7 @@ class Server:
         return Endpoint(self.name, self.weight, self.zone)
 
 
-class Kind(Enum):
+class FailureKind(Enum):
     """How a server fails."""
 
     DIES = "dies"  # what it has is lost and answered with an error; it refuses all else, until it returns, empty
@@ -57,11 +57,11 @@ class Kind(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class ServerFailure:
     """A failure of one server, from `at_s` up to `until_s`. `factor`: what is left of the speed of one that slows."""
 
     server: str
-    kind: Kind
+    kind: FailureKind
     at_s: float
     until_s: float = math.inf
     factor: float = 0.1
@@ -74,10 +74,10 @@ class Failure:
 
 
 def zone_failure(
-    servers: Sequence[Server], zone: str, kind: Kind, at_s: float, until_s: float = math.inf, factor: float = 0.1
-) -> tuple[Failure, ...]:
+    servers: Sequence[FarmServer], zone: str, kind: FailureKind, at_s: float, until_s: float = math.inf, factor: float = 0.1
+) -> tuple[ServerFailure, ...]:
     """All servers of a zone fail together. InputError: there is none in it."""
-    failures = tuple(Failure(server.name, kind, at_s, until_s, factor) for server in servers if server.zone == zone)
+    failures = tuple(ServerFailure(server.name, kind, at_s, until_s, factor) for server in servers if server.zone == zone)
     if not failures:
         raise InputError(f"failure of zone {zone!r}: no server is in it; there is {sorted({server.zone for server in servers})}")
     return failures
@@ -95,13 +95,13 @@ class Recording:
             raise InputError("a recording without arrivals: give at least one")
         if self.works_s and len(self.works_s) != len(self.arrivals_s):
             raise InputError(f"a recording of {len(self.arrivals_s)} arrivals and {len(self.works_s)} works: give one for each")
-        for place, work_s in enumerate(self.works_s):
+        for index, work_s in enumerate(self.works_s):
             if not 0.0 <= work_s < math.inf:
-                raise InputError(f"recorded work {work_s} at place {place}: it is finite and not negative")
+                raise InputError(f"recorded work {work_s} at place {index}: it is finite and not negative")
 
 
 @dataclass(frozen=True, slots=True)
-class Scenario:
+class FarmScenario:
     """A farm and its load.
 
     load             offered work over the capacity of all servers, in a Poisson process; 1 and more is allowed, and grows
@@ -116,10 +116,10 @@ class Scenario:
     keys             how many different keys requests have, equally likely, for policies that hash; 0: none
     """
 
-    servers: tuple[Server, ...]
+    servers: tuple[FarmServer, ...]
     balancers: int = 1
     load: float = 0.7
-    work: Law = WORK
+    work: Distribution = WORK
     requests: int = 100_000
     warm_up: int = 10_000
     recording: Recording | None = None
@@ -129,7 +129,7 @@ class Scenario:
     noticed_after_s: float = math.inf
     tries: int = 1
     keys: int = 0
-    failures: tuple[Failure, ...] = ()
+    failures: tuple[ServerFailure, ...] = ()
 
     def __post_init__(self) -> None:
         names = [server.name for server in self.servers]
@@ -139,7 +139,7 @@ class Scenario:
                 f"from 1 to {FARM_SERVERS_MAX}, and from 1 to {FARM_BALANCERS_MAX}"
             )
         if len(dict.fromkeys(names)) < len(names):
-            twice = next(name for place, name in enumerate(names) if name in names[:place])
+            twice = next(name for index, name in enumerate(names) if name in names[:index])
             raise InputError(f"two servers are called {twice}: give each its own name")
         if not 0.0 < self.load < math.inf:
             raise InputError(f"load {self.load}: offered work over capacity is above 0, and finite")
@@ -179,14 +179,14 @@ class Scenario:
         return self.load * self.capacity / self.work.mean_s
 
 
-def equal_servers(count: int, speed: float = 1.0, first: int = 0) -> tuple[Server, ...]:
+def equal_servers(count: int, speed: float = 1.0, first: int = 0) -> tuple[FarmServer, ...]:
     """`count` servers of one speed, s0, s1, …"""
-    return tuple(Server(f"s{number}", speed) for number in range(first, first + count))
+    return tuple(FarmServer(f"s{number}", speed) for number in range(first, first + count))
 
 
-def unequal_servers(*, oracle_weights: bool = False) -> tuple[Server, ...]:
+def unequal_servers(*, oracle_weights: bool = False) -> tuple[FarmServer, ...]:
     """15 servers of speed 1.0 and 5 of 0.4, as old and new machines stand side by side; weighted by speed, or all alike."""
     servers = equal_servers(15) + equal_servers(5, 0.4, first=15)
     if not oracle_weights:
         return servers
-    return tuple(Server(server.name, server.speed, weight=server.speed) for server in servers)
+    return tuple(FarmServer(server.name, server.speed, weight=server.speed) for server in servers)

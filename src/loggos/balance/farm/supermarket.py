@@ -55,7 +55,7 @@ def supermarket(
     if not 1 <= servers <= FARM_SERVERS_MAX or requests < 1:
         raise InputError(f"{servers} servers and {requests} requests: from 1 to {FARM_SERVERS_MAX}, and at least one")
     endpoints = tuple(Endpoint(f"s{number}") for number in range(servers))
-    place_of = {endpoint.name: place for place, endpoint in enumerate(endpoints)}
+    index_of = {endpoint.name: index for index, endpoint in enumerate(endpoints)}
     policy.update(endpoints, 0.0)
     free_at, ends = [0.0] * servers, []
     if equilibrium:
@@ -66,15 +66,15 @@ def supermarket(
     for _ in range(requests):
         now += gap * log(1.0 - arrival())
         while ends and ends[0][0] <= now:
-            end, place, time = pop(ends)
-            finished(endpoints[place].name, end, time, True)
+            end, index, time = pop(ends)
+            finished(endpoints[index].name, end, time, True)
         endpoint = pick(now, endpoints)
         assert endpoint is not None, "a policy chose none of the servers"
         started(endpoint.name, now)
-        place = place_of[endpoint.name]
-        free = free_at[place]
-        free_at[place] = end = (free if free > now else now) - log(1.0 - work())
-        push(ends, (end, place, end - now))
+        index = index_of[endpoint.name]
+        free = free_at[index]
+        free_at[index] = end = (free if free > now else now) - log(1.0 - work())
+        push(ends, (end, index, end - now))
         times.append(end - now)
     return times
 
@@ -84,8 +84,8 @@ def _fixed_point(servers: int, load: float, d: int) -> list[int]:
     queues = [0] * servers
     length = 1
     while (holders := round(tail(load, d, length) * servers)) > 0:
-        for place in range(holders):
-            queues[place] = length
+        for index in range(holders):
+            queues[index] = length
         length += 1
     return queues
 
@@ -95,11 +95,11 @@ def _fill(
 ) -> list[tuple[float, int, float]]:
     """Gives every server its requests at time 0; their ends, as a heap."""
     ends = []
-    for place, length in enumerate(queues):
+    for index, length in enumerate(queues):
         for _ in range(length):
-            policy.started(endpoints[place].name, 0.0)
-            free_at[place] -= math.log(1.0 - works.random())
-            ends.append((free_at[place], place, free_at[place]))
+            policy.started(endpoints[index].name, 0.0)
+            free_at[index] -= math.log(1.0 - works.random())
+            ends.append((free_at[index], index, free_at[index]))
     heapq.heapify(ends)
     return ends
 

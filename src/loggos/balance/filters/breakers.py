@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 
 from loggos.balance.filters.filter import Filter
-from loggos.balance.guards.breaker import Breaker, State
+from loggos.balance.guards.breaker import Breaker, BreakerState
 from loggos.balance.types import Endpoint
 
 
@@ -20,7 +20,7 @@ class Breakers(Filter):
         self._make = make
         self._breakers: dict[str, Breaker] = {}
 
-    def state(self, name: str) -> State:
+    def state(self, name: str) -> BreakerState:
         """Of one end point. KeyError: there is none of that name."""
         return self._breakers[name].state
 
@@ -31,7 +31,7 @@ class Breakers(Filter):
         return tuple(endpoint for endpoint in endpoints if self._breakers[endpoint.name].allows(now_s))
 
     def changes_at_s(self) -> float:
-        return min((one.opens_until_s for one in self._breakers.values() if one.state is State.OPEN), default=inf)
+        return min((one.opens_until_s for one in self._breakers.values() if one.state is BreakerState.OPEN), default=inf)
 
     def started(self, name: str, now_s: float) -> bool:
         breaker = self._breakers.get(name)

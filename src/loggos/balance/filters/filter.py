@@ -39,35 +39,35 @@ class Filter(ABC):
         return False
 
 
-class Chain(Filter):
+class FilterChain(Filter):
     """Filters in a row, each on what the one before let through."""
 
     def __init__(self, filters: Sequence[Filter]) -> None:
         self._filters = tuple(filters)
-        self._told_of_starts = [one for one in filters if type(one).started is not Filter.started]
-        self._told_of_ends = [one for one in filters if type(one).finished is not Filter.finished]
+        self._start_listeners = [one for one in filters if type(one).started is not Filter.started]
+        self._finish_listeners = [one for one in filters if type(one).finished is not Filter.finished]
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         for one in self._filters:
             one.update(endpoints, now_s)
 
     def apply(self, endpoints: Sequence[Endpoint], now_s: float) -> tuple[Endpoint, ...]:
-        through = tuple(endpoints)
+        eligible = tuple(endpoints)
         for one in self._filters:
-            through = one.apply(through, now_s)
-        return through
+            eligible = one.apply(eligible, now_s)
+        return eligible
 
     def changes_at_s(self) -> float:
         return min((one.changes_at_s() for one in self._filters), default=inf)
 
     def started(self, name: str, now_s: float) -> bool:
         changed = False
-        for one in self._told_of_starts:
+        for one in self._start_listeners:
             changed |= one.started(name, now_s)
         return changed
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None) -> bool:
         changed = False
-        for one in self._told_of_ends:
+        for one in self._finish_listeners:
             changed |= one.finished(name, now_s, latency_s, ok)
         return changed

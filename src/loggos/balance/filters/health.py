@@ -11,44 +11,44 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from loggos.balance.filters.filter import Chain, Filter
-from loggos.balance.policies.checks import within
+from loggos.balance.filters.filter import FilterChain, Filter
+from loggos.balance.policies.checks import check_between
 from loggos.balance.types import Endpoint
 
 
-class Health(Filter):
+class HealthFilter(Filter):
     """Lets through whoever is not marked ill."""
 
     def __init__(self) -> None:
-        self._ill: dict[str, None] = {}
+        self._unhealthy: dict[str, None] = {}
 
-    def mark(self, name: str, well: bool) -> bool:
+    def set_health(self, name: str, healthy: bool) -> bool:
         """True: that is news."""
-        if well == (name not in self._ill):
+        if healthy == (name not in self._unhealthy):
             return False
-        if well:
-            del self._ill[name]
+        if healthy:
+            del self._unhealthy[name]
         else:
-            self._ill[name] = None
+            self._unhealthy[name] = None
         return True
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
-        self._ill = {endpoint.name: None for endpoint in endpoints if endpoint.name in self._ill}
+        self._unhealthy = {endpoint.name: None for endpoint in endpoints if endpoint.name in self._unhealthy}
 
     def apply(self, endpoints: Sequence[Endpoint], now_s: float) -> tuple[Endpoint, ...]:
-        return tuple(endpoint for endpoint in endpoints if endpoint.name not in self._ill)
+        return tuple(endpoint for endpoint in endpoints if endpoint.name not in self._unhealthy)
 
 
-class Panic(Chain):
+class PanicThreshold(FilterChain):
     """What its filters let through; everybody, if that is less than `below` of them. 0: never everybody."""
 
     def __init__(self, filters: Sequence[Filter], *, below: float = 0.5) -> None:
-        within("below", below, 0, 1)
+        check_between("below", below, 0, 1)
         super().__init__(filters)
         self._below = below
         self.panicking = False  # as of the last answer
 
     def apply(self, endpoints: Sequence[Endpoint], now_s: float) -> tuple[Endpoint, ...]:
-        through = super().apply(endpoints, now_s)
-        self.panicking = len(through) < self._below * len(endpoints)
-        return tuple(endpoints) if self.panicking else through
+        eligible = super().apply(endpoints, now_s)
+        self.panicking = len(eligible) < self._below * len(endpoints)
+        return tuple(endpoints) if self.panicking else eligible

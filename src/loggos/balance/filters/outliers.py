@@ -14,11 +14,11 @@ from collections.abc import Sequence
 from math import inf, sqrt
 
 from loggos.balance.filters.filter import Filter
-from loggos.balance.policies.checks import above, at_least, whole, within
+from loggos.balance.policies.checks import check_above, check_at_least, check_integer, check_between
 from loggos.balance.types import Endpoint
 
 
-class _Record:
+class _EndpointStats:
     """How one end point did."""
 
     __slots__ = ("ejected_until_s", "ejections", "failures_in_a_row", "requests", "successes")
@@ -46,18 +46,18 @@ class OutlierEjection(Filter):
         requests_min: int = 100,
         hosts_min: int = 5,
     ) -> None:
-        whole("consecutive", consecutive, 1)
-        above("interval_s", interval_s, 0)
-        above("base_s", base_s, 0)
-        at_least("longest_s", longest_s, base_s)
-        within("share_max", share_max, 0, 1)
-        above("deviations", deviations, 0)
-        whole("requests_min", requests_min, 1)
-        whole("hosts_min", hosts_min, 2)
+        check_integer("consecutive", consecutive, 1)
+        check_above("interval_s", interval_s, 0)
+        check_above("base_s", base_s, 0)
+        check_at_least("longest_s", longest_s, base_s)
+        check_between("share_max", share_max, 0, 1)
+        check_above("deviations", deviations, 0)
+        check_integer("requests_min", requests_min, 1)
+        check_integer("hosts_min", hosts_min, 2)
         self._consecutive, self._interval_s = consecutive, interval_s
         self._base_s, self._longest_s, self._share_max = base_s, longest_s, share_max
         self._deviations, self._requests_min, self._hosts_min = deviations, requests_min, hosts_min
-        self._records: dict[str, _Record] = {}
+        self._records: dict[str, _EndpointStats] = {}
         self._sweep_at_s = -inf
 
     def ejected(self) -> tuple[str, ...]:
@@ -65,15 +65,15 @@ class OutlierEjection(Filter):
         return tuple(name for name, record in self._records.items() if record.ejected_until_s > -inf)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
-        self._records = {endpoint.name: self._records.get(endpoint.name) or _Record() for endpoint in endpoints}
+        self._records = {endpoint.name: self._records.get(endpoint.name) or _EndpointStats() for endpoint in endpoints}
         out = sorted((self._records[name].ejected_until_s, name) for name in self.ejected())
-        for _, name in out[: max(0, len(out) - self._places())]:  # fewer end points: those back soonest are back now
-            _return(self._records[name])
+        for _, name in out[: max(0, len(out) - self._ejections_max())]:  # fewer end points: those back soonest are back now
+            _uneject(self._records[name])
 
     def apply(self, endpoints: Sequence[Endpoint], now_s: float) -> tuple[Endpoint, ...]:
         for record in self._records.values():
             if -inf < record.ejected_until_s <= now_s:
-                _return(record)
+                _uneject(record)
         if now_s >= self._sweep_at_s:
             self._sweep(now_s)
         return tuple(endpoint for endpoint in endpoints if self._records[endpoint.name].ejected_until_s == -inf)
@@ -94,12 +94,12 @@ class OutlierEjection(Filter):
         record.failures_in_a_row += 1
         return record.failures_in_a_row >= self._consecutive and self._eject(record, now_s)
 
-    def _places(self) -> int:
+    def _ejections_max(self) -> int:
         """How many may be out."""
         return int(self._share_max * len(self._records))
 
-    def _eject(self, record: _Record, now_s: float) -> bool:
-        if record.ejected_until_s > -inf or len(self.ejected()) >= self._places():
+    def _eject(self, record: _EndpointStats, now_s: float) -> bool:
+        if record.ejected_until_s > -inf or len(self.ejected()) >= self._ejections_max():
             return False
         record.ejections += 1
         record.ejected_until_s = now_s + min(self._base_s * record.ejections, self._longest_s)
@@ -114,24 +114,24 @@ class OutlierEjection(Filter):
         for record in self._records.values():
             if record.ejected_until_s == -inf:
                 record.ejections = max(0, record.ejections - 1)
-        for record in self._below_the_others():
+        for record in self._success_rate_outliers():
             self._eject(record, now_s)
         for record in self._records.values():
             record.requests = record.successes = 0
 
-    def _below_the_others(self) -> list[_Record]:
+    def _success_rate_outliers(self) -> list[_EndpointStats]:
         """Whose success rate is below mean - k × deviation; the worst first."""
-        judged = [record for record in self._records.values() if record.requests >= self._requests_min]
-        if len(judged) < self._hosts_min:
+        eligible = [record for record in self._records.values() if record.requests >= self._requests_min]
+        if len(eligible) < self._hosts_min:
             return []
-        rates = [record.successes / record.requests for record in judged]
+        rates = [record.successes / record.requests for record in eligible]
         mean = sum(rates) / len(rates)
         deviation = sqrt(sum((rate - mean) ** 2 for rate in rates) / len(rates))
         bound = mean - self._deviations * deviation
-        below = [(rate, place) for place, rate in enumerate(rates) if rate < bound]
-        return [judged[place] for _, place in sorted(below)]
+        below = [(rate, index) for index, rate in enumerate(rates) if rate < bound]
+        return [eligible[index] for _, index in sorted(below)]
 
 
-def _return(record: _Record) -> None:
+def _uneject(record: _EndpointStats) -> None:
     record.ejected_until_s = -inf
     record.failures_in_a_row = 0

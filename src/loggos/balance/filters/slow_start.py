@@ -14,7 +14,7 @@ from dataclasses import replace
 from math import inf
 
 from loggos.balance.filters.filter import Filter
-from loggos.balance.policies.checks import above, whole, within
+from loggos.balance.policies.checks import check_above, check_integer, check_between
 from loggos.balance.types import Endpoint
 
 
@@ -22,19 +22,19 @@ class SlowStart(Filter):
     """Lets everybody through, the new ones with less weight."""
 
     def __init__(self, window_s: float, *, aggression: float = 1.0, least: float = 0.1, steps: int = 20) -> None:
-        above("window_s", window_s, 0)
-        above("aggression", aggression, 0)
-        above("least", least, 0)
-        within("least", least, 0, 1)
-        whole("steps", steps, 1)
+        check_above("window_s", window_s, 0)
+        check_above("aggression", aggression, 0)
+        check_above("least", least, 0)
+        check_between("least", least, 0, 1)
+        check_integer("steps", steps, 1)
         self._window_s, self._power, self._least = window_s, 1 / aggression, least
         self._step_s = window_s / steps
         self._since_s: dict[str, float] = {}  # of those in the last answer
         self._changes_at_s = inf
 
     def apply(self, endpoints: Sequence[Endpoint], now_s: float) -> tuple[Endpoint, ...]:
-        born_s = now_s if self._since_s else -inf
-        self._since_s = {endpoint.name: self._since_s.get(endpoint.name, born_s) for endpoint in endpoints}
+        joined_s = now_s if self._since_s else -inf
+        self._since_s = {endpoint.name: self._since_s.get(endpoint.name, joined_s) for endpoint in endpoints}
         young = any(now_s - since_s < self._window_s for since_s in self._since_s.values())
         self._changes_at_s = now_s + self._step_s if young else inf
         return tuple(self._ramped(endpoint, now_s) for endpoint in endpoints)

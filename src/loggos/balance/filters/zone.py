@@ -15,13 +15,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from loggos.balance.policies.checks import at_least, whole
+from loggos.balance.policies.checks import check_at_least, check_integer
 from loggos.balance.types import Endpoint
 
 ROUNDING: Final = 1e-9  # a zone that lacks less than this of its demand lacks nothing
 
 
-class Part(NamedTuple):
+class ZoneSplit(NamedTuple):
     """This share of the requests goes to one of these end points."""
 
     share: float
@@ -36,9 +36,9 @@ class ZoneAware:
     """
 
     def __init__(self, zone: str, *, clients: Mapping[str, float] | None = None, endpoints_min: int = 6) -> None:
-        whole("endpoints_min", endpoints_min, 0)
+        check_integer("endpoints_min", endpoints_min, 0)
         for name, count in (clients or {}).items():
-            at_least(f"clients[{name!r}]", count, 0)
+            check_at_least(f"clients[{name!r}]", count, 0)
         self._zone = zone
         self._clients = None if clients is None else dict(clients)
         self._endpoints_min = endpoints_min
@@ -48,26 +48,26 @@ class ZoneAware:
         """These are all end points, well or not: their zones are where clients are, unless that was told."""
         self._zones = tuple(dict.fromkeys(endpoint.zone for endpoint in endpoints))
 
-    def split(self, endpoints: Sequence[Endpoint]) -> tuple[Part, ...]:
+    def split(self, endpoints: Sequence[Endpoint]) -> tuple[ZoneSplit, ...]:
         """Parts whose shares sum to 1, the local one first; one part of all end points where zones do not matter."""
         members: dict[str, list[Endpoint]] = {}
         for endpoint in endpoints:
             members.setdefault(endpoint.zone, []).append(endpoint)
         local = members.pop(self._zone, [])
         if not local or not members or len(endpoints) < self._endpoints_min:
-            return (Part(1.0, tuple(endpoints)),)
+            return (ZoneSplit(1.0, tuple(endpoints)),)
         weight = {zone: sum(endpoint.weight for endpoint in inside) for zone, inside in members.items()}
         local_weight = sum(endpoint.weight for endpoint in local)
         total = local_weight + sum(weight.values())
         demand = self._demand()
         kept = local_weight / total / demand if demand > 0 else 1.0
         if kept > 1 - ROUNDING:
-            return (Part(1.0, tuple(local)),)
+            return (ZoneSplit(1.0, tuple(local)),)
         spare = {zone: max(0.0, weight[zone] / total - self._demand(zone)) for zone in members}
-        room = sum(spare.values())
-        assert room > 0, "a zone lacks capacity that no other zone has"
-        spilled = [Part((1 - kept) * spare[zone] / room, tuple(members[zone])) for zone in members if spare[zone] > 0]
-        return (Part(kept, tuple(local)), *spilled)
+        total_spare = sum(spare.values())
+        assert total_spare > 0, "a zone lacks capacity that no other zone has"
+        spilled = [ZoneSplit((1 - kept) * spare[zone] / total_spare, tuple(members[zone])) for zone in members if spare[zone] > 0]
+        return (ZoneSplit(kept, tuple(local)), *spilled)
 
     def _demand(self, zone: str | None = None) -> float:
         """The share of all clients that is in a zone; the local one by default."""

@@ -17,10 +17,10 @@ from collections import deque
 from enum import Enum
 from math import inf
 
-from loggos.balance.policies.checks import above, at_least, whole, within
+from loggos.balance.policies.checks import check_above, check_at_least, check_integer, check_between
 
 
-class State(Enum):
+class BreakerState(Enum):
     CLOSED = "closed"
     OPEN = "open"
     HALF_OPEN = "half open"
@@ -39,13 +39,13 @@ class Breaker:
         longest_s: float = 60.0,
         trials: int = 3,
     ) -> None:
-        whole("window", window, 1)
-        whole("requests_min", requests_min, 1, window)
-        above("share", share, 0)
-        within("share", share, 0, 1)
-        above("open_s", open_s, 0)
-        at_least("longest_s", longest_s, open_s)
-        whole("trials", trials, 1)
+        check_integer("window", window, 1)
+        check_integer("requests_min", requests_min, 1, window)
+        check_above("share", share, 0)
+        check_between("share", share, 0, 1)
+        check_above("open_s", open_s, 0)
+        check_at_least("longest_s", longest_s, open_s)
+        check_integer("trials", trials, 1)
         self._requests_min, self._share, self._trials = requests_min, share, trials
         self._open_s, self._longest_s = open_s, longest_s
         self._results: deque[bool] = deque(maxlen=window)
@@ -53,21 +53,21 @@ class Breaker:
         self._openings = 0  # in a row
         self._trial_from_s = inf  # requests sent from here on are trials
         self._trials_started = self._trials_passed = 0
-        self.state = State.CLOSED
+        self.state = BreakerState.CLOSED
         self.opens_until_s = -inf  # while OPEN: when it may be tried again
 
     def allows(self, now_s: float) -> bool:
         """Whether a request may be sent now. An open breaker whose time is over turns half open."""
-        if self.state is State.OPEN and now_s >= self.opens_until_s:
-            self.state = State.HALF_OPEN
+        if self.state is BreakerState.OPEN and now_s >= self.opens_until_s:
+            self.state = BreakerState.HALF_OPEN
             self._trials_started = self._trials_passed = 0
-        if self.state is State.HALF_OPEN:
+        if self.state is BreakerState.HALF_OPEN:
             return self._trials_started < self._trials
-        return self.state is State.CLOSED
+        return self.state is BreakerState.CLOSED
 
     def started(self, now_s: float) -> bool:
         """A request was sent. True: `allows` may say something else now."""
-        if self.state is not State.HALF_OPEN:
+        if self.state is not BreakerState.HALF_OPEN:
             return False
         self._trials_started += 1
         return True
@@ -75,9 +75,9 @@ class Breaker:
     def finished(self, now_s: float, latency_s: float, ok: bool | None) -> bool:
         """It ended, `latency_s` after it was sent; `ok` None: it was given up, which says nothing. True: `allows` may say
         something else now."""
-        if self.state is State.CLOSED:
+        if self.state is BreakerState.CLOSED:
             return ok is not None and self._count(now_s, ok)
-        if self.state is State.OPEN or now_s - latency_s < self._trial_from_s:
+        if self.state is BreakerState.OPEN or now_s - latency_s < self._trial_from_s:
             return False
         if ok is None:
             self._trials_started -= 1
@@ -103,13 +103,13 @@ class Breaker:
     def _open(self, now_s: float) -> None:
         stays_s = min(self._open_s * 2**self._openings, self._longest_s)
         self._openings = min(self._openings + 1, 64)
-        self.state = State.OPEN
+        self.state = BreakerState.OPEN
         self.opens_until_s = now_s + stays_s
         # Between any request sent before and any sent after: half way, so that no rounding of a subtraction confuses them.
         self._trial_from_s = now_s + stays_s / 2
 
     def _close(self) -> None:
-        self.state = State.CLOSED
+        self.state = BreakerState.CLOSED
         self._openings = 0
         self._results.clear()
         self._failures = 0

@@ -12,7 +12,7 @@ from __future__ import annotations
 from math import floor
 from typing import Final
 
-from loggos.balance.policies.checks import above, at_least
+from loggos.balance.policies.checks import check_above, check_at_least
 
 SLICES: Final = 10
 
@@ -40,9 +40,9 @@ class WindowCount:
         if current <= self._slice:
             return  # the same slice, or a clock that went back
         for passed in range(min(current - self._slice, SLICES)):
-            place = (current - passed) % SLICES
-            self._total -= self._counts[place]
-            self._counts[place] = 0
+            index = (current - passed) % SLICES
+            self._total -= self._counts[index]
+            self._counts[index] = 0
         self._slice = current
 
 
@@ -55,9 +55,9 @@ class RetryBudget:
     """
 
     def __init__(self, *, share: float = 0.2, per_s_min: float = 10.0, window_s: float = 10.0) -> None:
-        at_least("share", share, 0)
-        at_least("per_s_min", per_s_min, 0)
-        above("window_s", window_s, 0)
+        check_at_least("share", share, 0)
+        check_at_least("per_s_min", per_s_min, 0)
+        check_above("window_s", window_s, 0)
         self._share = share
         self._reserve = per_s_min * window_s
         self._requests = WindowCount(window_s)

@@ -17,17 +17,17 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from math import inf, sqrt
 
-from loggos.balance.policies.checks import above, at_least, whole, within
+from loggos.balance.policies.checks import check_above, check_at_least, check_integer, check_between
 from loggos.base import limits
 
 
-class Limit(ABC):
+class ConcurrencyLimit(ABC):
     """A bound on requests on their way."""
 
     def __init__(self, initial: int, least: int, most: int) -> None:
-        whole("least", least, 1)
-        whole("most", most, least, limits.CONCURRENCY_MAX)
-        whole("initial", initial, least, most)
+        check_integer("least", least, 1)
+        check_integer("most", most, least, limits.CONCURRENCY_MAX)
+        check_integer("initial", initial, least, most)
         self._least, self._most = least, most
         self._limit = float(initial)
 
@@ -48,12 +48,12 @@ class Limit(ABC):
         self._limit = min(max(limit, float(self._least)), float(self._most))
 
 
-class AimdLimit(Limit):
+class AimdLimit(ConcurrencyLimit):
     """Additive increase, multiplicative decrease. `late_s`: an answer later than this counts as a failure."""
 
     def __init__(self, *, late_s: float, initial: int = 20, least: int = 1, most: int = 1_000, decrease: float = 0.9) -> None:
-        above("late_s", late_s, 0)
-        within("decrease", decrease, 0.5, 0.99)
+        check_above("late_s", late_s, 0)
+        check_between("decrease", decrease, 0.5, 0.99)
         super().__init__(initial, least, most)
         self._late_s, self._decrease = late_s, decrease
 
@@ -64,7 +64,7 @@ class AimdLimit(Limit):
             self._set(self._limit + 1)
 
 
-class GradientLimit(Limit):
+class GradientLimit(ConcurrencyLimit):
     """Follows the ratio of latency without queues to present latency, both medians.
 
     initial        where it begins once the first latency without queues is known
@@ -86,48 +86,48 @@ class GradientLimit(Limit):
         every_s: float = 60.0,
         quiet_samples: int = 50,
     ) -> None:
-        at_least("buffer", buffer, 0)
-        above("window_s", window_s, 0)
-        whole("samples_min", samples_min, 1, limits.LATENCIES_KEPT)
-        above("every_s", every_s, window_s)
-        whole("quiet_samples", quiet_samples, 1, limits.LATENCIES_KEPT)
+        check_at_least("buffer", buffer, 0)
+        check_above("window_s", window_s, 0)
+        check_integer("samples_min", samples_min, 1, limits.LATENCIES_KEPT)
+        check_above("every_s", every_s, window_s)
+        check_integer("quiet_samples", quiet_samples, 1, limits.LATENCIES_KEPT)
         super().__init__(initial, least, most)
         self._buffer, self._window_s, self._samples_min = buffer, window_s, samples_min
         self._every_s, self._quiet_samples = every_s, quiet_samples
         self._samples: list[float] = []
         self._window_ends_s = inf
-        self._quiet_s = 0.0  # latency without queues; 0: not known yet
+        self._baseline_s = 0.0  # latency without queues; 0: not known yet
         self._measures_at_s = inf
         self._measuring_since_s = -inf  # inf: not measuring
         self._resumes_at = float(initial)
         self._limit = float(least)
 
     def finished(self, now_s: float, latency_s: float, ok: bool, in_flight: int) -> None:
-        if not ok and latency_s <= self._quiet_s:
+        if not ok and latency_s <= self._baseline_s:
             return  # a quick refusal says nothing of queues; a time-out does
         if self._measuring_since_s < inf:
-            self._measure(now_s, latency_s)
+            self._measure_baseline(now_s, latency_s)
         elif now_s >= self._measures_at_s:
             self._resumes_at, self._limit = self._limit, float(self._least)
             self._measuring_since_s = now_s
             self._samples.clear()
         else:
-            self._follow(now_s, latency_s, in_flight)
+            self._adjust_limit(now_s, latency_s, in_flight)
 
-    def _measure(self, now_s: float, latency_s: float) -> None:
+    def _measure_baseline(self, now_s: float, latency_s: float) -> None:
         """Takes answers to requests that were sent since the limit was lowered."""
         if now_s - latency_s < self._measuring_since_s:
             return
         self._samples.append(latency_s)
         if len(self._samples) >= self._quiet_samples:
-            self._quiet_s = max(_median(self._samples), 1e-9)
+            self._baseline_s = max(_median(self._samples), 1e-9)
             self._samples.clear()
             self._limit = self._resumes_at
             self._measuring_since_s = inf
             self._measures_at_s = now_s + self._every_s
             self._window_ends_s = now_s + self._window_s
 
-    def _follow(self, now_s: float, latency_s: float, in_flight: int) -> None:
+    def _adjust_limit(self, now_s: float, latency_s: float, in_flight: int) -> None:
         if len(self._samples) < limits.LATENCIES_KEPT:
             self._samples.append(latency_s)
         if now_s < self._window_ends_s or len(self._samples) < self._samples_min:
@@ -135,7 +135,7 @@ class GradientLimit(Limit):
         present_s = max(_median(self._samples), 1e-9)
         self._samples.clear()
         self._window_ends_s = now_s + self._window_s
-        followed = self._limit * max(0.5, min(2.0, self._quiet_s * (1 + self._buffer) / present_s))
+        followed = self._limit * max(0.5, min(2.0, self._baseline_s * (1 + self._buffer) / present_s))
         followed += sqrt(followed)
         if followed < self._limit or in_flight * 2 >= self._limit:
             self._set(followed)

@@ -54,12 +54,12 @@ class Deadline:
         """Seconds left, 0 if it is over."""
         return max(0.0, self.at_s - now_s)
 
-    def over(self, now_s: float) -> bool:
+    def is_expired(self, now_s: float) -> bool:
         return now_s >= self.at_s
 
-    def leaves(self, needed_s: float, now_s: float) -> bool:
+    def has_time_for(self, needed_s: float, now_s: float) -> bool:
         """Whether what takes `needed_s` can still be done in time."""
-        return not self.over(now_s) and needed_s <= self.at_s - now_s
+        return not self.is_expired(now_s) and needed_s <= self.at_s - now_s
 
     def within(self, now_s: float, timeout_s: float) -> Deadline:
         """The earlier of this and `timeout_s` from now: what a part of the work gets."""

@@ -10,7 +10,7 @@ Source: Dean, Barroso, "The tail at scale", CACM 2013, "Hedged requests".
 from __future__ import annotations
 
 from loggos.balance.guards.budget import RetryBudget
-from loggos.balance.policies.checks import at_least, whole, within
+from loggos.balance.policies.checks import check_at_least, check_integer, check_between
 from loggos.balance.policies.quantile import WindowQuantile
 from loggos.base import limits
 
@@ -32,9 +32,9 @@ class Hedging:
         samples_min: int = 100,
         delay_min_s: float = 0.001,
     ) -> None:
-        within("quantile", quantile, 0, 1)
-        whole("samples_min", samples_min, 1, limits.LATENCIES_KEPT)
-        at_least("delay_min_s", delay_min_s, 0)
+        check_between("quantile", quantile, 0, 1)
+        check_integer("samples_min", samples_min, 1, limits.LATENCIES_KEPT)
+        check_at_least("delay_min_s", delay_min_s, 0)
         self._quantile, self._samples_min, self._delay_min_s = quantile, samples_min, delay_min_s
         self.latencies = WindowQuantile(limits.LATENCIES_KEPT)  # of good answers; who has them anyway may add to it
         self._budget = RetryBudget(share=share, per_s_min=per_s_min)

@@ -18,18 +18,18 @@ from loggos.balance.types import Report
 from loggos.base.limits import METER_LEVELS_MAX, METER_SAMPLES_MAX, METER_WINDOW_S
 
 
-class Ticket(NamedTuple):
+class RequestTicket(NamedTuple):
     """One request in flight."""
 
     level: int  # others in flight when it arrived
     started_s: float
 
-    def without(self, waited_s: float, now_s: float) -> Ticket:
+    def without(self, waited_s: float, now_s: float) -> RequestTicket:
         """As if it had arrived later: `waited_s` of its time until now were the client's."""
         return self._replace(started_s=min(self.started_s + waited_s, now_s))
 
 
-class Sample(NamedTuple):
+class LatencySample(NamedTuple):
     """One request that ended."""
 
     ended_s: float
@@ -43,25 +43,25 @@ class LoadMeter:
         assert window_s > 0 and samples > 0
         self._window_s = window_s
         self._samples = samples
-        self._levels: dict[int, deque[Sample]] = {}
+        self._levels: dict[int, deque[LatencySample]] = {}
         self._in_flight = 0
-        self._latest: Sample | None = None
+        self._latest: LatencySample | None = None
 
     @property
     def in_flight(self) -> int:
         return self._in_flight
 
-    def started(self, now_s: float) -> Ticket:
+    def started(self, now_s: float) -> RequestTicket:
         """A request has arrived. Hand the ticket to `finished` exactly once."""
-        ticket = Ticket(min(self._in_flight, METER_LEVELS_MAX), now_s)
+        ticket = RequestTicket(min(self._in_flight, METER_LEVELS_MAX), now_s)
         self._in_flight += 1
         return ticket
 
-    def finished(self, ticket: Ticket, now_s: float) -> None:
+    def finished(self, ticket: RequestTicket, now_s: float) -> None:
         """It has been answered, or has failed."""
         assert self._in_flight > 0, "a request ended that never started"
         self._in_flight -= 1
-        self._latest = Sample(now_s, now_s - ticket.started_s)
+        self._latest = LatencySample(now_s, now_s - ticket.started_s)
         level = self._levels.get(ticket.level)
         if level is None:
             level = self._levels[ticket.level] = deque(maxlen=self._samples)

@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING
 
 from loggos.balance.middleware.asgi import probe_body
 from loggos.balance.middleware.header import HEADER, PROBE_PATH, render_report
-from loggos.balance.middleware.meter import LoadMeter, Ticket
+from loggos.balance.middleware.meter import LoadMeter, RequestTicket
 
 if TYPE_CHECKING:
     from types import TracebackType
     from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
-    Over = Callable[[float], None]  # told how many seconds the server spent on sending
+    OnClose = Callable[[float], None]  # told how many seconds the server spent on sending
     ExcInfo = tuple[type[BaseException], BaseException, TracebackType] | tuple[None, None, None] | None
 
 
@@ -69,9 +69,9 @@ class ReportLoadWSGI:
         except BaseException:
             self._finished(ticket, 0.0)
             raise
-        return _answer(body, environ.get("wsgi.file_wrapper"), lambda waited_s: self._finished(ticket, waited_s), self._clock)
+        return _wrap_response(body, environ.get("wsgi.file_wrapper"), lambda waited_s: self._finished(ticket, waited_s), self._clock)
 
-    def _finished(self, ticket: Ticket, waited_s: float) -> None:
+    def _finished(self, ticket: RequestTicket, waited_s: float) -> None:
         with self._lock:
             now_s = self._clock()
             self.meter.finished(ticket.without(waited_s, now_s), now_s)
@@ -90,54 +90,54 @@ class ReportLoadWSGI:
         return [body] if method == "GET" else []
 
 
-def _answer(body: Iterable[bytes], file_wrapper: object, over: Over, clock: Callable[[], float]) -> Iterable[bytes]:
+def _wrap_response(body: Iterable[bytes], file_wrapper: object, on_close: OnClose, clock: Callable[[], float]) -> Iterable[bytes]:
     """The application's answer, which tells once that it is over: when the server closes it. It shows the server what the
     application's own would: its length, where it has one, and a file as the very object that the server knows how to send."""
     if hasattr(body, "read") or (isinstance(file_wrapper, type) and isinstance(body, file_wrapper)):
         try:
-            body.close = _Closing(body, over, clock).close  # type: ignore[attr-defined]  # as wsgiref's own wrapper has it
+            body.close = _CloseHook(body, on_close, clock).close  # type: ignore[attr-defined]  # as wsgiref's own wrapper has it
         except AttributeError:
-            over(0.0)  # an object that takes no attributes: its sending cannot be seen
+            on_close(0.0)  # an object that takes no attributes: its sending cannot be seen
         return body
-    return _SizedAnswer(body, over, clock) if hasattr(body, "__len__") else _Answer(body, over, clock)
+    return _SizedResponse(body, on_close, clock) if hasattr(body, "__len__") else _TimedResponse(body, on_close, clock)
 
 
-class _Closing:
+class _CloseHook:
     """`close` of an answer, and the end of its request. From here on the server sends, and the application has no more to do."""
 
-    def __init__(self, body: Iterable[bytes], over: Over, clock: Callable[[], float]) -> None:
+    def __init__(self, body: Iterable[bytes], on_close: OnClose, clock: Callable[[], float]) -> None:
         self._close: Callable[[], object] | None = getattr(body, "close", None)
-        self._over: Over | None = over
+        self._on_close: OnClose | None = on_close
         self._clock = clock
         self._made_s = clock()
 
     def close(self) -> None:
-        over, self._over = self._over, None
+        on_close, self._on_close = self._on_close, None
         waited_s = self._waited_s()
         try:
             if self._close is not None:
                 self._close()
         finally:
-            if over is not None:
-                over(waited_s)
+            if on_close is not None:
+                on_close(waited_s)
 
     def _waited_s(self) -> float:
         return self._clock() - self._made_s
 
 
-class _Answer(_Closing):
+class _TimedResponse(_CloseHook):
     """An answer of unknown length, whose parts the application makes one after another."""
 
-    def __init__(self, body: Iterable[bytes], over: Over, clock: Callable[[], float]) -> None:
-        super().__init__(body, over, clock)
+    def __init__(self, body: Iterable[bytes], on_close: OnClose, clock: Callable[[], float]) -> None:
+        super().__init__(body, on_close, clock)
         self._body = body
         self._sending_s = 0.0
 
     def __iter__(self) -> Iterator[bytes]:
-        for part in self._body:
+        for chunk in self._body:
             before_s = self._clock()
             try:
-                yield part
+                yield chunk
             finally:
                 self._sending_s += self._clock() - before_s
 
@@ -145,7 +145,7 @@ class _Answer(_Closing):
         return self._sending_s
 
 
-class _SizedAnswer(_Answer):
+class _SizedResponse(_TimedResponse):
     """A list, as a rule: of one part, its length is that of the answer."""
 
     def __len__(self) -> int:

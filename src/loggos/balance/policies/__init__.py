@@ -51,7 +51,7 @@ def options(name: str) -> dict[str, object]:
     return {one.name: one.default for one in parameters if one.kind is inspect.Parameter.KEYWORD_ONLY}
 
 
-def make(name: str, dice: Dice, **chosen: object) -> Policy:
+def make(name: str, rng: Dice, **chosen: object) -> Policy:
     """A policy by its name. ConfigError: no such policy or option (with those there are), or a value out of its range."""
     known = options(name)
     for option in chosen:
@@ -59,6 +59,6 @@ def make(name: str, dice: Dice, **chosen: object) -> Policy:
             there = ", ".join(f"{one} ({default!r})" for one, default in known.items()) or "none"
             raise ConfigError(f"policy {name} has no option {option!r}: there is {there}")
     build: type = POLICIES[name]
-    policy = build(dice, **chosen)
+    policy = build(rng, **chosen)
     assert isinstance(policy, Policy)
     return policy

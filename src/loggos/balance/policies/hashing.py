@@ -18,8 +18,8 @@ from collections.abc import Iterable, Sequence
 from math import ceil
 from typing import Final
 
-from loggos.balance.policies.checks import above
-from loggos.balance.policies.views import Ledger, Load, Views
+from loggos.balance.policies.checks import check_above
+from loggos.balance.policies.views import LoadTable, Load, ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy, Report
 
 MASK: Final = (1 << 64) - 1
@@ -37,21 +37,21 @@ def mix(left: int, right: int) -> int:
     return value ^ (value >> 32)
 
 
-class Hashing(Policy):
+class HashingPolicy(Policy):
     """A key's way over the end points, and the bound on their load. Those who inherit say what the way is.
 
     Weights are those of the last `update`; a view that changes them (slow start) does not move keys.
     """
 
-    def __init__(self, dice: Dice, c: float | None) -> None:
+    def __init__(self, rng: Dice, c: float | None) -> None:
         if c is not None:
-            above("c", c, 1)
-        self._dice = dice
+            check_above("c", c, 1)
+        self._rng = rng
         self._c = c
-        self._ledger = Ledger(Load)
+        self._loads = LoadTable(Load)
         self._endpoints: tuple[Endpoint, ...] = ()
         self._in_flight = 0
-        self._views = Views(self._view)
+        self._views = ViewCache(self._view)
 
     @abstractmethod
     def _build(self, endpoints: tuple[Endpoint, ...]) -> None:
@@ -59,7 +59,7 @@ class Hashing(Policy):
         one stays."""
 
     @abstractmethod
-    def _way(self, key_hash: int) -> Iterable[int]:
+    def _probe_order(self, key_hash: int) -> Iterable[int]:
         """Places in `_endpoints`, the key's own first. Every place comes sooner or later, some again and again."""
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
@@ -67,31 +67,31 @@ class Hashing(Policy):
         if ordered and ordered != self._endpoints:
             self._build(ordered)
         self._endpoints = ordered
-        self._ledger.update(ordered)
-        self._in_flight = self._ledger.in_flight()
+        self._loads.update(ordered)
+        self._in_flight = self._loads.in_flight()
         self._views.clear()
 
     def pick(self, now_s: float, among: Sequence[Endpoint], key: bytes | None = None) -> Endpoint | None:
         if not among:
             return None
         allowed, weights = self._views.of(among)
-        key_hash = int(self._dice.random() * 2.0**64) if key is None else stable_hash(key)
+        key_hash = int(self._rng.random() * 2.0**64) if key is None else stable_hash(key)
         share = None if self._c is None else self._c * (self._in_flight + 1) / weights
-        for place in self._way(key_hash):
-            endpoint = allowed[place]
+        for index in self._probe_order(key_hash):
+            endpoint = allowed[index]
             if endpoint is None:
                 continue
-            if share is None or self._ledger[endpoint.name].in_flight < ceil(share * endpoint.weight):
+            if share is None or self._loads[endpoint.name].in_flight < ceil(share * endpoint.weight):
                 return endpoint
         raise AssertionError("no end point is below its share of the load")
 
     def started(self, name: str, now_s: float) -> None:
-        self._ledger.started(name)
-        self._in_flight += name in self._ledger
+        self._loads.started(name)
+        self._in_flight += name in self._loads
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
-        self._ledger.finished(name)
-        self._in_flight -= name in self._ledger
+        self._loads.finished(name)
+        self._in_flight -= name in self._loads
 
     def _view(self, among: Sequence[Endpoint]) -> tuple[list[Endpoint | None], float]:
         here = {endpoint.name: endpoint for endpoint in among}

@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from math import exp
 from typing import Generic
 
-from loggos.balance.policies.checks import above, one_of
+from loggos.balance.policies.checks import check_above, check_one_of
 from loggos.balance.policies.sampling import check_choices, cumulative_weights, draw_some
-from loggos.balance.policies.views import AnyLoad, Ledger, Load, Views
+from loggos.balance.policies.views import AnyLoad, LoadTable, Load, ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy, Report
 
 View = tuple[list[AnyLoad], list[float] | None]
@@ -28,19 +28,19 @@ View = tuple[list[AnyLoad], list[float] | None]
 class PowerOfChoices(Policy, Generic[AnyLoad]):
     """Draws `d` end points, takes the one of the least cost per weight. What a cost is, is told by those who inherit."""
 
-    def __init__(self, dice: Dice, ledger: Ledger[AnyLoad], d: int) -> None:
+    def __init__(self, rng: Dice, load_table: LoadTable[AnyLoad], d: int) -> None:
         check_choices(d)
-        self._dice = dice
+        self._rng = rng
         self._d = d
-        self._ledger = ledger
-        self._views: Views[View[AnyLoad]] = Views(self._view)
+        self._loads = load_table
+        self._views: ViewCache[View[AnyLoad]] = ViewCache(self._view)
 
     @abstractmethod
     def _cost(self, load: AnyLoad, now_s: float) -> float:
         """What a request costs that goes there now; more than 0 wherever end points of unequal weight are compared."""
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
-        self._ledger.update(endpoints)
+        self._loads.update(endpoints)
         self._views.clear()
 
     def pick(self, now_s: float, among: Sequence[Endpoint], key: bytes | None = None) -> Endpoint | None:
@@ -48,25 +48,25 @@ class PowerOfChoices(Policy, Generic[AnyLoad]):
             return None
         loads, cumulative = self._views.of(among)
         best, least = -1, float("inf")
-        for place in self._draw(among, cumulative):
-            cost = self._cost(loads[place], now_s)
+        for index in self._draw(among, cumulative):
+            cost = self._cost(loads[index], now_s)
             if cumulative is not None:
-                cost /= among[place].weight
+                cost /= among[index].weight
             if cost < least or best < 0:
-                best, least = place, cost
+                best, least = index, cost
         return among[best]
 
     def started(self, name: str, now_s: float) -> None:
-        self._ledger.started(name)
+        self._loads.started(name)
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
-        self._ledger.finished(name)
+        self._loads.finished(name)
 
     def _draw(self, among: Sequence[Endpoint], cumulative: list[float] | None) -> Sequence[int]:
-        return draw_some(self._dice, len(among), self._d, cumulative)
+        return draw_some(self._rng, len(among), self._d, cumulative)
 
     def _view(self, among: Sequence[Endpoint]) -> View[AnyLoad]:
-        return [self._ledger[endpoint.name] for endpoint in among], cumulative_weights(among) if among else None
+        return [self._loads[endpoint.name] for endpoint in among], cumulative_weights(among) if among else None
 
 
 class ReportedLoad(Load):
@@ -80,16 +80,16 @@ class ReportedLoad(Load):
         self.reported_at_s = float("-inf")
         self.sent_since = 0
 
-    def told(self, report: Report, now_s: float) -> None:
+    def record_report(self, report: Report, now_s: float) -> None:
         self.reported, self.reported_at_s, self.sent_since = report.in_flight, now_s, 0
 
     def estimate(self, now_s: float, fade_s: float) -> float:
         """Requests that the backend has now: what it said and what was sent since, never less than this balancer's own."""
         own = self.in_flight
-        said = self.reported + self.sent_since
-        if said <= own:
+        reported = self.reported + self.sent_since
+        if reported <= own:
             return own
-        return own + (said - own) * exp(min(0.0, self.reported_at_s - now_s) / fade_s)
+        return own + (reported - own) * exp(min(0.0, self.reported_at_s - now_s) / fade_s)
 
 
 class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
@@ -100,10 +100,10 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
     probe    with reported load: draw the end points of the next pick at once and ask for their reports
     """
 
-    def __init__(self, dice: Dice, *, d: int = 2, load: str = "local", fade_s: float = 10.0, probe: bool = False) -> None:
-        one_of("load", load, ("local", "reported"))
-        above("fade_s", fade_s, 0)
-        super().__init__(dice, Ledger(ReportedLoad), d)
+    def __init__(self, rng: Dice, *, d: int = 2, load: str = "local", fade_s: float = 10.0, probe: bool = False) -> None:
+        check_one_of("load", load, ("local", "reported"))
+        check_above("fade_s", fade_s, 0)
+        super().__init__(rng, LoadTable(ReportedLoad), d)
         self._reported = load == "reported"
         self._probe = probe and self._reported
         self._fade_s = fade_s
@@ -115,23 +115,23 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
         self._last = self._ahead = ()
 
     def started(self, name: str, now_s: float) -> None:
-        self._ledger.started(name).sent_since += 1
+        self._loads.started(name).sent_since += 1
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
-        load = self._ledger.finished(name)
+        load = self._loads.finished(name)
         load.sent_since -= 1
         if report is not None:
-            load.told(report, now_s)
+            load.record_report(report, now_s)
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
         if not (self._probe and self._last):
             return ()
-        self._ahead = draw_some(self._dice, len(self._last), self._d, self._views.of(self._last)[1])
-        return [self._last[place].name for place in self._ahead]
+        self._ahead = draw_some(self._rng, len(self._last), self._d, self._views.of(self._last)[1])
+        return [self._last[index].name for index in self._ahead]
 
     def probed(self, name: str, now_s: float, report: Report) -> None:
-        if name in self._ledger:
-            self._ledger[name].told(report, now_s)
+        if name in self._loads:
+            self._loads[name].record_report(report, now_s)
 
     def _cost(self, load: ReportedLoad, now_s: float) -> float:
         return (load.estimate(now_s, self._fade_s) if self._reported else load.in_flight) + 1
@@ -150,15 +150,15 @@ class LeastRequest(Policy):
     bias     how much load counts against weight (Envoy's active_request_bias): 1 is load in proportion to weight
     """
 
-    def __init__(self, dice: Dice, *, bias: float = 1.0) -> None:
-        above("bias", bias, 0)
-        self._dice = dice
+    def __init__(self, rng: Dice, *, bias: float = 1.0) -> None:
+        check_above("bias", bias, 0)
+        self._rng = rng
         self._bias = bias
-        self._ledger = Ledger(Load)
-        self._views: Views[View[Load]] = Views(self._view)
+        self._loads = LoadTable(Load)
+        self._views: ViewCache[View[Load]] = ViewCache(self._view)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
-        self._ledger.update(endpoints)
+        self._loads.update(endpoints)
         self._views.clear()
 
     def pick(self, now_s: float, among: Sequence[Endpoint], key: bytes | None = None) -> Endpoint | None:
@@ -173,23 +173,23 @@ class LeastRequest(Policy):
         return among[self._least(costs)]
 
     def started(self, name: str, now_s: float) -> None:
-        self._ledger.started(name)
+        self._loads.started(name)
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
-        self._ledger.finished(name)
+        self._loads.finished(name)
 
     def _least(self, costs: list[float]) -> int:
         """A place of the least cost, each with the same chance."""
         least = min(costs)
         ties = costs.count(least)
-        place = costs.index(least)
-        for _ in range(int(self._dice.random() * ties) if ties > 1 else 0):
-            place = costs.index(least, place + 1)
-        return place
+        index = costs.index(least)
+        for _ in range(int(self._rng.random() * ties) if ties > 1 else 0):
+            index = costs.index(least, index + 1)
+        return index
 
     def _view(self, among: Sequence[Endpoint]) -> View[Load]:
         """Loads, and what to divide them by. (n + 1) ** bias / weight is least where (n + 1) / weight ** (1 / bias) is."""
-        loads = [self._ledger[endpoint.name] for endpoint in among]
+        loads = [self._loads[endpoint.name] for endpoint in among]
         if not among or cumulative_weights(among) is None:
             return loads, None
         return loads, [endpoint.weight ** (1 / self._bias) for endpoint in among]

@@ -16,25 +16,25 @@ from __future__ import annotations
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
 
-from loggos.balance.policies.checks import whole
-from loggos.balance.policies.hashing import Hashing, stable_hash
+from loggos.balance.policies.checks import check_integer
+from loggos.balance.policies.hashing import HashingPolicy, stable_hash
 from loggos.balance.types import Dice, Endpoint
 from loggos.base import limits
 from loggos.base.errors import ConfigError
 
 
-class Maglev(Hashing):
+class Maglev(HashingPolicy):
     """Maglev hashing.
 
     size     slots: a prime, 100 times the end points or more, the same in all balancers
     c        bounded load as in ring hash; None: no bound
     """
 
-    def __init__(self, dice: Dice, *, size: int = 65_537, c: float | None = None) -> None:
-        whole("size", size, 2, limits.MAGLEV_SLOTS_MAX)
+    def __init__(self, rng: Dice, *, size: int = 65_537, c: float | None = None) -> None:
+        check_integer("size", size, 2, limits.MAGLEV_SLOTS_MAX)
         if not is_prime(size):
             raise ConfigError(f"size = {size}: a Maglev table needs a prime number of slots, such as 1009, 65537 or 655373")
-        super().__init__(dice, c)
+        super().__init__(rng, c)
         self._size = size
         self._slots: array[int] = array("l")
 
@@ -77,7 +77,7 @@ class Maglev(Hashing):
                     if left == 0:
                         return
 
-    def _way(self, key_hash: int) -> Iterable[int]:
+    def _probe_order(self, key_hash: int) -> Iterable[int]:
         size, slots = self._size, self._slots
         slot = key_hash % size
         yield slots[slot]

@@ -17,9 +17,9 @@ from bisect import bisect_left
 from math import exp
 from typing import Final
 
-from loggos.balance.policies.checks import above
+from loggos.balance.policies.checks import check_above
 from loggos.balance.policies.least_load import PowerOfChoices
-from loggos.balance.policies.views import Ledger, Load
+from loggos.balance.policies.views import LoadTable, Load
 from loggos.balance.types import Dice, Report
 
 UNTRIED_S: Final = 1e6  # latency assumed of an end point whose first answer is still awaited: it gets no second request meanwhile
@@ -46,10 +46,10 @@ class PeakLoad(Load):
 
     def forget(self, sent_s: float) -> None:
         """The request that was sent then is over: the nearest one, since the time went through a subtraction."""
-        place = bisect_left(self.sent_s, sent_s)
-        if place == len(self.sent_s) or (place > 0 and sent_s - self.sent_s[place - 1] < self.sent_s[place] - sent_s):
-            place -= 1
-        del self.sent_s[place]
+        index = bisect_left(self.sent_s, sent_s)
+        if index == len(self.sent_s) or (index > 0 and sent_s - self.sent_s[index - 1] < self.sent_s[index] - sent_s):
+            index -= 1
+        del self.sent_s[index]
 
 
 class PeakEwma(PowerOfChoices[PeakLoad]):
@@ -58,19 +58,19 @@ class PeakEwma(PowerOfChoices[PeakLoad]):
     tau_s    time constant of the decay, in seconds
     """
 
-    def __init__(self, dice: Dice, *, tau_s: float = 10.0, d: int = 2) -> None:
-        above("tau_s", tau_s, 0)
-        super().__init__(dice, Ledger(PeakLoad), d)
+    def __init__(self, rng: Dice, *, tau_s: float = 10.0, d: int = 2) -> None:
+        check_above("tau_s", tau_s, 0)
+        super().__init__(rng, LoadTable(PeakLoad), d)
         self._tau_s = tau_s
 
     def started(self, name: str, now_s: float) -> None:
-        sent_s = self._ledger.started(name).sent_s
+        sent_s = self._loads.started(name).sent_s
         if sent_s and now_s < sent_s[-1]:
             now_s = sent_s[-1]  # a clock that went back
         sent_s.append(now_s)
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
-        load = self._ledger.finished(name)
+        load = self._loads.finished(name)
         load.forget(now_s - latency_s)
         assert len(load.sent_s) == load.in_flight
         load.sample(latency_s if ok else max(latency_s, load.latency_s), now_s, self._tau_s)

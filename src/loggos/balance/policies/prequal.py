@@ -21,10 +21,10 @@ from collections.abc import Sequence
 from math import inf
 from typing import Final
 
-from loggos.balance.policies.checks import above, at_least, whole, within
+from loggos.balance.policies.checks import check_above, check_at_least, check_integer, check_between
 from loggos.balance.policies.quantile import WindowQuantile
 from loggos.balance.policies.sampling import draw_some
-from loggos.balance.policies.views import Views
+from loggos.balance.policies.views import ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy, Report
 from loggos.base import limits
 
@@ -57,7 +57,7 @@ class Prequal(Policy):
 
     def __init__(
         self,
-        dice: Dice,
+        rng: Dice,
         *,
         probes: float = 3.0,
         remove: float = 1.0,
@@ -68,14 +68,14 @@ class Prequal(Policy):
         slack: float = 0.0,
         use_reports: bool = False,
     ) -> None:
-        within("probes", probes, 0, limits.PROBES_PER_PICK_MAX)
-        at_least("remove", remove, 0)
-        whole("pool", pool, 1, limits.PROBE_POOL_MAX)
-        whole("pool_min", pool_min, 1, pool)
-        within("q_rif", q_rif, 0, 1)
-        above("age_s", age_s, 0)
-        at_least("slack", slack, 0)
-        self._dice = dice
+        check_between("probes", probes, 0, limits.PROBES_PER_PICK_MAX)
+        check_at_least("remove", remove, 0)
+        check_integer("pool", pool, 1, limits.PROBE_POOL_MAX)
+        check_integer("pool_min", pool_min, 1, pool)
+        check_between("q_rif", q_rif, 0, 1)
+        check_above("age_s", age_s, 0)
+        check_at_least("slack", slack, 0)
+        self._rng = rng
         self._rates = (probes, remove if probes > 0 else 0.0)  # reports alone come one per pick: each is used or replaced
         self._pool_max, self._pool_min = pool, pool_min
         self._q_rif, self._age_s, self._slack, self._use_reports = q_rif, age_s, slack, use_reports
@@ -83,7 +83,7 @@ class Prequal(Policy):
         self._names: dict[str, None] = {}
         self._pool: list[_Probe] = []  # oldest first
         self._seen = WindowQuantile(limits.PROBE_REPORTS_KEPT)
-        self._by_name = Views(lambda among: {endpoint.name: endpoint for endpoint in among})
+        self._by_name = ViewCache(lambda among: {endpoint.name: endpoint for endpoint in among})
         self._probes_due = self._removals_due = 0.0
         self._worst_next = True
         self._uses = 1.0
@@ -102,7 +102,7 @@ class Prequal(Policy):
         by_name = self._by_name.of(among)
         chosen, usable = self._choose(by_name)
         if chosen is None or usable < self._pool_min:
-            endpoint = among[int(self._dice.random() * len(among))]
+            endpoint = among[int(self._rng.random() * len(among))]
         else:
             endpoint = by_name[chosen.name]
             chosen.uses_left -= 1
@@ -126,15 +126,15 @@ class Prequal(Policy):
         self._probes_due -= int(self._probes_due)
         if wanted == 0:
             return ()
-        return [self._endpoints[place].name for place in draw_some(self._dice, len(self._endpoints), wanted, None)[:wanted]]
+        return [self._endpoints[index].name for index in draw_some(self._rng, len(self._endpoints), wanted, None)[:wanted]]
 
     def probed(self, name: str, now_s: float, report: Report) -> None:
         if name not in self._names:
             return
         self._seen.add(report.in_flight)
-        for place, probe in enumerate(self._pool):
+        for index, probe in enumerate(self._pool):
             if probe.name == name:
-                del self._pool[place]
+                del self._pool[index]
                 break
         if len(self._pool) >= self._pool_max:
             del self._pool[0]
@@ -195,4 +195,4 @@ class Prequal(Policy):
     def _rounded(self, uses: float) -> float:
         """A whole number of uses whose mean is `uses`."""
         whole_uses = int(uses)
-        return whole_uses + (self._dice.random() < uses - whole_uses)
+        return whole_uses + (self._rng.random() < uses - whole_uses)

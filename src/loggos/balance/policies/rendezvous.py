@@ -13,7 +13,7 @@ from math import log
 
 from loggos.balance.policies.hashing import mix, stable_hash
 from loggos.balance.policies.sampling import cumulative_weights
-from loggos.balance.policies.views import Views
+from loggos.balance.policies.views import ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy
 
 SCALE = 2.0**-64
@@ -22,9 +22,9 @@ SCALE = 2.0**-64
 class Rendezvous(Policy):
     """Weighted highest random weight. Without a key, a random one."""
 
-    def __init__(self, dice: Dice) -> None:
-        self._dice = dice
-        self._views = Views(_view)
+    def __init__(self, rng: Dice) -> None:
+        self._rng = rng
+        self._views = ViewCache(_view)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         self._views.clear()
@@ -32,18 +32,18 @@ class Rendezvous(Policy):
     def pick(self, now_s: float, among: Sequence[Endpoint], key: bytes | None = None) -> Endpoint | None:
         if not among:
             return None
-        key_hash = int(self._dice.random() * 2.0**64) if key is None else stable_hash(key)
+        key_hash = int(self._rng.random() * 2.0**64) if key is None else stable_hash(key)
         hashes, weights = self._views.of(among)
-        bids = [mix(key_hash, endpoint_hash) for endpoint_hash in hashes]
+        ranks = [mix(key_hash, endpoint_hash) for endpoint_hash in hashes]
         if weights is None:
-            return among[bids.index(max(bids))]
-        scores = [score(bid, weight) for bid, weight in zip(bids, weights, strict=True)]
+            return among[ranks.index(max(ranks))]
+        scores = [score(rank, weight) for rank, weight in zip(ranks, weights, strict=True)]
         return among[scores.index(max(scores))]
 
 
-def score(bid: int, weight: float) -> float:
+def score(rank: int, weight: float) -> float:
     """A bid of 64 bits, weighted: the highest wins in proportion to the weights."""
-    return -weight / log((bid + 0.5) * SCALE)
+    return -weight / log((rank + 0.5) * SCALE)
 
 
 def _view(among: Sequence[Endpoint]) -> tuple[list[int], list[float] | None]:

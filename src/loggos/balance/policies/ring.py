@@ -15,8 +15,8 @@ from itertools import chain
 from struct import Struct
 from typing import Final
 
-from loggos.balance.policies.checks import whole
-from loggos.balance.policies.hashing import Hashing
+from loggos.balance.policies.checks import check_integer
+from loggos.balance.policies.hashing import HashingPolicy
 from loggos.balance.types import Dice, Endpoint
 from loggos.base import limits
 from loggos.base.errors import ConfigError
@@ -24,16 +24,16 @@ from loggos.base.errors import ConfigError
 EIGHT: Final = Struct(">8Q")
 
 
-class RingHash(Hashing):
+class RingHash(HashingPolicy):
     """Consistent hashing with bounded load.
 
     points   on the ring per unit of weight
     c        no end point gets more than c × its share of the requests on their way; None: no bound
     """
 
-    def __init__(self, dice: Dice, *, points: int = 100, c: float | None = 1.25) -> None:
-        whole("points", points, 1, limits.RING_POINTS_MAX)
-        super().__init__(dice, c)
+    def __init__(self, rng: Dice, *, points: int = 100, c: float | None = 1.25) -> None:
+        check_integer("points", points, 1, limits.RING_POINTS_MAX)
+        super().__init__(rng, c)
         self._points = points
         self._hashes: list[int] = []
         self._owners: list[int] = []
@@ -46,12 +46,12 @@ class RingHash(Hashing):
                 "give smaller weights or fewer points"
             )
         owners = {
-            point: place for place, endpoint in enumerate(endpoints) for point in points_of(endpoint.name.encode(), counts[place])
+            point: index for index, endpoint in enumerate(endpoints) for point in points_of(endpoint.name.encode(), counts[index])
         }
         self._hashes = sorted(owners)
         self._owners = [owners[point] for point in self._hashes]
 
-    def _way(self, key_hash: int) -> Iterable[int]:
+    def _probe_order(self, key_hash: int) -> Iterable[int]:
         start = bisect_left(self._hashes, key_hash)
         owners = self._owners
         return chain((owners[at] for at in range(start, len(owners))), (owners[at] for at in range(start)))

@@ -12,35 +12,35 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from loggos.balance.policies.views import Views
+from loggos.balance.policies.views import ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy
 
 
-class _Turn:
+class _Cursor:
     """Whose turn is next in one view."""
 
     __slots__ = ("next",)
 
-    def __init__(self, place: int) -> None:
-        self.next = place
+    def __init__(self, index: int) -> None:
+        self.next = index
 
 
 class RoundRobin(Policy):
     """Each in turn. Each view has its own turn, which begins after the end point that was chosen last: zones among which chance
     decides are each served evenly."""
 
-    def __init__(self, dice: Dice) -> None:
-        self._dice = dice
+    def __init__(self, rng: Dice) -> None:
+        self._rng = rng
         self._ranks: dict[str, int] = {}
         self._last = ""  # who was chosen last
         self._rank = -1  # where that is, should it have left
-        self._turns = Views(self._turn)
+        self._turns = ViewCache(self._turn)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         if self._ranks:
             self._rank = self._ranks.get(self._last, self._rank + 1) - 1
         elif endpoints:
-            self._rank = self._dice.randrange(len(endpoints))
+            self._rank = self._rng.randrange(len(endpoints))
         self._ranks = {endpoint.name: rank for rank, endpoint in enumerate(endpoints)}
         self._turns.clear()
 
@@ -48,15 +48,15 @@ class RoundRobin(Policy):
         if not among:
             return None
         turn = self._turns.of(among)
-        place = turn.next
-        endpoint = among[place]
-        turn.next = place + 1 if place + 1 < len(among) else 0
+        index = turn.next
+        endpoint = among[index]
+        turn.next = index + 1 if index + 1 < len(among) else 0
         self._last = endpoint.name
         return endpoint
 
-    def _turn(self, among: Sequence[Endpoint]) -> _Turn:
+    def _turn(self, among: Sequence[Endpoint]) -> _Cursor:
         last = self._ranks.get(self._last, self._rank)
-        return _Turn(bisect_right([self._ranks[endpoint.name] for endpoint in among], last) % len(among))
+        return _Cursor(bisect_right([self._ranks[endpoint.name] for endpoint in among], last) % len(among))
 
 
 class _Credit:
@@ -71,9 +71,9 @@ class _Credit:
 class SmoothWeightedRoundRobin(Policy):
     """Each pick everyone gains its weight, the richest is chosen and pays the sum. O(n) a pick."""
 
-    def __init__(self, dice: Dice) -> None:
+    def __init__(self, rng: Dice) -> None:
         self._credits: dict[str, _Credit] = {}
-        self._rows = Views(self._table)
+        self._rows = ViewCache(self._table)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         before = self._credits
@@ -84,15 +84,15 @@ class SmoothWeightedRoundRobin(Policy):
         if not among:
             return None
         rows, total = self._rows.of(among)
-        richest = rows[0]
+        best = rows[0]
         most = float("-inf")
         for row in rows:
             credit = row[0]
             credit.current = current = credit.current + row[1]
             if current > most:
-                most, richest = current, row
-        richest[0].current = most - total
-        return richest[2]
+                most, best = current, row
+        best[0].current = most - total
+        return best[2]
 
     def _table(self, among: Sequence[Endpoint]) -> tuple[list[tuple[_Credit, float, Endpoint]], float]:
         rows = [(self._credits[endpoint.name], endpoint.weight, endpoint) for endpoint in among]

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from loggos.balance.policies.checks import whole
+from loggos.balance.policies.checks import check_integer
 from loggos.balance.policies.hashing import mix, stable_hash
 from loggos.balance.policies.rendezvous import score
-from loggos.balance.policies.views import Views
+from loggos.balance.policies.views import ViewCache
 from loggos.balance.types import Endpoint, Policy, Report
 
 Subset = Callable[[Sequence[Endpoint]], tuple[Endpoint, ...]]
@@ -23,26 +23,26 @@ Subset = Callable[[Sequence[Endpoint]], tuple[Endpoint, ...]]
 
 def deterministic_subset(endpoints: Sequence[Endpoint], client: int, size: int) -> tuple[Endpoint, ...]:
     """The `size` end points of client number `client`; all, if there are no more. Clients must agree on the end points."""
-    whole("client", client, 0)
-    whole("size", size, 1)
+    check_integer("client", client, 0)
+    check_integer("size", size, 1)
     if size >= len(endpoints):
         return tuple(endpoints)
     subsets = len(endpoints) // size
-    turn, place = divmod(client, subsets)
+    turn, index = divmod(client, subsets)
     seed = stable_hash(f"round {turn}".encode())
     shuffled = sorted(endpoints, key=lambda endpoint: (mix(seed, stable_hash(endpoint.name.encode())), endpoint.name))
-    return tuple(shuffled[place * size : (place + 1) * size])
+    return tuple(shuffled[index * size : (index + 1) * size])
 
 
 def rendezvous_subset(endpoints: Sequence[Endpoint], client: str, size: int) -> tuple[Endpoint, ...]:
     """The `size` end points that bid highest for `client`, in the order of `endpoints`; all, if there are no more."""
-    whole("size", size, 1)
+    check_integer("size", size, 1)
     if size >= len(endpoints):
         return tuple(endpoints)
     seed = stable_hash(client.encode())
-    bids = [score(mix(seed, stable_hash(endpoint.name.encode())), endpoint.weight) for endpoint in endpoints]
-    chosen = sorted(range(len(endpoints)), key=lambda place: (-bids[place], endpoints[place].name))[:size]
-    return tuple(endpoints[place] for place in sorted(chosen))
+    ranks = [score(mix(seed, stable_hash(endpoint.name.encode())), endpoint.weight) for endpoint in endpoints]
+    chosen = sorted(range(len(endpoints)), key=lambda index: (-ranks[index], endpoints[index].name))[:size]
+    return tuple(endpoints[index] for index in sorted(chosen))
 
 
 class Subsetting(Policy):
@@ -52,7 +52,7 @@ class Subsetting(Policy):
         self._policy = policy
         self._subset = subset
         self._names: dict[str, None] = {}
-        self._narrowed = Views(self._narrow)
+        self._narrowed = ViewCache(self._narrow)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         self._names = dict.fromkeys(endpoint.name for endpoint in self._subset(endpoints))

@@ -17,7 +17,7 @@ from loggos.base import limits
 Table = TypeVar("Table")
 
 
-class Views(Generic[Table]):
+class ViewCache(Generic[Table]):
     """The table of each view seen lately, made when it is asked for first."""
 
     def __init__(self, make: Callable[[Sequence[Endpoint]], Table], kept: int = limits.BALANCE_VIEWS_MAX) -> None:
@@ -31,14 +31,14 @@ class Views(Generic[Table]):
     def of(self, among: Sequence[Endpoint]) -> Table:
         if among is self._last:
             return self._table
-        return self._seldom(among)
+        return self._find_or_build(among)
 
     def clear(self) -> None:
         """The end points changed: every table is made anew."""
         self._last = None
         self._others.clear()
 
-    def _seldom(self, among: Sequence[Endpoint]) -> Table:
+    def _find_or_build(self, among: Sequence[Endpoint]) -> Table:
         for view, table in self._others:
             if view is among:
                 self._last, self._table = view, table
@@ -69,47 +69,47 @@ class Load:
 AnyLoad = TypeVar("AnyLoad", bound=Load)
 
 
-class Ledger(Generic[AnyLoad]):
+class LoadTable(Generic[AnyLoad]):
     """One load per end point, kept while the end point is there or a request to it is on its way."""
 
     def __init__(self, make: Callable[[], AnyLoad]) -> None:
         self._make = make
-        self._here: dict[str, AnyLoad] = {}
-        self._gone: dict[str, AnyLoad] = {}
+        self._current: dict[str, AnyLoad] = {}
+        self._removed: dict[str, AnyLoad] = {}
 
     def __getitem__(self, name: str) -> AnyLoad:
         """The load of an end point that is there. KeyError otherwise."""
-        return self._here[name]
+        return self._current[name]
 
     def __contains__(self, name: str) -> bool:
-        return name in self._here
+        return name in self._current
 
     def update(self, endpoints: Sequence[Endpoint]) -> None:
-        before = self._here | self._gone
-        self._here = {endpoint.name: before.pop(endpoint.name, None) or self._make() for endpoint in endpoints}
-        self._gone = {name: load for name, load in before.items() if load.in_flight > 0}
+        before = self._current | self._removed
+        self._current = {endpoint.name: before.pop(endpoint.name, None) or self._make() for endpoint in endpoints}
+        self._removed = {name: load for name, load in before.items() if load.in_flight > 0}
 
     def started(self, name: str) -> AnyLoad:
         """Counts one request more, also to an end point that left between the choice and the sending."""
-        load = self._here.get(name)
+        load = self._current.get(name)
         if load is None:
-            load = self._gone.setdefault(name, self._make())
+            load = self._removed.setdefault(name, self._make())
         load.in_flight += 1
         return load
 
     def finished(self, name: str) -> AnyLoad:
         """Counts one request less, also from an end point that has left."""
-        load = self._here.get(name)
+        load = self._current.get(name)
         if load is not None:
             assert load.in_flight > 0, f"a request to {name} finished that was not started"
             load.in_flight -= 1
             return load
-        load = self._gone[name]
+        load = self._removed[name]
         load.in_flight -= 1
         if load.in_flight == 0:
-            del self._gone[name]
+            del self._removed[name]
         return load
 
     def in_flight(self) -> int:
         """Requests on their way to all end points that are there."""
-        return sum(load.in_flight for load in self._here.values())
+        return sum(load.in_flight for load in self._current.values())

@@ -20,13 +20,13 @@ log = logging.getLogger("loggos.balance")
 Work = Callable[[], Coroutine[Any, Any, None]]
 
 
-class Background:
+class BackgroundLoop:
     """`start_*` as often as you like; `spawn` what is to be done; `close` or `aclose`."""
 
-    def __init__(self, name: str, at_end: Callable[[], None]) -> None:
-        """`at_end` is called in the loop when all work has ended."""
+    def __init__(self, name: str, on_closed: Callable[[], None]) -> None:
+        """`on_closed` is called in the loop when all work has ended."""
         self._name = name
-        self._at_end = at_end
+        self._on_closed = on_closed
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -78,9 +78,9 @@ class Background:
     def _spawn(self, work: Work) -> None:
         task = asyncio.get_running_loop().create_task(work(), name=f"loggos pool {self._name}")
         self._tasks[task] = None
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.pop(task, None)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("pool %s: its background work failed", self._name, exc_info=error)
@@ -110,14 +110,14 @@ class Background:
     def _cancel_soon(self) -> None:
         for task in list(self._tasks):
             task.cancel()
-        self._at_end()
+        self._on_closed()
 
     async def _cancel_all(self) -> None:
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        self._at_end()
+        self._on_closed()
 
 
 def _run(loop: asyncio.AbstractEventLoop) -> None:

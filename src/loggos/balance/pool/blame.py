@@ -16,14 +16,14 @@ from typing import Final
 from loggos.balance.pool.errors import PoolError
 from loggos.base.limits import ERROR_CAUSES_MAX
 
-CALLER: Final = (  # errors in a program, not in what it was answered
+PROGRAMMING_ERRORS: Final = (  # errors in a program, not in what it was answered
     ArithmeticError, AssertionError, AttributeError, BufferError, ImportError, LookupError, MemoryError, NameError,
     NotImplementedError, RecursionError, ReferenceError, SyntaxError, TypeError, UnicodeEncodeError,
 )  # fmt: skip
-MACHINE: Final = frozenset(  # this machine's want of something
+LOCAL_ERRNOS: Final = frozenset(  # this machine's want of something
     (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL, errno.ENETDOWN, socket.EAI_AGAIN)
 )
-CLIENT: Final = frozenset(  # package and class of errors that clients raise before anything is sent
+CLIENT_ERRORS: Final = frozenset(  # package and class of errors that clients raise before anything is sent
     f"{package}.{name}"
     for package, names in {
         "httpcore": "LocalProtocolError PoolTimeout UnsupportedProtocol",
@@ -51,26 +51,26 @@ def blames(error: BaseException) -> bool:
         status = getattr(getattr(error, "response", None), "status_code", None)
     if isinstance(status, int) and 100 <= status < 500:
         return _is_a(error.__cause__, ("aiohttp.HttpProcessingError",))  # aiohttp's 400 for an answer that is not HTTP
-    return not own_fault(error)
+    return not is_local_error(error)
 
 
-def own_fault(error: BaseException) -> bool:
+def is_local_error(error: BaseException) -> bool:
     """Whether this side failed: the error itself says so, or one that it was raised from."""
-    if isinstance(error, CALLER) or _unwritable(error):
+    if isinstance(error, PROGRAMMING_ERRORS) or _is_body_error(error):
         return True
     cause: BaseException | None = error
     for _ in range(ERROR_CAUSES_MAX):
         if cause is None:
             return False
-        if _is_a(cause, CLIENT):
+        if _is_a(cause, CLIENT_ERRORS):
             return True
-        if isinstance(cause, OSError) and (cause.errno in MACHINE or cause.filename is not None):
+        if isinstance(cause, OSError) and (cause.errno in LOCAL_ERRNOS or cause.filename is not None):
             return True  # with a file's name: a file failed, no connection
         cause = cause.__cause__
     return False
 
 
-def _unwritable(error: BaseException) -> bool:
+def _is_body_error(error: BaseException) -> bool:
     """aiohttp reports a body that could not be made as a broken connection; the cause is the body's own error."""
     cause = error.__cause__
     return _name(type(error)) == "aiohttp.ClientConnectionError" and cause is not None and not isinstance(cause, OSError)

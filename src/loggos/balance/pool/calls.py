@@ -42,7 +42,7 @@ class Verdict(NamedTuple):
     not_before_s: float = 0.0  # it wants this request again after so many seconds, not sooner (Retry-After)
 
 
-Judge = Callable[[T], Verdict]
+Classifier = Callable[[T], Verdict]
 GOOD = Verdict()
 
 
@@ -79,36 +79,36 @@ class CallPlan:
 
 
 @dataclass(slots=True)
-class Attempt(Generic[T]):
+class CallAttempt(Generic[T]):
     """One try: it has a result and an open lease, or an error and a closed one, or was refused and has no end point."""
 
     lease: Lease
     verdict: Verdict = GOOD
     result: T | None = None
     error: Exception | None = None
-    refused: bool = False
+    rejected: bool = False
 
     @property
     def good(self) -> bool:
         return self.error is None and not self.verdict.retry
 
     @property
-    def worth(self) -> int:
+    def preference(self) -> int:
         """What the caller would rather have."""
-        return 3 if self.good else 2 if self.error is None else 0 if self.refused else 1
+        return 3 if self.good else 2 if self.error is None else 0 if self.rejected else 1
 
-    def judge(self, judge: Judge[T] | None) -> None:
-        if judge is not None:
-            self.verdict = judge(self.result)  # type: ignore[arg-type]  # no error: there is a result, maybe None
+    def classify(self, classify: Classifier[T] | None) -> None:
+        if classify is not None:
+            self.verdict = classify(self.result)  # type: ignore[arg-type]  # no error: there is a result, maybe None
             self.lease.report(self.verdict.report)
             if not self.verdict.ok:
                 self.lease.failed()
 
-    def answer(self) -> tuple[T, Lease]:
+    def outcome(self) -> tuple[T, Lease]:
         return self.result, self.lease  # type: ignore[return-value]  # as above
 
 
-class Course:
+class RetryState:
     """One call on its way: what was tried, how much time is left, whether to go on."""
 
     def __init__(self, pool: Pool, plan: CallPlan) -> None:
@@ -116,32 +116,32 @@ class Course:
         self._plan = plan
         self._deadline = None if plan.deadline_s is None else Deadline.after(pool.core.clock(), plan.deadline_s)
         self.tried: list[str] = []
-        self._patience: dict[str, float] = {}  # end points that asked for it, and until when
+        self._retry_after: dict[str, float] = {}  # end points that asked for it, and until when
         self._tries = 0
         self._begun = False
 
     def lease(self) -> Lease:
         """For the next try; elsewhere than before if possible."""
-        again, self._begun = self._begun, True
-        avoid = self.tried if not self._patience or self._pool.core.others(self.tried) else self._impatient()
-        return Lease(self._pool, self._plan.key, tuple(avoid), self._deadline, again=again)
+        is_repeat, self._begun = self._begun, True
+        avoid = self.tried if not self._retry_after or self._pool.core.has_other_endpoints(self.tried) else self._backing_off()
+        return Lease(self._pool, self._plan.key, tuple(avoid), self._deadline, again=is_repeat)
 
-    def judged(self, attempt: Attempt[Any]) -> None:
+    def note_retry_after(self, attempt: CallAttempt[Any]) -> None:
         """A result came; it may ask for patience."""
         if attempt.verdict.not_before_s > 0:
-            self._patience[attempt.lease.endpoint.name] = self._pool.core.clock() + attempt.verdict.not_before_s
+            self._retry_after[attempt.lease.endpoint.name] = self._pool.core.clock() + attempt.verdict.not_before_s
 
-    def _impatient(self) -> list[str]:
+    def _backing_off(self) -> list[str]:
         """Who must not be asked yet."""
         now_s = self._pool.core.clock()
-        return [name for name, until_s in self._patience.items() if until_s > now_s]
+        return [name for name, until_s in self._retry_after.items() if until_s > now_s]
 
-    def _patience_s(self) -> float:
+    def _retry_after_s(self) -> float:
         """How long until somebody may be asked."""
-        waiting = self._impatient()
-        if not waiting or self._pool.core.others(waiting):
+        waiting = self._backing_off()
+        if not waiting or self._pool.core.has_other_endpoints(waiting):
             return 0.0
-        return min(self._patience[name] for name in waiting) - self._pool.core.clock()
+        return min(self._retry_after[name] for name in waiting) - self._pool.core.clock()
 
     def left_s(self) -> float | None:
         """DeadlineExceededError: the time for the call is over."""
@@ -149,7 +149,7 @@ class Course:
             return None
         left_s = self._deadline.left_s(self._pool.core.clock())
         if left_s == 0:
-            raise self.too_late()
+            raise self.deadline_error()
         return left_s
 
     def limit_s(self) -> float | None:
@@ -159,14 +159,14 @@ class Course:
             return try_s if left_s is None else left_s
         return min(left_s, try_s)
 
-    def too_late(self) -> DeadlineExceededError:
+    def deadline_error(self) -> DeadlineExceededError:
         tried = f" after {len(self.tried)} tries ({', '.join(self.tried)})" if self.tried else ""
         return DeadlineExceededError(
             f"pool {self._pool.name}: the call had {self._plan.deadline_s} s, and they are over{tried}: "
             "give it more time, or look why its end points are slow"
         )
 
-    def too_slow(self, lease: Lease, limit_s: float | None, error: Exception) -> DeadlineExceededError:
+    def timeout_error(self, lease: Lease, limit_s: float | None, error: Exception) -> DeadlineExceededError:
         """The time for one try is over."""
         name = lease.endpoint.name
         what = f"the request to {name} was not sent" if lease.excused else f"{name} did not answer"
@@ -174,16 +174,16 @@ class Course:
         slow.__cause__ = error
         return slow
 
-    def pause_s(self, attempt: Attempt[Any]) -> float | None:
+    def pause_s(self, attempt: CallAttempt[Any]) -> float | None:
         """How long to wait before the next try; None: this one was the last. BudgetExhaustedError."""
         self._tries += 1
-        if attempt.refused or self._tries >= self._plan.tries or not self._may_repeat(attempt):
+        if attempt.rejected or self._tries >= self._plan.tries or not self._may_repeat(attempt):
             return None
         longest_s = min(CALL_BACKOFF_S * 2 ** (self._tries - 1), CALL_BACKOFF_S_MAX)
-        pause_s: float = max(longest_s * self._pool.jitter.random(), self._patience_s())
+        pause_s: float = max(longest_s * self._pool.jitter.random(), self._retry_after_s())
         if pause_s > CALL_BACKOFF_S_MAX:
             return None
-        if self._deadline is not None and not self._deadline.leaves(pause_s, self._pool.core.clock()):
+        if self._deadline is not None and not self._deadline.has_time_for(pause_s, self._pool.core.clock()):
             return None
         granted = self._pool.core.may_retry(self._deadline)
         if granted is None or (not granted and attempt.error is None):
@@ -198,7 +198,7 @@ class Course:
     def may_hedge(self) -> bool:
         return self._pool.core.may_hedge(self._deadline)
 
-    def _may_repeat(self, attempt: Attempt[Any]) -> bool:
+    def _may_repeat(self, attempt: CallAttempt[Any]) -> bool:
         error = attempt.error
         if error is None:
             return self._plan.idempotent
@@ -206,7 +206,7 @@ class Course:
             return not attempt.lease.excused
         return self._plan.idempotent and attempt.lease.blames(error)
 
-    def note(self, error: Exception) -> Exception:
+    def annotate(self, error: Exception) -> Exception:
         """The error, with what was tried."""
         if len(self.tried) > 1:
             error.add_note(f"pool {self._pool.name} tried {', '.join(self.tried)}")
@@ -216,7 +216,7 @@ class Course:
 # --- asyncio -------------------------------------------------------------------------------------------------------------
 
 
-class Call(Generic[T]):
+class AsyncCall(Generic[T]):
     """One call in an event loop. `run` gives the first good result, or the last one, with its lease still open.
 
     `send` is called with an entered lease; `judge` says what a result means; `discard` lets go of a result that is not used.
@@ -227,38 +227,38 @@ class Call(Generic[T]):
         pool: Pool,
         send: Callable[[Lease], Awaitable[T]],
         plan: CallPlan,
-        judge: Judge[T] | None = None,
+        classify: Classifier[T] | None = None,
         discard: Callable[[T], Awaitable[None]] | None = None,
     ) -> None:
         self._pool = pool
         self._send = send
         self._plan = plan
-        self._judge = judge
+        self._classify = classify
         self._discard = discard
-        self._course = Course(pool, plan)
+        self._retry_state = RetryState(pool, plan)
 
     async def run(self) -> tuple[T, Lease]:
         while True:
             hedged = self._plan.idempotent and self._plan.hedge_after_s is not None
             attempt = await (self._hedge() if hedged else self._try())
-            pause_s = None if attempt.good else self._course.pause_s(attempt)
+            pause_s = None if attempt.good else self._retry_state.pause_s(attempt)
             if pause_s is None:
                 if attempt.error is not None:
-                    raise self._course.note(attempt.error)
-                return attempt.answer()
+                    raise self._retry_state.annotate(attempt.error)
+                return attempt.outcome()
             await self._drop(attempt)
             await asyncio.sleep(pause_s)
 
-    async def _try(self) -> Attempt[T]:
-        attempt: Attempt[T] = Attempt(self._course.lease())
+    async def _try(self) -> CallAttempt[T]:
+        attempt: CallAttempt[T] = CallAttempt(self._retry_state.lease())
         lease = attempt.lease
         try:
-            limit_s = self._course.limit_s()
+            limit_s = self._retry_state.limit_s()
             endpoint = await lease.__aenter__()
         except PoolError as error:
-            attempt.error, attempt.refused = error, True
+            attempt.error, attempt.rejected = error, True
             return attempt
-        self._course.tried.append(endpoint.name)
+        self._retry_state.tried.append(endpoint.name)
         timer = None if limit_s is None else asyncio.timeout(limit_s)
         try:
             if timer is None:
@@ -266,26 +266,26 @@ class Call(Generic[T]):
             else:
                 async with timer:
                     attempt.result = await self._send(lease)
-            attempt.judge(self._judge)
-            self._course.judged(attempt)
+            attempt.classify(self._classify)
+            self._retry_state.note_retry_after(attempt)
         except Exception as error:  # the caller's function: its error is judged, and raised if it is the last
-            attempt.error = self._course.too_slow(lease, limit_s, error) if timer is not None and timer.expired() else error
+            attempt.error = self._retry_state.timeout_error(lease, limit_s, error) if timer is not None and timer.expired() else error
             lease.close(attempt.error)
         except BaseException as error:
             lease.close(error)
             raise
         return attempt
 
-    async def _hedge(self) -> Attempt[T]:
+    async def _hedge(self) -> CallAttempt[T]:
         """Two tries, the second one late: the first good one, or the better of both. What is not used is cancelled."""
-        tasks: list[asyncio.Task[Attempt[T]]] = []
-        best: Attempt[T] | None = None
+        tasks: list[asyncio.Task[CallAttempt[T]]] = []
+        best: CallAttempt[T] | None = None
         try:
             async with asyncio.TaskGroup() as group:
                 tasks.append(group.create_task(self._try()))
                 delay_s = self._hedge_delay_s()
                 await asyncio.wait(tasks, timeout=delay_s)
-                if not tasks[0].done() and self._course.may_hedge():
+                if not tasks[0].done() and self._retry_state.may_hedge():
                     tasks.append(group.create_task(self._try()))
                 best = await _first_good(tasks)
                 for task in tasks:
@@ -303,16 +303,16 @@ class Call(Generic[T]):
         after_s = self._plan.hedge_after_s
         return self._pool.core.hedge_delay_s() if after_s == "auto" else after_s
 
-    async def _drop(self, attempt: Attempt[T]) -> None:
+    async def _drop(self, attempt: CallAttempt[T]) -> None:
         """Lets go of a result that another one replaces."""
         try:
             if attempt.error is None and self._discard is not None:
-                await self._discard(attempt.answer()[0])
+                await self._discard(attempt.outcome()[0])
         finally:
             attempt.lease.close()
 
 
-async def _first_good(tasks: list[asyncio.Task[Attempt[T]]]) -> Attempt[T]:
+async def _first_good(tasks: list[asyncio.Task[CallAttempt[T]]]) -> CallAttempt[T]:
     """The first good attempt; when all have ended without one, the best there is."""
     running = list(tasks)
     while running:
@@ -321,10 +321,10 @@ async def _first_good(tasks: list[asyncio.Task[Attempt[T]]]) -> Attempt[T]:
             if task.result().good:
                 return task.result()
             running.remove(task)
-    return max((task.result() for task in tasks), key=lambda attempt: attempt.worth)
+    return max((task.result() for task in tasks), key=lambda attempt: attempt.preference)
 
 
-def _ended(tasks: list[asyncio.Task[Attempt[T]]]) -> list[Attempt[T]]:
+def _ended(tasks: list[asyncio.Task[CallAttempt[T]]]) -> list[CallAttempt[T]]:
     return [task.result() for task in tasks if task.done() and not task.cancelled() and task.exception() is None]
 
 
@@ -344,35 +344,35 @@ def run_in_thread(
     pool: Pool,
     send: Callable[[Lease], T],
     plan: CallPlan,
-    judge: Judge[T] | None = None,
+    classify: Classifier[T] | None = None,
     discard: Callable[[T], None] | None = None,
 ) -> tuple[T, Lease]:
     """`Call.run` for threads: no try is interrupted, none is hedged."""
     check_for_threads(pool.name, plan)
-    course = Course(pool, plan)
+    retry_state = RetryState(pool, plan)
     while True:
-        course.left_s()
-        attempt = _try_in_thread(course, send, judge)
-        pause_s = None if attempt.good else course.pause_s(attempt)
+        retry_state.left_s()
+        attempt = _try_in_thread(retry_state, send, classify)
+        pause_s = None if attempt.good else retry_state.pause_s(attempt)
         if pause_s is None:
             if attempt.error is not None:
-                raise course.note(attempt.error)
-            return attempt.answer()
+                raise retry_state.annotate(attempt.error)
+            return attempt.outcome()
         try:
             if attempt.error is None and discard is not None:
-                discard(attempt.answer()[0])
+                discard(attempt.outcome()[0])
         finally:
             attempt.lease.close()
         time.sleep(pause_s)
 
 
-def _try_in_thread(course: Course, send: Callable[[Lease], T], judge: Judge[T] | None) -> Attempt[T]:
-    attempt: Attempt[T] = Attempt(course.lease())
-    course.tried.append(attempt.lease.__enter__().name)
+def _try_in_thread(retry_state: RetryState, send: Callable[[Lease], T], classify: Classifier[T] | None) -> CallAttempt[T]:
+    attempt: CallAttempt[T] = CallAttempt(retry_state.lease())
+    retry_state.tried.append(attempt.lease.__enter__().name)
     try:
         attempt.result = send(attempt.lease)
-        attempt.judge(judge)
-        course.judged(attempt)
+        attempt.classify(classify)
+        retry_state.note_retry_after(attempt)
     except Exception as error:  # as in `Call._try`
         attempt.error = error
         attempt.lease.close(error)

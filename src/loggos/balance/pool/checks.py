@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 
 from loggos.balance.middleware.header import HEADER, PROBE_PATH, parse_report
-from loggos.balance.pool.http1 import Getter
+from loggos.balance.pool.http1 import HttpGetter
 from loggos.balance.pool.members import split_address
 from loggos.balance.types import Endpoint, Report
 from loggos.base.errors import ConfigError
@@ -67,17 +67,17 @@ class HttpCheck(Check):
     statuses: Collection[int] = range(200, 400)
     tls: ssl.SSLContext | None = None
     host: str | None = None  # the service's name, as Host header and in the certificate; by default the address
-    _getter: Getter = field(init=False, repr=False, compare=False)
+    _getter: HttpGetter = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         Check.__post_init__(self)
-        object.__setattr__(self, "_getter", Getter(self.path, tls=self.tls, host=self.host))
+        object.__setattr__(self, "_getter", HttpGetter(self.path, tls=self.tls, host=self.host))
 
     async def ask(self, endpoint: Endpoint) -> None:
         async with asyncio.timeout(self.timeout_s):
-            answer = await self._getter.get(endpoint.name)
-        if answer.status not in self.statuses:
-            raise OSError(f"GET {self.path} answered {answer.status}")
+            response = await self._getter.get(endpoint.name)
+        if response.status not in self.statuses:
+            raise OSError(f"GET {self.path} answered {response.status}")
 
     def close(self) -> None:
         self._getter.close()
@@ -97,12 +97,12 @@ class HttpProbe:
         if timeout_s <= 0:
             raise ConfigError(f"probe: timeout_s {timeout_s} must be above 0")
         self._timeout_s = timeout_s
-        self._getter = Getter(path, tls=tls, host=host)
+        self._getter = HttpGetter(path, tls=tls, host=host)
 
     async def __call__(self, endpoint: Endpoint) -> Report | None:
         async with asyncio.timeout(self._timeout_s):
-            answer = await self._getter.get(endpoint.name)
-        return parse_report(answer.headers.get(HEADER))
+            response = await self._getter.get(endpoint.name)
+        return parse_report(response.headers.get(HEADER))
 
     def close(self) -> None:
         self._getter.close()

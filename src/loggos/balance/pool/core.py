@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
-from loggos.balance.balancer import Balancer, Refusal
+from loggos.balance.balancer import Balancer, SendRejection
 from loggos.balance.guards.deadline import Deadline
 from loggos.balance.pool.errors import DeadlineExceededError, LimitedError, NoEndpointError, PoolClosedError
 from loggos.balance.types import Endpoint, Report
@@ -23,26 +23,26 @@ NAMED_IN_ERRORS = 3  # end points that an error names; the rest is counted
 
 
 @dataclass(slots=True)
-class Tally:
+class EndpointCounters:
     """What became of the requests to one end point since it joined, and the verdict of active checks on it."""
 
     in_flight: int = 0
     succeeded: int = 0
     failed: int = 0
     given_up: int = 0
-    well: bool = True  # until checks have said otherwise
-    contradictions: int = 0  # answers of checks in a row that contradict `well`
-    why: str = ""  # what the last check found wrong
+    healthy: bool = True  # until checks have said otherwise
+    opposing_checks: int = 0  # answers of checks in a row that contradict `well`
+    reason: str = ""  # what the last check found wrong
 
 
 @dataclass(slots=True)
-class Grant:
+class Assignment:
     """One request: where it goes, and since when. `over` once it was settled."""
 
     endpoint: Endpoint
     started_s: float
-    tally: Tally
-    over: bool = False
+    counters: EndpointCounters
+    is_settled: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class EndpointStatus:
     why: str  # what its last health check found wrong; "": nothing
 
 
-class Core:
+class PoolCore:
     """Thread-safe. The balancer is called under the lock only."""
 
     def __init__(self, name: str, balancer: Balancer, clock: Callable[[], float]) -> None:
@@ -68,8 +68,8 @@ class Core:
         self._lock = threading.Lock()
         self._endpoints: tuple[Endpoint, ...] = ()
         self._by_name: dict[str, Endpoint] = {}
-        self._tallies: dict[str, Tally] = {}
-        self._abandoned: deque[Grant] = deque()
+        self._counters: dict[str, EndpointCounters] = {}
+        self._abandoned: deque[Assignment] = deque()
         self._closed = False
 
     # --- members -----------------------------------------------------------------------------------------------------------
@@ -79,33 +79,33 @@ class Core:
         with self._lock:
             self._endpoints = tuple(endpoints)
             self._by_name = {endpoint.name: endpoint for endpoint in endpoints}
-            self._tallies = {name: self._tallies.get(name) or Tally() for name in self._by_name}
+            self._counters = {name: self._counters.get(name) or EndpointCounters() for name in self._by_name}
             self._balancer.update(self._endpoints, self.clock())
 
     def members(self) -> tuple[Endpoint, ...]:
         with self._lock:
             return self._endpoints
 
-    def checked(self, name: str, why: str | None, *, rise: int, fall: int) -> bool:
+    def record_check(self, name: str, reason: str | None, *, rise: int, fall: int) -> bool:
         """What an active check found; `why` not None: it failed. True: the verdict changed."""
         with self._lock:
-            tally = self._tallies.get(name)
-            if tally is None:
+            counters = self._counters.get(name)
+            if counters is None:
                 return False  # it left while it was asked
-            well = why is None
-            tally.why = why or ""
-            tally.contradictions = 0 if well == tally.well else tally.contradictions + 1
-            if tally.contradictions < (rise if well else fall):
+            healthy = reason is None
+            counters.reason = reason or ""
+            counters.opposing_checks = 0 if healthy == counters.healthy else counters.opposing_checks + 1
+            if counters.opposing_checks < (rise if healthy else fall):
                 return False
-            tally.well, tally.contradictions = well, 0
-            self._balancer.mark(name, well)
+            counters.healthy, counters.opposing_checks = healthy, 0
+            self._balancer.set_health(name, healthy)
             return True
 
     # --- requests ----------------------------------------------------------------------------------------------------------
 
-    def take(
-        self, key: bytes | None, avoid: Collection[str] = (), deadline: Deadline | None = None, *, again: bool = False
-    ) -> Grant:
+    def acquire(
+        self, key: bytes | None, avoid: Collection[str] = (), deadline: Deadline | None = None, *, is_repeat: bool = False
+    ) -> Assignment:
         """An end point for one request; not one of `avoid` if there is any other. `again`: it was sent before.
 
         NoEndpointError, LimitedError, DeadlineExceededError, PoolClosedError.
@@ -116,48 +116,48 @@ class Core:
             now_s = self.clock()
             while self._abandoned:
                 self._settle(self._abandoned.popleft(), now_s, None, None)
-            refusal = self._balancer.may_send(now_s, deadline)
-            if refusal is not None:
-                raise self._refused(refusal, now_s, deadline)
+            rejection = self._balancer.may_send(now_s, deadline)
+            if rejection is not None:
+                raise self._rejection_error(rejection, now_s, deadline)
             endpoint = self._balancer.choose(now_s, key, avoid)
             if endpoint is None:
-                raise NoEndpointError(self._why_none(now_s))
-            self._balancer.started(endpoint.name, now_s, again=again)
-            tally = self._tallies[endpoint.name]
-            tally.in_flight += 1
-            return Grant(self._by_name[endpoint.name], now_s, tally)  # as it was given: a filter may have changed its weight
+                raise NoEndpointError(self._no_endpoint_message(now_s))
+            self._balancer.started(endpoint.name, now_s, is_repeat=is_repeat)
+            counters = self._counters[endpoint.name]
+            counters.in_flight += 1
+            return Assignment(self._by_name[endpoint.name], now_s, counters)  # as it was given: a filter may have changed its weight
 
-    def give_back(self, grant: Grant, ok: bool | None, report: Report | None) -> None:
+    def release(self, assignment: Assignment, ok: bool | None, report: Report | None) -> None:
         """The request is over: well, not well, or (None) given up."""
         with self._lock:
-            self._settle(grant, self.clock(), ok, report)
+            self._settle(assignment, self.clock(), ok, report)
 
-    def stay(self, grant: Grant, report: Report | None) -> Grant:
+    def keep_busy(self, assignment: Assignment, report: Report | None) -> Assignment:
         """The request was served, and keeps the end point busy from now on: another grant, to be given back without a verdict."""
         with self._lock:
             now_s = self.clock()
-            self._settle(grant, now_s, True, report)
-            self._balancer.started(grant.endpoint.name, now_s, again=True)
-            grant.tally.in_flight += 1
-            return Grant(grant.endpoint, now_s, grant.tally)
+            self._settle(assignment, now_s, True, report)
+            self._balancer.started(assignment.endpoint.name, now_s, is_repeat=True)
+            assignment.counters.in_flight += 1
+            return Assignment(assignment.endpoint, now_s, assignment.counters)
 
-    def abandon(self, grant: Grant) -> None:
+    def abandon(self, assignment: Assignment) -> None:
         """The garbage collector found an open lease. It may run anywhere, also under the lock: the next `take` settles it."""
-        self._abandoned.append(grant)
+        self._abandoned.append(assignment)
 
-    def _settle(self, grant: Grant, now_s: float, ok: bool | None, report: Report | None) -> None:
-        assert not grant.over, f"a lease of {grant.endpoint.name} was given back twice"
-        grant.over = True
-        self._balancer.finished(grant.endpoint.name, now_s, max(now_s - grant.started_s, 0.0), ok, report)
-        tally = grant.tally
-        assert tally.in_flight > 0
-        tally.in_flight -= 1
+    def _settle(self, assignment: Assignment, now_s: float, ok: bool | None, report: Report | None) -> None:
+        assert not assignment.is_settled, f"a lease of {assignment.endpoint.name} was given back twice"
+        assignment.is_settled = True
+        self._balancer.finished(assignment.endpoint.name, now_s, max(now_s - assignment.started_s, 0.0), ok, report)
+        counters = assignment.counters
+        assert counters.in_flight > 0
+        counters.in_flight -= 1
         if ok is None:
-            tally.given_up += 1
+            counters.given_up += 1
         elif ok:
-            tally.succeeded += 1
+            counters.succeeded += 1
         else:
-            tally.failed += 1
+            counters.failed += 1
 
     def probes_wanted(self) -> list[Endpoint]:
         """Whom to ask for a report now; once after each `take`."""
@@ -178,7 +178,7 @@ class Core:
                 return None
             return self._balancer.may_retry(now_s, deadline)
 
-    def others(self, names: Collection[str]) -> bool:
+    def has_other_endpoints(self, names: Collection[str]) -> bool:
         """Whether anybody but these may be chosen now."""
         with self._lock:
             return any(name not in names for name in self._usable(self.clock()))
@@ -210,16 +210,16 @@ class Core:
             return [self._status(endpoint, endpoint.name in usable) for endpoint in self._endpoints]
 
     def _status(self, endpoint: Endpoint, usable: bool) -> EndpointStatus:
-        tally = self._tallies[endpoint.name]
+        counters = self._counters[endpoint.name]
         return EndpointStatus(
-            endpoint, tally.in_flight, tally.succeeded, tally.failed, tally.given_up, usable, tally.why
+            endpoint, counters.in_flight, counters.succeeded, counters.failed, counters.given_up, usable, counters.reason
         )
 
     def _usable(self, now_s: float) -> dict[str, None]:
-        return {endpoint.name: None for part in self._balancer.parts(now_s) for endpoint in part.endpoints}
+        return {endpoint.name: None for split in self._balancer.splits(now_s) for endpoint in split.endpoints}
 
-    def _refused(self, refusal: Refusal, now_s: float, deadline: Deadline | None) -> LimitedError | DeadlineExceededError:
-        if refusal is Refusal.OVER_LIMIT:
+    def _rejection_error(self, rejection: SendRejection, now_s: float, deadline: Deadline | None) -> LimitedError | DeadlineExceededError:
+        if rejection is SendRejection.OVER_LIMIT:
             return LimitedError(
                 f"pool {self.name}: {self._balancer.in_flight} requests are on their way, and its concurrency limit lets no more "
                 "in: shed this one, or try later"
@@ -230,12 +230,12 @@ class Core:
             "give it more time, or look why its end points are slow"
         )
 
-    def _why_none(self, now_s: float) -> str:
+    def _no_endpoint_message(self, now_s: float) -> str:
         if not self._endpoints:
             return f"pool {self.name} has no end points: start a server, or look at what names them"
         usable = self._usable(now_s)
         out = [endpoint.name for endpoint in self._endpoints if endpoint.name not in usable]
-        named = [f"{name} ({self._tallies[name].why or 'its requests failed'})" for name in out[:NAMED_IN_ERRORS]]
+        named = [f"{name} ({self._counters[name].reason or 'its requests failed'})" for name in out[:NAMED_IN_ERRORS]]
         more = f" and {len(out) - NAMED_IN_ERRORS} more" if len(out) > NAMED_IN_ERRORS else ""
         return (
             f"pool {self.name}: none of its {len(self._endpoints)} end points may be used now: {', '.join(named)}{more}: "

@@ -18,14 +18,14 @@ from loggos.base.errors import ConfigError
 from loggos.base.limits import PROBE_BODY_BYTES_MAX, PROBE_CONNECTIONS_KEPT_MAX, PROBE_READ_BYTES
 
 
-class Answer(NamedTuple):
+class ResponseHead(NamedTuple):
     """The head of an answer; header names in small letters, the last of equal ones counts."""
 
     status: int
     headers: Mapping[str, str]
 
 
-class BadAnswerError(ConnectionError):
+class BadResponseError(ConnectionError):
     """What came back is not HTTP, or too long."""
 
 
@@ -35,7 +35,7 @@ class _Connection(NamedTuple):
     http: h11.Connection
 
 
-class Getter:
+class HttpGetter:
     """GETs of one path from any end point. `host`: the service's name, for the Host header and the certificate; by default each
     end point's address. In one event loop at a time: connections of an earlier one are forgotten."""
 
@@ -50,7 +50,7 @@ class Getter:
         self._idle: dict[str, list[_Connection]] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    async def get(self, name: str) -> Answer:
+    async def get(self, name: str) -> ResponseHead:
         """The answer of end point `name` ("host:port"). OSError: none came. A kept connection that broke is replaced once."""
         if self._loop is not asyncio.get_running_loop():
             self._loop, self._idle = asyncio.get_running_loop(), {}
@@ -83,44 +83,44 @@ class Getter:
         headers = [("host", host), ("accept", "*/*"), ("user-agent", "loggos")]
         return h11.Request(method="GET", target=self._path, headers=headers)
 
-    async def _exchange(self, name: str, connection: _Connection) -> Answer:
+    async def _exchange(self, name: str, connection: _Connection) -> ResponseHead:
         reader, writer, http = connection
-        again = False
+        is_reusable = False
         try:
             writer.write(http.send(self._request(self._host or name)) or b"")
             writer.write(http.send(h11.EndOfMessage()) or b"")
-            answer = await self._read(reader, http)
+            response = await self._read(reader, http)
             if http.our_state is h11.DONE and http.their_state is h11.DONE:
                 http.start_next_cycle()
-                again = True
+                is_reusable = True
         except h11.ProtocolError as error:
-            raise BadAnswerError(f"{name}{self._path}: the answer is not HTTP/1.1: {error}") from error
+            raise BadResponseError(f"{name}{self._path}: the answer is not HTTP/1.1: {error}") from error
         finally:
             kept = self._idle.setdefault(name, [])
-            if again and len(kept) < PROBE_CONNECTIONS_KEPT_MAX:
+            if is_reusable and len(kept) < PROBE_CONNECTIONS_KEPT_MAX:
                 kept.append(connection)
             else:
                 writer.close()
-        return answer
+        return response
 
-    async def _read(self, reader: asyncio.StreamReader, http: h11.Connection) -> Answer:
-        answer: Answer | None = None
+    async def _read(self, reader: asyncio.StreamReader, http: h11.Connection) -> ResponseHead:
+        response: ResponseHead | None = None
         size_bytes = 0
         while True:
             event = http.next_event()
             if event is h11.NEED_DATA:
                 http.receive_data(await reader.read(PROBE_READ_BYTES))
             elif isinstance(event, h11.Response):
-                answer = Answer(event.status_code, {k.decode("latin-1"): v.decode("latin-1") for k, v in event.headers})
+                response = ResponseHead(event.status_code, {k.decode("latin-1"): v.decode("latin-1") for k, v in event.headers})
             elif isinstance(event, h11.Data):
                 size_bytes += len(event.data)
                 if size_bytes > PROBE_BODY_BYTES_MAX:
-                    raise BadAnswerError(f"{self._path}: a body of more than {PROBE_BODY_BYTES_MAX} bytes")
+                    raise BadResponseError(f"{self._path}: a body of more than {PROBE_BODY_BYTES_MAX} bytes")
             elif isinstance(event, h11.EndOfMessage):
-                assert answer is not None
-                return answer
+                assert response is not None
+                return response
             elif isinstance(event, h11.ConnectionClosed) or event is h11.PAUSED:
-                raise BadAnswerError(f"{self._path}: the connection was closed before the answer was complete")
+                raise BadResponseError(f"{self._path}: the connection was closed before the answer was complete")
 
 
 def _host(authority: str) -> str:

@@ -18,7 +18,7 @@ from loggos.balance.types import Endpoint, Report
 
 if TYPE_CHECKING:
     from loggos.balance.guards.deadline import Deadline
-    from loggos.balance.pool.core import Grant
+    from loggos.balance.pool.core import Assignment
     from loggos.balance.pool.pool import Pool
 
 
@@ -26,7 +26,7 @@ class Lease:
     """See the module. Made by `Pool.lease`."""
 
     __slots__ = (
-        "__weakref__", "_again", "_avoid", "_deadline", "_grant", "_key", "_ok", "_pool", "_report", "_spared", "_used", "unsent",
+        "__weakref__", "_is_repeat", "_avoid", "_deadline", "_assignment", "_key", "_ok", "_pool", "_report", "_abandoned", "_used", "unsent",
     )  # fmt: skip
 
     def __init__(
@@ -36,10 +36,10 @@ class Lease:
         self._key = key
         self._avoid = avoid
         self._deadline = deadline
-        self._again = again
-        self._grant: Grant | None = None
+        self._is_repeat = again
+        self._assignment: Assignment | None = None
         self._ok: bool | None = None
-        self._spared = False
+        self._abandoned = False
         self._report: Report | None = None
         self._used = False
         self.unsent = True  # an error that says that nothing was sent may be believed
@@ -49,9 +49,9 @@ class Lease:
     @property
     def endpoint(self) -> Endpoint:
         """Where the request goes. PoolError: the lease was not entered."""
-        if self._grant is None:
+        if self._assignment is None:
             raise PoolError(f"a lease of pool {self._pool.name} has no end point until it is entered: `with` or `async with`")
-        return self._grant.endpoint
+        return self._assignment.endpoint
 
     def report(self, report: Report | None) -> None:
         """What the end point said of its load; None changes nothing."""
@@ -68,14 +68,14 @@ class Lease:
 
     def given_up(self) -> None:
         """The end point had no part in the outcome, whatever is raised: no verdict."""
-        self._spared = True
+        self._abandoned = True
 
     def stay(self) -> None:
         """The request was served, and what it began (a websocket) keeps the end point busy until `close`. That time is not its
         latency, and the end no outcome."""
-        assert self._grant is not None and not self._grant.over
-        self._grant = self._pool.core.stay(self._grant, self._report)
-        self._ok, self._spared = None, True
+        assert self._assignment is not None and not self._assignment.is_settled
+        self._assignment = self._pool.core.keep_busy(self._assignment, self._report)
+        self._ok, self._abandoned = None, True
 
     def reached(self) -> None:
         """The end point has had the request; where a redirect of it cannot be sent, it was sent nevertheless."""
@@ -84,7 +84,7 @@ class Lease:
     @property
     def excused(self) -> bool:
         """`succeeded` or `given_up` was said: what is raised has nothing to do with the end point."""
-        return self._spared or self._ok is True
+        return self._abandoned or self._ok is True
 
     def blames(self, error: BaseException) -> bool:
         """Whether an error that ends the request speaks against the end point."""
@@ -94,45 +94,45 @@ class Lease:
 
     def close(self, error: BaseException | None = None) -> None:
         """The request is over, with this error or without. Calling it again does nothing."""
-        grant = self._grant
-        if grant is None or grant.over:
+        assignment = self._assignment
+        if assignment is None or assignment.is_settled:
             return
         ok = self._ok
-        if ok is None and not self._spared:
+        if ok is None and not self._abandoned:
             ok = True if error is None else False if self.blames(error) else None
-        self._pool.core.give_back(grant, ok, self._report)
+        self._pool.core.release(assignment, ok, self._report)
 
     def __enter__(self) -> Endpoint:
-        self._use()
+        self._mark_used()
         if not self._pool.upkeep.idle:
             self._pool.upkeep.begin_in_thread()
-        return self._take(in_loop=False)
+        return self._acquire(in_loop=False)
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close(error)
 
     async def __aenter__(self) -> Endpoint:
-        self._use()
+        self._mark_used()
         if not self._pool.upkeep.idle:
             await self._pool.upkeep.begin()
-        return self._take(in_loop=True)
+        return self._acquire(in_loop=True)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close(error)
 
-    def _use(self) -> None:
+    def _mark_used(self) -> None:
         if self._used:
             raise PoolError(f"a lease of pool {self._pool.name} is entered twice: call pool.lease() for every request")
         self._used = True
 
-    def _take(self, *, in_loop: bool) -> Endpoint:
-        self._grant = self._pool.core.take(self._key, self._avoid, self._deadline, again=self._again)
+    def _acquire(self, *, in_loop: bool) -> Endpoint:
+        self._assignment = self._pool.core.acquire(self._key, self._avoid, self._deadline, is_repeat=self._is_repeat)
         self._pool.upkeep.send_probes(in_loop=in_loop)
-        return self._grant.endpoint
+        return self._assignment.endpoint
 
     def __del__(self) -> None:
-        grant = getattr(self, "_grant", None)
-        if grant is not None and not grant.over:
-            self._pool.core.abandon(grant)
+        assignment = getattr(self, "_assignment", None)
+        if assignment is not None and not assignment.is_settled:
+            self._pool.core.abandon(assignment)

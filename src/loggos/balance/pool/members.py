@@ -15,9 +15,9 @@ from loggos.balance.types import Endpoint
 from loggos.base.errors import ConfigError
 from loggos.base.limits import POOL_ENDPOINTS_MAX
 
-Members = Iterable[str | Endpoint]
-Ask = Callable[[], Members | Awaitable[Members]]
-Source = Members | Ask | AsyncIterable[Members]
+EndpointList = Iterable[str | Endpoint]
+PollSource = Callable[[], EndpointList | Awaitable[EndpointList]]
+EndpointSource = EndpointList | PollSource | AsyncIterable[EndpointList]
 
 
 def split_address(name: str) -> tuple[str, int]:
@@ -32,7 +32,7 @@ def split_address(name: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def checked(members: Members) -> list[Endpoint]:
+def parse_endpoints(members: EndpointList) -> list[Endpoint]:
     """End points, in the order given. ConfigError names the one that cannot be used."""
     if isinstance(members, (str, bytes)):
         raise ConfigError(f"end points are a list of addresses, not one text: write [{members!r}]")
@@ -57,10 +57,10 @@ def checked(members: Members) -> list[Endpoint]:
     return list(endpoints.values())
 
 
-async def asked(ask: Ask) -> Sequence[Endpoint]:
+async def poll_source(source: PollSource) -> Sequence[Endpoint]:
     """The members that the source names now. A plain function runs in a worker thread: it may block (DNS, a file)."""
-    if inspect.iscoroutinefunction(ask) or inspect.iscoroutinefunction(type(ask).__call__):
-        answer = ask()
+    if inspect.iscoroutinefunction(source) or inspect.iscoroutinefunction(type(source).__call__):
+        result = source()
     else:
-        answer = await asyncio.to_thread(ask)
-    return checked(await answer if inspect.isawaitable(answer) else answer)
+        result = await asyncio.to_thread(source)
+    return parse_endpoints(await result if inspect.isawaitable(result) else result)

@@ -26,17 +26,17 @@ from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.filters.slow_start import SlowStart
 from loggos.balance.filters.zone import ZoneAware
 from loggos.balance.guards.budget import RetryBudget
-from loggos.balance.guards.concurrency import Limit
+from loggos.balance.guards.concurrency import ConcurrencyLimit
 from loggos.balance.guards.hedging import Hedging
 from loggos.balance.policies import make
 from loggos.balance.pool.blame import blames
-from loggos.balance.pool.calls import Call, CallPlan, Judge, run_in_thread
+from loggos.balance.pool.calls import AsyncCall, CallPlan, Classifier, run_in_thread
 from loggos.balance.pool.checks import Check, Probe
-from loggos.balance.pool.core import Core, EndpointStatus
+from loggos.balance.pool.core import PoolCore, EndpointStatus
 from loggos.balance.pool.errors import PoolClosedError
 from loggos.balance.pool.lease import Lease
-from loggos.balance.pool.members import Members, Source, checked
-from loggos.balance.pool.upkeep import Upkeep
+from loggos.balance.pool.members import EndpointList, EndpointSource, parse_endpoints
+from loggos.balance.pool.upkeep import PoolMaintenance
 from loggos.balance.types import Endpoint, Policy
 from loggos.base.errors import ConfigError
 from loggos.base.limits import POOL_REFRESH_S
@@ -64,14 +64,14 @@ class Pool:
 
     def __init__(
         self,
-        endpoints: Source,
+        endpoints: EndpointSource,
         policy: str | Policy = "p2c",
         *,
         options: Mapping[str, object] | None = None,
         plan: CallPlan | None = None,
         retry_budget: RetryBudget | None = None,
         hedging: Hedging | None = None,
-        limit: Limit | None = None,
+        limit: ConcurrencyLimit | None = None,
         outliers: OutlierEjection | bool = True,
         breakers: Breakers | None = None,
         slow_start: SlowStart | None = None,
@@ -87,10 +87,10 @@ class Pool:
     ) -> None:
         if refresh_s <= 0:
             raise ConfigError(f"pool {name}: refresh_s = {refresh_s}: give seconds above 0")
-        dice = random.Random(seed)
+        rng = random.Random(seed)
         if isinstance(policy, str):
             check_probe(name, policy, options or {}, probe)
-            policy = make(policy, dice, **(options or {}))
+            policy = make(policy, rng, **(options or {}))
         elif options:
             raise ConfigError(f"pool {name}: options belong to a policy given by name; this one is made already")
         self.name = name
@@ -99,7 +99,7 @@ class Pool:
         self.jitter = random.Random(seed)
         balancer = Balancer(
             policy,
-            dice,
+            rng,
             panic_below=panic_below,
             outliers=OutlierEjection() if outliers is True else outliers or None,
             breakers=breakers,
@@ -109,8 +109,8 @@ class Pool:
             hedging=hedging or Hedging(),
             limit=limit,
         )
-        self.core = Core(name, balancer, clock)
-        self.upkeep = Upkeep(self.core, endpoints, refresh_s=refresh_s, check=health, probe=probe, jitter=self.jitter)
+        self.core = PoolCore(name, balancer, clock)
+        self.upkeep = PoolMaintenance(self.core, endpoints, refresh_s=refresh_s, check=health, probe=probe, jitter=self.jitter)
 
     # --- requests ------------------------------------------------------------------------------------------------------
 
@@ -123,7 +123,7 @@ class Pool:
         return Lease(self, key, tuple(avoid))
 
     async def call(
-        self, send: Callable[[Endpoint], Awaitable[T]], *, judge: Judge[T] | None = None, **differences: Any
+        self, send: Callable[[Endpoint], Awaitable[T]], *, judge: Classifier[T] | None = None, **differences: Any
     ) -> T:
         """What `send(endpoint)` gives, tried as the plan says; `differences` from the pool's plan are fields of `CallPlan`.
 
@@ -135,12 +135,12 @@ class Pool:
             raise ConfigError(
                 f"pool {self.name}: hedging sends a request twice: say idempotent=True if that does no harm, or leave it out"
             )
-        result, lease = await Call(self, lambda lease: send(lease.endpoint), plan, judge).run()
+        result, lease = await AsyncCall(self, lambda lease: send(lease.endpoint), plan, judge).run()
         lease.close()
         return result
 
     def call_in_thread(
-        self, send: Callable[[Endpoint], T], *, judge: Judge[T] | None = None, **differences: Any
+        self, send: Callable[[Endpoint], T], *, judge: Classifier[T] | None = None, **differences: Any
     ) -> T:
         """`call` for threads. A thread cannot be interrupted: give your client its own timeout for a try."""
         plan = replace(self.plan, **differences) if differences else self.plan
@@ -150,9 +150,9 @@ class Pool:
 
     # --- members -------------------------------------------------------------------------------------------------------
 
-    def replace(self, endpoints: Members) -> None:
+    def replace(self, endpoints: EndpointList) -> None:
         """These are the end points from now on. Requests on their way are not disturbed. ConfigError."""
-        self.upkeep.set(checked(endpoints))
+        self.upkeep.set(parse_endpoints(endpoints))
 
     def endpoints(self) -> tuple[Endpoint, ...]:
         return self.core.members()

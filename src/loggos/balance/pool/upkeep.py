@@ -13,12 +13,12 @@ from collections.abc import AsyncIterable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from concurrent.futures import TimeoutError as FutureTimeoutError
 
-from loggos.balance.pool.background import Background
-from loggos.balance.pool.blame import own_fault
+from loggos.balance.pool.background import BackgroundLoop
+from loggos.balance.pool.blame import is_local_error
 from loggos.balance.pool.checks import Check, Probe
-from loggos.balance.pool.core import Core
+from loggos.balance.pool.core import PoolCore
 from loggos.balance.pool.errors import NoEndpointError
-from loggos.balance.pool.members import Ask, Source, asked, checked
+from loggos.balance.pool.members import PollSource, EndpointSource, poll_source, parse_endpoints
 from loggos.balance.types import Endpoint
 from loggos.base.limits import (
     HEALTH_IN_FLIGHT_MAX,
@@ -30,13 +30,13 @@ from loggos.base.limits import (
 log = logging.getLogger("loggos.balance")
 
 
-class Upkeep:
+class PoolMaintenance:
     """`begin` before every request, `send` the probes wanted after it, `close` once."""
 
     def __init__(
         self,
-        core: Core,
-        source: Source,
+        core: PoolCore,
+        source: EndpointSource,
         *,
         refresh_s: float,
         check: Check | None,
@@ -49,25 +49,25 @@ class Upkeep:
         self._probe = probe
         self._refresh_s = refresh_s
         self._first_timeout_s = first_timeout_s
-        self._background = Background(core.name, self._let_go)
+        self._background = BackgroundLoop(core.name, self._close_checks)
         self._jitter = jitter
         self._probes = 0
-        self._trouble = ""  # why the source gave nothing last
-        self._first: Future[None] = Future()
-        self._ask: Ask | None = None
+        self._source_error = ""  # why the source gave nothing last
+        self._first_members: Future[None] = Future()
+        self._poll: PollSource | None = None
         self._watch: AsyncIterable[object] | None = None
         if isinstance(source, AsyncIterable):
             self._watch = source
         elif callable(source):
-            self._ask = source
+            self._poll = source
         else:
-            self.set(checked(source))
-        self._wanted = check is not None or not self._first.done()
-        self.idle = not self._wanted  # members are known and nothing runs: there is nothing to `begin`
+            self.set(parse_endpoints(source))
+        self._needs_background = check is not None or not self._first_members.done()
+        self.idle = not self._needs_background  # members are known and nothing runs: there is nothing to `begin`
 
     @property
     def members_known(self) -> bool:
-        return self._first.done()
+        return self._first_members.done()
 
     # --- before a request ----------------------------------------------------------------------------------------------
 
@@ -75,10 +75,10 @@ class Upkeep:
         """Sees that the background runs, in this loop unless it runs elsewhere, and that members are known. NoEndpointError."""
         if self._core.closed:
             return  # nothing is started for a request that will be refused
-        if self._wanted and self._background.start_in_loop():
+        if self._needs_background and self._background.start_in_loop():
             self._start()
-        if not self._first.done():
-            known = asyncio.shield(asyncio.wrap_future(self._first))
+        if not self._first_members.done():
+            known = asyncio.shield(asyncio.wrap_future(self._first_members))
             try:
                 await asyncio.wait_for(known, self._first_timeout_s)
             except TimeoutError:
@@ -88,24 +88,24 @@ class Upkeep:
         """The same, from a thread."""
         if self._core.closed:
             return
-        if self._wanted and self._background.start_in_thread():
+        if self._needs_background and self._background.start_in_thread():
             self._start()
-        if not self._first.done():
+        if not self._first_members.done():
             try:
-                self._first.result(self._first_timeout_s)
+                self._first_members.result(self._first_timeout_s)
             except FutureTimeoutError:
                 raise self._no_members() from None
 
     def _no_members(self) -> NoEndpointError:
-        why = self._trouble or "it has not answered"
+        reason = self._source_error or "it has not answered"
         return NoEndpointError(
-            f"pool {self._core.name} has no end points: its source named none within {self._first_timeout_s:g} s: {why}"
+            f"pool {self._core.name} has no end points: its source named none within {self._first_timeout_s:g} s: {reason}"
         )
 
     def _start(self) -> None:
         """Where the background has just begun to run."""
         self._probes = 0
-        if self._ask is not None:
+        if self._poll is not None:
             self._background.spawn(lambda: self._keep_asking())
         if self._watch is not None:
             self._background.spawn(lambda: self._keep_watching())
@@ -117,25 +117,25 @@ class Upkeep:
     def set(self, endpoints: Sequence[Endpoint]) -> None:
         """These are the members."""
         self._core.replace(endpoints)
-        self._trouble = "" if endpoints else "it named none"
+        self._source_error = "" if endpoints else "it named none"
         if endpoints:
-            self._let_in()
+            self._release_waiters()
 
-    def _let_in(self) -> None:
+    def _release_waiters(self) -> None:
         """Nobody waits for the first members any more."""
         try:
-            self._first.set_result(None)
+            self._first_members.set_result(None)
         except InvalidStateError:
             return  # nobody did
 
     async def _keep_asking(self) -> None:
-        assert self._ask is not None
+        assert self._poll is not None
         while True:
             try:
-                self.set(await asked(self._ask))
+                self.set(await poll_source(self._poll))
             except Exception as error:  # the user's source: whatever it raises, the members known so far stay
-                self._troubled(error)
-            pause_s = self._refresh_s if self._first.done() else min(self._refresh_s, POOL_FIRST_RETRY_S)
+                self._record_source_error(error)
+            pause_s = self._refresh_s if self._first_members.done() else min(self._refresh_s, POOL_FIRST_RETRY_S)
             await asyncio.sleep(pause_s * self._jitter.uniform(0.9, 1.1))
 
     async def _keep_watching(self) -> None:
@@ -143,14 +143,14 @@ class Upkeep:
         while True:
             try:
                 async for members in self._watch:
-                    self.set(checked(members))  # type: ignore[arg-type]  # what it is, `checked` finds out
+                    self.set(parse_endpoints(members))  # type: ignore[arg-type]  # what it is, `checked` finds out
             except Exception as error:  # as above
-                self._troubled(error)
+                self._record_source_error(error)
             await asyncio.sleep(self._refresh_s * self._jitter.uniform(0.9, 1.1))
 
-    def _troubled(self, error: Exception) -> None:
-        self._trouble = f"{type(error).__name__}: {error}"
-        log.warning("pool %s: its source of end points failed, those known stay: %s", self._core.name, self._trouble)
+    def _record_source_error(self, error: Exception) -> None:
+        self._source_error = f"{type(error).__name__}: {error}"
+        log.warning("pool %s: its source of end points failed, those known stay: %s", self._core.name, self._source_error)
 
     # --- health --------------------------------------------------------------------------------------------------------
 
@@ -165,19 +165,19 @@ class Upkeep:
 
     async def _check_one(self, endpoint: Endpoint, gate: asyncio.Semaphore) -> None:
         assert self._check is not None
-        why: str | None = None
+        reason: str | None = None
         async with gate:
             try:
                 await self._check.ask(endpoint)
             except TimeoutError:
-                why = f"health check: no answer within {self._check.timeout_s:g} s"
+                reason = f"health check: no answer within {self._check.timeout_s:g} s"
             except (OSError, EOFError) as error:
-                if own_fault(error):
+                if is_local_error(error):
                     log.warning("pool %s: %s could not be checked from here: %s", self._core.name, endpoint.name, error)
                     return
-                why = f"health check: {error or type(error).__name__}"
-        if self._core.checked(endpoint.name, why, rise=self._check.rise, fall=self._check.fall):
-            log.warning("pool %s: %s is %s", self._core.name, endpoint.name, f"unhealthy: {why}" if why else "healthy again")
+                reason = f"health check: {error or type(error).__name__}"
+        if self._core.record_check(endpoint.name, reason, rise=self._check.rise, fall=self._check.fall):
+            log.warning("pool %s: %s is %s", self._core.name, endpoint.name, f"unhealthy: {reason}" if reason else "healthy again")
 
     # --- probes --------------------------------------------------------------------------------------------------------
 
@@ -210,14 +210,14 @@ class Upkeep:
     # --- life ----------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        self._let_in()
+        self._release_waiters()
         self._background.close()
 
     async def aclose(self) -> None:
-        self._let_in()
+        self._release_waiters()
         await self._background.aclose()
 
-    def _let_go(self) -> None:
+    def _close_checks(self) -> None:
         for one in (self._check, self._probe):
             close = getattr(one, "close", None)
             if close is not None:

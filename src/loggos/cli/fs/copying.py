@@ -13,153 +13,153 @@ from functools import partial
 from itertools import chain, filterfalse
 from typing import Any
 
-from loggos.cli.fs.shell import Shell, is_folder, number, size_text, verb
-from loggos.cli.fs.transfers import copying
-from loggos.client.files.draft import is_draft, local_draft
+from loggos.cli.fs.shell import FsShell, is_directory, parse_number, format_size, verb
+from loggos.cli.fs.transfers import open_transfers
+from loggos.client.files.draft import is_temporary, atomic_local_file
 from loggos.client.files.limits import PIECE_BYTES
-from loggos.client.files.mirror import Mirror
-from loggos.client.files.refusals import failure
+from loggos.client.files.mirror import DirectoryMirror
+from loggos.client.files.refusals import os_error
 
 
-def targets(sources: list[str], target: str, is_into: bool) -> Iterator[tuple[str, str]]:
+def pair_with_targets(sources: list[str], target: str, is_into: bool) -> Iterator[tuple[str, str]]:
     """Into a folder, or the one source under that name."""
     if len(sources) > 1 and not is_into:
-        raise failure(errno.ENOTDIR, target, "several sources need a folder: make it, or end its name with /")
+        raise os_error(errno.ENOTDIR, target, "several sources need a folder: make it, or end its name with /")
     return ((source, posixpath.join(target, posixpath.basename(source)) if is_into else target) for source in sources)
 
 
-def in_cluster(shell: Shell, sources: list[str], text: str) -> Iterator[tuple[str, str]]:
-    return targets(sources, shell.path(text), text.endswith(("/", "/.")) or text == "." or shell.fs.isdir(shell.path(text)))
+def cluster_targets(shell: FsShell, sources: list[str], text: str) -> Iterator[tuple[str, str]]:
+    return pair_with_targets(sources, shell.path(text), text.endswith(("/", "/.")) or text == "." or shell.fs.isdir(shell.path(text)))
 
 
-def _local(text: str) -> str:
+def _local_path(text: str) -> str:
     return os.path.abspath(text.removeprefix("file://"))
 
 
-def _local_tree(shell: Shell, source: str, target: str, above: tuple[str, ...] = ()) -> Iterator[tuple[str, str, int]]:
+def _walk_local(shell: FsShell, source: str, target: str, above: tuple[str, ...] = ()) -> Iterator[tuple[str, str, int]]:
     """Its files with their targets and sizes; the folders are made on the way."""
-    with shell.trying(source):
+    with shell.reporting_errors(source):
         if not os.path.isdir(source):
-            yield source, target, os.path.getsize(source) if os.path.isfile(source) else _of_stream(source)
+            yield source, target, os.path.getsize(source) if os.path.isfile(source) else _stream_size(source)
             return
         if (real := os.path.realpath(source)) in above:
-            raise failure(errno.ELOOP, source)
+            raise os_error(errno.ELOOP, source)
         shell.fs.makedirs(target, exist_ok=True)
         for name in sorted(os.listdir(source)):
-            yield from _local_tree(shell, f"{source}/{name}", f"{target}/{name}", (*above, real))
+            yield from _walk_local(shell, f"{source}/{name}", f"{target}/{name}", (*above, real))
 
 
-def _of_stream(path: str) -> int:
+def _stream_size(path: str) -> int:
     """A pipe or a device may go on for long, so it counts as large."""
     os.stat(path)
     return PIECE_BYTES + 1
 
 
 @verb("put copyFromLocal", "[-f] [-t THREADS] [--replication N] [--blocksize BYTES] SOURCES... TARGET")
-def _put(shell: Shell, given: Any) -> None:
+def _put(shell: FsShell, args: Any) -> None:
     """Local files and folders into the cluster. The source - is stdin."""
-    options: dict[str, Any] = {name: number(vars(given)[name]) for name in ("replication", "blocksize") if vars(given)[name]}
-    if given.sources == ["-"]:
-        with shell.fs.open(shell.path(given.target), "wb" if given.f else "xb", **options) as file:
+    options: dict[str, Any] = {name: parse_number(vars(args)[name]) for name in ("replication", "blocksize") if vars(args)[name]}
+    if args.sources == ["-"]:
+        with shell.fs.open(shell.path(args.target), "wb" if args.f else "xb", **options) as file:
             shutil.copyfileobj(sys.stdin.buffer, file, PIECE_BYTES)
         return
-    options["mode"] = "overwrite" if given.f else "create"
-    tops = in_cluster(shell, list(map(_local, given.sources)), given.target)
-    with copying(shell, given.t) as copies:
-        found = [each for top in tops for each in _local_tree(shell, *top)]
-        copies.total = sum([size for _, _, size in found])
+    options["mode"] = "overwrite" if args.f else "create"
+    roots = cluster_targets(shell, list(map(_local_path, args.sources)), args.target)
+    with open_transfers(shell, args.t) as transfers:
+        found = [each for top in roots for each in _walk_local(shell, *top)]
+        transfers.total = sum([size for _, _, size in found])
         for source, target, size in found:
-            copies.add(source, target, size, partial(shell.fs.put_file, source, target, **options))
+            transfers.add(source, target, size, partial(shell.fs.put_file, source, target, **options))
 
 
 def _copy_trees(
-    shell: Shell, given: Any, tops: Iterable[tuple[str, str]], is_taken: Callable[[str], bool], copy: Callable[..., None]
+    shell: FsShell, args: Any, roots: Iterable[tuple[str, str]], exists: Callable[[str], bool], copy: Callable[..., None]
 ) -> None:
     """`copy`: makes a folder, too."""
 
     def copy_file(path: str, to: str, callback: Any) -> None:
-        if not given.f and is_taken(to):
-            raise failure(errno.EEXIST, to)
+        if not args.f and exists(to):
+            raise os_error(errno.EEXIST, to)
         copy(path, to, callback)
 
-    with copying(shell, given.t) as copies:
-        for source, target in tops:
-            found = [each for each in shell.each([source], deep=True) if each[0] == source or not is_draft(each[0])]
-            copies.total += sum([status["length"] for _, status in found])
+    with open_transfers(shell, args.t) as transfers:
+        for source, target in roots:
+            found = [each for each in shell.expand([source], deep=True) if each[0] == source or not is_temporary(each[0])]
+            transfers.total += sum([status["length"] for _, status in found])
             for path, status in found:
                 to = posixpath.normpath(f"{target}/{posixpath.relpath(path, source)}")
-                if is_folder(status):
-                    with shell.trying(path):
+                if is_directory(status):
+                    with shell.reporting_errors(path):
                         copy(path, to)
                 else:
-                    copies.add(path, to, status["length"], partial(copy_file, path, to))
+                    transfers.add(path, to, status["length"], partial(copy_file, path, to))
 
 
 @verb("get copyToLocal", "[-f] [-t THREADS] PATHS...")
-def _get(shell: Shell, given: Any) -> None:
+def _get(shell: FsShell, args: Any) -> None:
     """Files and folders to this machine. The last of several paths is where to."""
-    text = given.paths.pop() if len(given.paths) > 1 else "."
-    sources = [path for path, _ in shell.each(given.paths)]
-    tops = targets(sources, _local(text), text.endswith("/") or os.path.isdir(_local(text)))
-    _copy_trees(shell, given, tops, os.path.isfile, shell.fs.get_file)
+    text = args.paths.pop() if len(args.paths) > 1 else "."
+    sources = [path for path, _ in shell.expand(args.paths)]
+    roots = pair_with_targets(sources, _local_path(text), text.endswith("/") or os.path.isdir(_local_path(text)))
+    _copy_trees(shell, args, roots, os.path.isfile, shell.fs.get_file)
 
 
 @verb("cp", "[-f] [-t THREADS] SOURCES... TARGET")
-def _cp(shell: Shell, given: Any) -> None:
+def _cp(shell: FsShell, args: Any) -> None:
     """Copy within the cluster."""
-    tops = in_cluster(shell, [path for path, _ in shell.each(given.sources)], given.target)
-    _copy_trees(shell, given, tops, shell.fs.exists, shell.fs.cp_file)
+    roots = cluster_targets(shell, [path for path, _ in shell.expand(args.sources)], args.target)
+    _copy_trees(shell, args, roots, shell.fs.exists, shell.fs.cp_file)
 
 
 @verb("getmerge", "[-nl] SOURCES... TARGET")
-def _getmerge(shell: Shell, given: Any) -> None:
+def _getmerge(shell: FsShell, args: Any) -> None:
     """The files of folders, one after another, as one local file. -nl ends each with a line end."""
-    paths = [path for top, _ in shell.each(given.sources) for path, status in shell.below(top) if not is_folder(status)]
-    if not shell.code:
-        with local_draft(_local(given.target)) as file:
-            for path in filterfalse(is_draft, paths):
-                file.writelines(chain(shell.fs.stream(path), [b"\n"] * given.nl))
+    paths = [path for top, _ in shell.expand(args.sources) for path, status in shell.walk(top) if not is_directory(status)]
+    if not shell.exit_code:
+        with atomic_local_file(_local_path(args.target)) as file:
+            for path in filterfalse(is_temporary, paths):
+                file.writelines(chain(shell.fs.stream(path), [b"\n"] * args.nl))
 
 
 @verb("append appendToFile", "SOURCES... TARGET")
-def _append(shell: Shell, given: Any) -> None:
+def _append(shell: FsShell, args: Any) -> None:
     """Local files to the end of a file. The source - is stdin."""
-    for text in given.sources:
+    for text in args.sources:
         with (
-            nullcontext(sys.stdin.buffer) if text == "-" else open(_local(text), "rb") as source,
-            shell.fs.open(shell.path(given.target), "ab") as file,
+            nullcontext(sys.stdin.buffer) if text == "-" else open(_local_path(text), "rb") as source,
+            shell.fs.open(shell.path(args.target), "ab") as file,
         ):
             shutil.copyfileobj(source, file, PIECE_BYTES)
 
 
 @verb("mirror", "[--delete] [--dry-run] [--json] [-t THREADS] SOURCE TARGET")
-def _mirror(shell: Shell, given: Any) -> None:
+def _mirror(shell: FsShell, args: Any) -> None:
     """Make a folder like another; each is a local path or any URL of fsspec's, such as loggos:///data. Every copy is read back
     and compared. Run it again to go on. --delete removes the files and folders that the source lacks."""
     root = shell.fs.unstrip_protocol("/")
-    source, target = (url.replace("loggos:///", root, 1) for url in (given.source, given.target))
-    mirror = Mirror(source, target, given.dry_run)
+    source, target = (url.replace("loggos:///", root, 1) for url in (args.source, args.target))
+    mirror = DirectoryMirror(source, target, args.dry_run)
     were_same: list[bool] = []
-    replaced = mirror.remove_conflicts(given.dry_run) if given.delete else 0
-    for folder in () if given.dry_run else mirror.missing_folders():
-        with shell.trying(folder):
-            mirror.make_folder(folder)
+    replaced = mirror.remove_conflicts(args.dry_run) if args.delete else 0
+    for directory in () if args.dry_run else mirror.missing_directories():
+        with shell.reporting_errors(directory):
+            mirror.make_directory(directory)
 
-    def make_alike(name: str, callback: Any) -> None:
-        if not (is_same := mirror.is_same(name)) and not given.dry_run:
+    def sync_file(name: str, callback: Any) -> None:
+        if not (is_same := mirror.is_same(name)) and not args.dry_run:
             mirror.copy(name, callback.relative_update)
         were_same.append(is_same)
 
-    with copying(shell, given.t) as copies:
-        copies.total = total = sum(mirror.sizes.values())
+    with open_transfers(shell, args.t) as transfers:
+        transfers.total = total = sum(mirror.sizes.values())
         for name, size in mirror.sizes.items():
-            copies.add(name, name, size, partial(make_alike, name))
+            transfers.add(name, name, size, partial(sync_file, name))
     counts = {"copied": were_same.count(False), "same": were_same.count(True), "deleted": replaced}
-    if not shell.code:
-        counts["deleted"] += len(mirror.surplus) if given.delete else 0
-        if not given.dry_run:
-            mirror.finish(given.delete)
-    elif given.delete and mirror.surplus:
-        shell.complain(OSError("surplus files were not deleted, because some files were not copied"))
-    said = ", ".join([f"{count:,} {what}" for what, count in counts.items()])
-    shell.say(f"{'would be: ' if given.dry_run else ''}{said}; the source has {size_text(total)}B", counts)
+    if not shell.exit_code:
+        counts["deleted"] += len(mirror.surplus) if args.delete else 0
+        if not args.dry_run:
+            mirror.finish(args.delete)
+    elif args.delete and mirror.surplus:
+        shell.report_error(OSError("surplus files were not deleted, because some files were not copied"))
+    summary = ", ".join([f"{count:,} {what}" for what, count in counts.items()])
+    shell.emit(f"{'would be: ' if args.dry_run else ''}{summary}; the source has {format_size(total)}B", counts)

@@ -7,9 +7,9 @@ import sys
 from typing import Final
 
 from loggos.cli.fs import changing, copying, looking, operating  # noqa: F401 (they bring the verbs)
-from loggos.cli.fs.shell import VERBS, Shell
+from loggos.cli.fs.shell import VERBS, FsShell
 
-_SPELLED: Final = {
+_HADOOP_ALIASES: Final = {
     "lsr": "ls -R", "createSnapshot": "snapshot create", "deleteSnapshot": "snapshot rm", "renameSnapshot": "snapshot rename"
 }  # fmt: skip
 
@@ -36,7 +36,7 @@ def _verb_first(words: list[str]) -> list[str]:
 def main(words: list[str], program: str = "loggos fs") -> int:
     words = _verb_first(words)
     first = words[0].lstrip("-") if words else "help"
-    name, *rest = [*_SPELLED.get(first, first).split(" "), *words[1:]]
+    name, *rest = [*_HADOOP_ALIASES.get(first, first).split(" "), *words[1:]]
     if name not in VERBS:
         is_asked = name in ("help", "h")
         print(
@@ -45,9 +45,9 @@ def main(words: list[str], program: str = "loggos fs") -> int:
         return 0 if is_asked else 255 if program.startswith("hadoop") else 2
     if name == "chmod":  # -w is a mode, and no flag
         rest = [f"a{word}" if re.fullmatch("-[rwxXt]+", word) else word for word in rest]
-    given = VERBS[name].parser(f"{program} {name}").parse_intermixed_args(rest)
+    args = VERBS[name].parser(f"{program} {name}").parse_intermixed_args(rest)
     named = [word.split("/")[2] for word in rest if word.startswith("loggos://") and name != "mirror"]
-    shell = Shell(name, given.cluster or next(filter(None, named), ""), getattr(given, "json", False))
-    with shell.trying(""):
-        VERBS[name].run(shell, given)
-    return shell.code
+    shell = FsShell(name, args.cluster or next(filter(None, named), ""), getattr(args, "json", False))
+    with shell.reporting_errors(""):
+        VERBS[name].run(shell, args)
+    return shell.exit_code

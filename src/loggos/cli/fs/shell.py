@@ -15,13 +15,13 @@ from glob import has_magic
 from typing import Any, Final, NamedTuple
 
 from loggos.base.errors import ConfigError
-from loggos.base.listings import matching
+from loggos.base.listings import glob_entries
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.patterns import as_pattern
-from loggos.client.files.refusals import failure, printable
-from loggos.client.files.webhdfs import Status
+from loggos.client.files.refusals import os_error, printable
+from loggos.client.files.webhdfs import FileStatus
 
-Found = tuple[str, Status]
+PathStatus = tuple[str, FileStatus]
 _URL: Final = re.compile(r"(\w+)://([^/]*)(.*)")
 _CHOICE: Final = re.compile(r"\{([^{}]*)\}")
 _WORD: Final = re.compile(r"\[(-[\w-]+)(?: (\w+))?\]|(\[)?([A-Z]+)(\.\.\.)?\]?")
@@ -32,7 +32,7 @@ class Verb(NamedTuple):
 
     names: list[str]
     usage: str
-    run: Callable[[Shell, Any], object]
+    run: Callable[[FsShell, Any], object]
 
     def parser(self, program: str) -> argparse.ArgumentParser:
         parser = argparse.ArgumentParser(program, f"%(prog)s {self.usage}", self.run.__doc__, add_help=False, allow_abbrev=False)
@@ -51,32 +51,32 @@ class Verb(NamedTuple):
 VERBS: Final[dict[str, Verb]] = {}
 
 
-def verb(names: str, usage: str = "") -> Callable[[Callable[[Shell, Any], object]], None]:
+def verb(names: str, usage: str = "") -> Callable[[Callable[[FsShell, Any], object]], None]:
     """The first name is ours, the others are Hadoop's."""
     return lambda run: VERBS.update(dict.fromkeys(names.split(), Verb(names.split(), usage, run)))
 
 
-def size_text(size: int, for_people: bool = True) -> str:
-    power = min(max(size.bit_length() - 1, 0) // 10, 6) if for_people else 0
+def format_size(size: int, human_readable: bool = True) -> str:
+    power = min(max(size.bit_length() - 1, 0) // 10, 6) if human_readable else 0
     return f"{size / 1024**power:.1f} {' KMGTPE'[power]}" if power else str(size)
 
 
-def number(text: str) -> int:
+def parse_number(text: str) -> int:
     """With k, m, g or t behind it, if need be."""
     if (match := re.fullmatch(r"(\d+)([kmgt]?)(?:i?b)?", text.lower())) is None:
         raise ConfigError(f"{text!r} is no whole number: write it as 3, 4096 or 10g")
     return int(match[1]) << 10 * " kmgt".index(match[2] or " ")
 
 
-def is_folder(status: Status | None) -> bool:
+def is_directory(status: FileStatus | None) -> bool:
     return status is not None and bool(status["type"] == "DIRECTORY")
 
 
-class Shell:
+class FsShell:
     """One command. It goes on with the next path when one fails, and then ends with `code` 1."""
 
     def __init__(self, name: str, cluster: str, as_json: bool) -> None:
-        self.name, self.code, self._as_json = name, 0, as_json
+        self.name, self.exit_code, self._as_json = name, 0, as_json
         self.fs = LoggosFileSystem(cluster)
         self.api = self.fs.api
 
@@ -90,35 +90,35 @@ class Shell:
             raise ConfigError("a path is empty: write . for your home")
         return "/" + posixpath.normpath(posixpath.join(f"/user/{self.api.user}", text)).lstrip("/")
 
-    def complain(self, error: OSError, path: str = "") -> None:
-        self.code, path = 1, error.filename or path
+    def report_error(self, error: OSError, path: str = "") -> None:
+        self.exit_code, path = 1, error.filename or path
         why = os.strerror(errno.EEXIST) if isinstance(error, FileExistsError) else str(error.strerror or error)
         print(printable(f"{self.name}: " + (f"`{path}': " if path else "") + why), file=sys.stderr)
 
     @contextmanager
-    def trying(self, path: str) -> Iterator[None]:
+    def reporting_errors(self, path: str) -> Iterator[None]:
         try:
             yield
         except BrokenPipeError:
             raise
         except OSError as error:
-            self.complain(error, path)
+            self.report_error(error, path)
 
-    def matches(self, text: str) -> list[Found]:
+    def glob(self, text: str) -> list[PathStatus]:
         """A name that exists is itself, even if it could be a pattern. A pattern that ends in a slash matches only folders."""
         if text.endswith("/") and has_magic(text):
-            return [(path, status) for path, status in self.matches(text.rstrip("/")) if is_folder(status)]
+            return [(path, status) for path, status in self.glob(text.rstrip("/")) if is_directory(status)]
         if (status := self.api.look(path := self.path(text))) is not None:
             return [(path, status)]
         if choice := self._first_choice(path):
-            texts = [path[: choice.start()] + each + path[choice.end() :] for each in choice[1].split(",")]
-            return sorted({name: status for each in texts for name, status in self.matches(each)}.items())
+            texts = [path[: choice.start()] + expand + path[choice.end() :] for expand in choice[1].split(",")]
+            return sorted({name: status for expand in texts for name, status in self.glob(expand)}.items())
         names = (as_pattern(self.fs, path) or path).replace("[^", "[!").split("/")
         fixed = next((place for place, name in enumerate(names) if has_magic(name)), 0)
         if not fixed or not self.api.look(top := "/".join(names[:fixed]) or "/"):
             return []
-        found = {info["name"] for info in matching(self.fs, self.fs.info(top), names[fixed:], bool)}
-        return [(each, self.api.status(each)) for each in sorted(found - {top})]
+        found = {info["name"] for info in glob_entries(self.fs, self.fs.info(top), names[fixed:], bool)}
+        return [(expand, self.api.status(expand)) for expand in sorted(found - {top})]
 
     def _first_choice(self, path: str) -> re.Match[str] | None:
         """Returns the first `{a,b}` that is not part of the name of an existing folder."""
@@ -128,27 +128,27 @@ class Shell:
                 return choice
         return None
 
-    def each(self, texts: list[str], *, deep: bool = False) -> Iterator[Found]:
+    def expand(self, texts: list[str], *, deep: bool = False) -> Iterator[PathStatus]:
         for text in texts or ["." if self.api.look(self.path(".")) else "/"]:
-            with self.trying(text):
-                if not (found := self.matches(text)):
-                    raise failure(errno.ENOENT, text if text != "." else self.path(text))
+            with self.reporting_errors(text):
+                if not (found := self.glob(text)):
+                    raise os_error(errno.ENOENT, text if text != "." else self.path(text))
                 for path, status in found:
                     yield path, status
-                    yield from self.below(path, deep=True) if deep and is_folder(status) else ()
+                    yield from self.walk(path, deep=True) if deep and is_directory(status) else ()
 
-    def below(self, folder: str, *, deep: bool = False) -> Iterator[Found]:
-        with self.trying(folder):
-            for path, status in self.api.listing(folder):
+    def walk(self, directory: str, *, deep: bool = False) -> Iterator[PathStatus]:
+        with self.reporting_errors(directory):
+            for path, status in self.api.listing(directory):
                 yield path, status
-                yield from self.below(path, deep=True) if deep and is_folder(status) else ()
+                yield from self.walk(path, deep=True) if deep and is_directory(status) else ()
 
-    def for_each(self, texts: list[str], do: Callable[[str, Status], object], *, deep: bool = False) -> None:
-        for path, status in self.each(texts, deep=deep):
-            with self.trying(path):
+    def for_each(self, texts: list[str], do: Callable[[str, FileStatus], object], *, deep: bool = False) -> None:
+        for path, status in self.expand(texts, deep=deep):
+            with self.reporting_errors(path):
                 do(path, status)
 
-    def say(self, text: str, value: object = None) -> None:
+    def emit(self, text: str, value: object = None) -> None:
         """With --json, the value on a line of its own."""
         if not self._as_json or value is not None:
             print(json.dumps(value) if self._as_json else text)

@@ -15,16 +15,16 @@ from typing import Any, Final
 from fsspec.callbacks import Callback
 
 from loggos.base.errors import ConfigError
-from loggos.cli.fs.shell import Shell, number
+from loggos.cli.fs.shell import FsShell, parse_number
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
 from loggos.client.files.refusals import printable
 
 _THREADS_MAX: Final = 256
-Copy = Callable[[Any], object]  # is given a callback of fsspec's
-Show = Callable[[str, int, int], None]  # a name, bytes that are done, and all that are known of
+CopyFile = Callable[[Any], object]  # is given a callback of fsspec's
+ShowProgress = Callable[[str, int, int], None]  # a name, bytes that are done, and all that are known of
 
 
-class _Within(Callback):  # type: ignore[misc]
+class _ProgressCallback(Callback):  # type: ignore[misc]
     def __init__(self, show: Callable[[int], None]) -> None:
         super().__init__()
         self._show = show
@@ -33,43 +33,43 @@ class _Within(Callback):  # type: ignore[misc]
         self._show(self.value)
 
 
-class Copies:
+class TransferQueue:
     """`total`: the bytes that are expected, if the caller knows them ahead."""
 
-    def __init__(self, shell: Shell, pool: ThreadPoolExecutor, ahead: int, show: Show) -> None:
-        self._shell, self._pool, self._ahead, self._show = shell, pool, ahead, show
-        self._out: dict[str, tuple[str, int, Future[object]]] = {}  # by target
+    def __init__(self, shell: FsShell, pool: ThreadPoolExecutor, pending_max: int, show: ShowProgress) -> None:
+        self._shell, self._pool, self._pending_max, self._show = shell, pool, pending_max, show
+        self._pending: dict[str, tuple[str, int, Future[object]]] = {}  # by target
         self.total = self._added = self._done = 0
 
-    def add(self, source: str, target: str, size: int, copy: Copy) -> None:
+    def add(self, source: str, target: str, size: int, copy: CopyFile) -> None:
         """An OSError of it is a complaint about the source. Of two with one target, the first is done first."""
         self._added += size
-        while target in self._out or len(self._out) >= self._ahead:
+        while target in self._pending or len(self._pending) >= self._pending_max:
             self._finish_oldest()
         if size <= PIECE_BYTES:
-            self._out[target] = source, size, self._pool.submit(copy, Callback())
+            self._pending[target] = source, size, self._pool.submit(copy, Callback())
             return
-        with self._shell.trying(source):
-            copy(_Within(lambda done: self._tell(source, done)))
+        with self._shell.reporting_errors(source):
+            copy(_ProgressCallback(lambda done: self._report_progress(source, done)))
         self._done += size
 
     def finish(self) -> None:
-        while self._out:
+        while self._pending:
             self._finish_oldest()
 
     def _finish_oldest(self) -> None:
-        source, size, future = self._out.pop(next(iter(self._out)))
-        with self._shell.trying(source):
+        source, size, future = self._pending.pop(next(iter(self._pending)))
+        with self._shell.reporting_errors(source):
             future.result()
         self._done += size
-        self._tell(source, 0)
+        self._report_progress(source, 0)
 
-    def _tell(self, source: str, more: int) -> None:
+    def _report_progress(self, source: str, more: int) -> None:
         self._show(source, self._done + more, max(self.total, self._added))
 
 
 @contextmanager
-def _bar() -> Iterator[Show]:
+def _progress_bar() -> Iterator[ShowProgress]:
     if not sys.stderr.isatty():
         yield lambda name, done, total: None
         return
@@ -84,15 +84,15 @@ def _bar() -> Iterator[Show]:
 
 
 @contextmanager
-def copying(shell: Shell, threads: str | None) -> Iterator[Copies]:
+def open_transfers(shell: FsShell, threads: str | None) -> Iterator[TransferQueue]:
     """`threads`: as the user wrote it. At its end all that was added is done."""
-    count = number(threads) if threads else IDLE_CONNECTIONS_MAX
+    count = parse_number(threads) if threads else IDLE_CONNECTIONS_MAX
     if not 1 <= count <= _THREADS_MAX:
         raise ConfigError(f"-t {threads} is no number of threads: give 1 to {_THREADS_MAX}")
     pool = ThreadPoolExecutor(count)
     try:
-        with _bar() as show:
-            yield (copies := Copies(shell, pool, 2 * count, show))
-            copies.finish()
+        with _progress_bar() as show:
+            yield (transfers := TransferQueue(shell, pool, 2 * count, show))
+            transfers.finish()
     finally:
         pool.shutdown(cancel_futures=True)

@@ -16,7 +16,7 @@ from loggos import __version__
 from loggos.base.errors import ConfigError
 
 if TYPE_CHECKING:
-    from loggos.jobs.ledger.entries import Entry, State
+    from loggos.jobs.ledger.entries import LedgerEntry, JobState
 
 VERSION: Final = "3.5.0"  # whose behaviour it has
 USAGE: Final = "usage: loggos hadoop version | fs … | jar hadoop-streaming.jar … | install FOLDER"
@@ -27,7 +27,7 @@ def _log(level: str, text: str, source: str = "mapreduce.Job") -> None:
     print(f"{time.strftime('%Y-%m-%d %H:%M:%S')},{time.time_ns() // 10**6 % 1000:03} {level} {source}: {text}", file=sys.stderr)
 
 
-def _told(entry: Entry, state: State) -> None:
+def _log_progress(entry: LedgerEntry, state: JobState) -> None:
     from loggos.jobs.ledger.entries import Claimed, Committed, Failed, Planned
 
     number = state.spec.id.removeprefix("job_")
@@ -44,14 +44,14 @@ def _told(entry: Entry, state: State) -> None:
         _log("INFO", f" map {int(100 * mapped)}% reduce {int(100 * reduced)}%")
 
 
-def _stream(words: list[str]) -> int:
+def _run_streaming(words: list[str]) -> int:
     from loggos.jobs.records import JobError
-    from loggos.jobs.streaming import in_cluster, parsed
+    from loggos.jobs.streaming import to_cluster_url, parse_streaming_args
 
     try:
-        job, inputs, output, settings = parsed(words)
+        job, inputs, output, settings = parse_streaming_args(words)
         engine = os.environ.get("LOGGOS_ENGINE") or "local"
-        result = job.run(list(map(in_cluster, inputs)), in_cluster(output), told=_told, engine=engine, **settings)
+        result = job.run(list(map(to_cluster_url, inputs)), to_cluster_url(output), told=_log_progress, engine=engine, **settings)
     except (JobError, OSError) as error:
         _log("ERROR", f"Job not successful! {error}\nStreaming Command Failed!", "streaming.StreamJob")
         return 1
@@ -95,7 +95,7 @@ def main(words: list[str]) -> int:
         case ["jar", jar, *_] if "streaming" not in os.path.basename(jar):
             raise ConfigError(f"Not a valid JAR: {jar}: only streaming is here, and no Java is run")
         case ["jar", _, *rest] | ["streaming", *rest]:
-            return _stream(rest)
+            return _run_streaming(rest)
         case ["install", folder]:
             return _install(Path(folder).absolute())
     print(USAGE)

@@ -25,9 +25,9 @@ Memory = Annotated[int | None, Option(min=1, help="Of one worker; its share of t
 Encoding = Annotated[str | None, Option(help="Of text that is not UTF-8, -16 or -32")]
 
 
-def _given(**settings: Any) -> dict[str, Any]:
-    told = {name: value for name, value in settings.items() if value not in (None, {})}
-    return {name.replace("_mb", "_bytes"): value << 20 if name.endswith("_mb") else value for name, value in told.items()}
+def _job_settings(**settings: Any) -> dict[str, Any]:
+    given = {name: value for name, value in settings.items() if value not in (None, {})}
+    return {name.replace("_mb", "_bytes"): value << 20 if name.endswith("_mb") else value for name, value in given.items()}
 
 
 @job_app.command()
@@ -55,19 +55,19 @@ def run(
     as_json: Json = False,
 ) -> None:
     """Run a job to its end."""
-    from loggos.jobs.engines.choosing import engine_of
+    from loggos.jobs.engines.choosing import create_engine
 
     side = {name or os.path.basename(url): url for url, _, name in (each.partition("#") for each in side_file or ())}
     params = {name: value for name, _, value in (each.partition("=") for each in param or ())}
-    settings = _given(format=format, reducers=reducers, side_files=side, params=params, snapshot=snapshot, speculate=speculate)
-    settings |= _given(attempts=attempts, skip=skip, timeout_s=timeout, memory_mb=memory_mb, encoding=encoding)
-    settings |= _given(split_mb=split_mb, spill_mb=spill_mb, id=id, cluster=cluster)
-    with closing(engine_of(engine, workers)) as started:
-        from loggos.cli.job.watching import watched
-        from loggos.jobs.loading import loaded
+    settings = _job_settings(format=format, reducers=reducers, side_files=side, params=params, snapshot=snapshot, speculate=speculate)
+    settings |= _job_settings(attempts=attempts, skip=skip, timeout_s=timeout, memory_mb=memory_mb, encoding=encoding)
+    settings |= _job_settings(split_mb=split_mb, spill_mb=spill_mb, id=id, cluster=cluster)
+    with closing(create_engine(engine, workers)) as started:
+        from loggos.cli.job.watching import run_with_progress
+        from loggos.jobs.loading import load_job
 
         gc.freeze()  # or all that is imported is searched for garbage at the exit
-        raise typer.Exit(watched(loaded([job]), input, output, {**settings, "engine": started}, as_json))
+        raise typer.Exit(run_with_progress(load_job([job]), input, output, {**settings, "engine": started}, as_json))
 
 
 @job_app.command(context_settings=PASS_ON)
@@ -75,11 +75,11 @@ def stream(
     context: typer.Context, engine: Engine = "local", workers: Workers = 0, cluster: Cluster = "", as_json: Json = False
 ) -> None:
     """Commands as a job: -input PATH -output FOLDER -mapper CMD -combiner CMD -reducer CMD, and more of Hadoop Streaming's."""
-    from loggos.cli.job.watching import watched
-    from loggos.jobs.streaming import parsed
+    from loggos.cli.job.watching import run_with_progress
+    from loggos.jobs.streaming import parse_streaming_args
 
-    job, inputs, output, settings = parsed(context.args)
-    raise typer.Exit(watched(job, inputs, output, settings | _given(cluster=cluster, engine=engine, workers=workers), as_json))
+    job, inputs, output, settings = parse_streaming_args(context.args)
+    raise typer.Exit(run_with_progress(job, inputs, output, settings | _job_settings(cluster=cluster, engine=engine, workers=workers), as_json))
 
 
 @job_app.command()
@@ -96,16 +96,16 @@ def retry(
     as_json: Json = False,
 ) -> None:
     """Go on with a job that failed or was interrupted, with its code as it is by now."""
-    from loggos.cli.job.keeping import enter_directory, opened
-    from loggos.cli.job.watching import watched
-    from loggos.jobs.loading import loaded
+    from loggos.cli.job.keeping import enter_directory, open_ledger
+    from loggos.cli.job.watching import run_with_progress
+    from loggos.jobs.loading import load_job
 
-    with opened(id, cluster, is_trusted=True) as ledger:
-        spec, cluster = ledger.state.spec, ledger.book.cluster
+    with open_ledger(id, cluster, is_trusted=True) as ledger:
+        spec, cluster = ledger.state.spec, ledger.backend.cluster
     enter_directory(spec)
-    settings = _given(attempts=attempts, skip=skip, timeout_s=timeout, memory_mb=memory_mb, encoding=encoding)
-    settings |= _given(id=id, cluster=cluster, engine=engine, workers=workers)
-    raise typer.Exit(watched(loaded(spec.code), list(spec.inputs), spec.output, settings, as_json))
+    settings = _job_settings(attempts=attempts, skip=skip, timeout_s=timeout, memory_mb=memory_mb, encoding=encoding)
+    settings |= _job_settings(id=id, cluster=cluster, engine=engine, workers=workers)
+    raise typer.Exit(run_with_progress(load_job(spec.code), list(spec.inputs), spec.output, settings, as_json))
 
 
 @job_app.command()
@@ -123,7 +123,7 @@ def ls(cluster: Cluster = "", as_json: Json = False) -> None:
     """The jobs of this machine, and of the cluster that is named or was used last."""
     from loggos.cli.job import keeping
 
-    keeping.listed(cluster, as_json)
+    keeping.list_jobs(cluster, as_json)
 
 
 @job_app.command()
@@ -131,7 +131,7 @@ def show(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
     """Steps, failures, skipped records, warnings and the stderr of commands."""
     from loggos.cli.job import keeping
 
-    keeping.shown(id, cluster, as_json)
+    keeping.show_job(id, cluster, as_json)
 
 
 @job_app.command()
@@ -139,7 +139,7 @@ def counters(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
     """Of the tasks that are committed."""
     from loggos.cli.job import keeping
 
-    keeping.counted(id, cluster, as_json)
+    keeping.show_counters(id, cluster, as_json)
 
 
 @job_app.command()
@@ -147,7 +147,7 @@ def kill(id: Id, cluster: Cluster = "") -> None:
     """End a job for good: it will have no output."""
     from loggos.cli.job import keeping
 
-    keeping.killed(id, cluster)
+    keeping.kill_job(id, cluster)
 
 
 @job_app.command()
@@ -155,4 +155,4 @@ def rm(id: Id, cluster: Cluster = "") -> None:
     """Forget a job that does not run, and remove its own folder. Its output stays."""
     from loggos.cli.job import keeping
 
-    keeping.removed(id, cluster)
+    keeping.remove_job(id, cluster)

@@ -14,59 +14,59 @@ from collections.abc import Coroutine
 from concurrent.futures import Future
 from typing import Any
 
-from loggos.client.connection.in_loop import InLoop
-from loggos.client.connection.session import Session
+from loggos.client.connection.in_loop import AsyncDriver
+from loggos.client.connection.session import ClientSession
 
 _LOGGER = logging.getLogger("loggos.client")
 
 
-class Background:
+class BackgroundTasks:
     """`spawn` from any thread; `close` after the session."""
 
-    def __init__(self, session: Session, steps: InLoop | None = None) -> None:
+    def __init__(self, session: ClientSession, driver: AsyncDriver | None = None) -> None:
         """`steps`: of the user's loop; None: a thread of our own."""
         self._session = session
-        self._steps = steps
-        self._starting = threading.Lock()
+        self._driver = driver
+        self._start_lock = threading.Lock()
         self._thread: threading.Thread | None = None
-        self._end: asyncio.Event | None = None
-        self._work: set[Future[None]] = set()
+        self._stop: asyncio.Event | None = None
+        self._tasks: set[Future[None]] = set()
 
-    def steps(self) -> InLoop:
+    def driver(self) -> AsyncDriver:
         """The steps of the loop in which work runs."""
         self._session.check_usable()  # before the lock: after a fork it may be held by a thread that is not there
-        with self._starting:
-            if self._steps is None:
-                started: Future[InLoop] = Future()
+        with self._start_lock:
+            if self._driver is None:
+                started: Future[AsyncDriver] = Future()
                 self._thread = threading.Thread(target=self._run, args=(started,), name="loggos-background", daemon=True)
                 self._thread.start()
-                self._steps = started.result()
-            return self._steps
+                self._driver = started.result()
+            return self._driver
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        running = asyncio.run_coroutine_threadsafe(work, self.steps().loop)
-        self._work.add(running)
-        running.add_done_callback(self._ended)
+        running = asyncio.run_coroutine_threadsafe(work, self.driver().loop)
+        self._tasks.add(running)
+        running.add_done_callback(self._on_task_done)
 
     def close(self) -> None:
         """End all work. A thread of our own is waited for; in the user's loop it ends at its next turn."""
-        for running in tuple(self._work):
+        for running in tuple(self._tasks):
             running.cancel()
         if self._thread is not None and self._thread is not threading.current_thread():
-            assert self._steps is not None and self._end is not None
-            self._steps.post(self._end.set)
+            assert self._driver is not None and self._stop is not None
+            self._driver.post(self._stop.set)
             self._thread.join(self._session.operation_timeout_s)
 
-    def _ended(self, running: Future[None]) -> None:
-        self._work.discard(running)
+    def _on_task_done(self, running: Future[None]) -> None:
+        self._tasks.discard(running)
         error = None if running.cancelled() else running.exception()
         if error is not None and not self._session.closed:
             _LOGGER.error("background work of the client failed", exc_info=error)
 
-    def _run(self, started: Future[InLoop]) -> None:
+    def _run(self, started: Future[AsyncDriver]) -> None:
         asyncio.run(self._main(started))
 
-    async def _main(self, started: Future[InLoop]) -> None:
-        self._end = asyncio.Event()
-        started.set_result(InLoop(self._session, asyncio.get_running_loop()))
-        await self._end.wait()
+    async def _main(self, started: Future[AsyncDriver]) -> None:
+        self._stop = asyncio.Event()
+        started.set_result(AsyncDriver(self._session, asyncio.get_running_loop()))
+        await self._stop.wait()

@@ -14,23 +14,23 @@ from collections.abc import Hashable
 from types import FrameType
 
 Caller = threading.Thread | FrameType
-_POOLS = ("concurrent.futures.thread", "anyio._backends._asyncio", "trio._core._thread_cache")
+_THREAD_POOL_MODULES = ("concurrent.futures.thread", "anyio._backends._asyncio", "trio._core._thread_cache")
 
 
-def thread_or_job() -> Caller:
+def current_caller() -> Caller:
     """The thread; in a worker of a pool the job, known by its outermost frame."""
     thread = threading.current_thread()
     if thread is threading.main_thread():
         return thread
     job = sys._getframe()
     while job.f_back is not None:
-        if job.f_back.f_globals.get("__name__") in _POOLS:
+        if job.f_back.f_globals.get("__name__") in _THREAD_POOL_MODULES:
             return job
         job = job.f_back
     return thread
 
 
-def is_anybodys(caller: Hashable) -> bool:
+def is_unowned(caller: Hashable) -> bool:
     """May others release what this caller acquired?"""
     if isinstance(caller, threading.Thread):
         return not caller.is_alive()

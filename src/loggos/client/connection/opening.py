@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Any, Protocol, TypeVar
 
 
-class Closing(Protocol):
+class AsyncContext(Protocol):
     """What is entered as itself."""
 
     async def __aenter__(self) -> object: ...
@@ -20,30 +20,30 @@ class Closing(Protocol):
     ) -> bool | None: ...
 
 
-C = TypeVar("C", bound=Closing)
+C = TypeVar("C", bound=AsyncContext)
 
 
-class Opening(Coroutine[Any, Any, C]):
+class AwaitableContext(Coroutine[Any, Any, C]):
     """`held = await lock.acquire()`, or `async with lock.acquire() as held:`. Once."""
 
-    def __init__(self, steps: Coroutine[Any, Any, C]) -> None:
-        self._steps = steps
+    def __init__(self, coroutine: Coroutine[Any, Any, C]) -> None:
+        self._coroutine = coroutine
         self._opened: C | None = None
 
     def __await__(self) -> Generator[Any, Any, C]:
-        return self._steps.__await__()
+        return self._coroutine.__await__()
 
     def send(self, value: Any) -> Any:
-        return self._steps.send(value)
+        return self._coroutine.send(value)
 
     def throw(self, *error: Any) -> Any:
-        return self._steps.throw(*error)
+        return self._coroutine.throw(*error)
 
     def close(self) -> None:
-        self._steps.close()
+        self._coroutine.close()
 
     async def __aenter__(self) -> C:
-        self._opened = await self._steps
+        self._opened = await self._coroutine
         await self._opened.__aenter__()
         return self._opened
 

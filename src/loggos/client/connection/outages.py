@@ -9,11 +9,11 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from loggos.base.limits import OUTAGE_TOLD_FACTOR, OUTAGE_TOLD_S
+from loggos.base.limits import OUTAGE_LOG_FACTOR, OUTAGE_LOG_S
 from loggos.client.times import now_s
 
 # of kazoo's connection: said at every try, or at every fail-over
-_AT_EVERY_TRY = ("Connection dropped", "Connection time-out", "Transition to CONNECTING", "Cannot resolve", "Failed connecting")
+_PER_ATTEMPT_MESSAGES = ("Connection dropped", "Connection time-out", "Transition to CONNECTING", "Cannot resolve", "Failed connecting")
 _REASONS = ("Connection dropped", "Connection time-out", "Cannot resolve")
 
 
@@ -28,7 +28,7 @@ class SessionLogger(logging.Logger):
         self.reason = ""  # why the last try failed
         self.servers = "the cluster"
         self._down_s: float | None = None  # since when; None while connected, and before the first connection
-        self._tell_s = OUTAGE_TOLD_S
+        self._log_after_s = OUTAGE_LOG_S
 
     def log(self, level: int, msg: object, *args: Any, **kwargs: Any) -> None:
         if isinstance(msg, str) and msg.startswith("Session created") and len(args) >= 3 and isinstance(args[2], int):
@@ -36,29 +36,29 @@ class SessionLogger(logging.Logger):
         super().log(level, msg, *args, **kwargs)
 
     def handle(self, record: logging.LogRecord) -> None:
-        said = record.getMessage()
-        if not said.startswith(_AT_EVERY_TRY):
+        message = record.getMessage()
+        if not message.startswith(_PER_ATTEMPT_MESSAGES):
             super().handle(record)
             return
-        if said.startswith(_REASONS):
-            self.reason = said[0].lower() + said[1:]
-        self._tell_when_due()
+        if message.startswith(_REASONS):
+            self.reason = message[0].lower() + message[1:]
+        self._log_when_due()
 
     def lost(self) -> None:
         """The connection broke."""
         if self._down_s is None:
-            self._down_s, self._tell_s = self._clock(), OUTAGE_TOLD_S
+            self._down_s, self._log_after_s = self._clock(), OUTAGE_LOG_S
 
     def connected(self) -> None:
-        if self._down_s is not None and self._tell_s > OUTAGE_TOLD_S:
-            self._say(f"connected again to {self.servers}, after {self._clock() - self._down_s:.0f} s")
+        if self._down_s is not None and self._log_after_s > OUTAGE_LOG_S:
+            self._warn(f"connected again to {self.servers}, after {self._clock() - self._down_s:.0f} s")
         self._down_s, self.reason = None, ""
 
-    def _tell_when_due(self) -> None:
-        if self._down_s is not None and self._clock() - self._down_s >= self._tell_s:
-            self._tell_s *= OUTAGE_TOLD_FACTOR
-            why = f" ({self.reason})" if self.reason else ""
-            self._say(f"no server of {self.servers} has answered for {self._clock() - self._down_s:.0f} s{why}; trying on")
+    def _log_when_due(self) -> None:
+        if self._down_s is not None and self._clock() - self._down_s >= self._log_after_s:
+            self._log_after_s *= OUTAGE_LOG_FACTOR
+            reason = f" ({self.reason})" if self.reason else ""
+            self._warn(f"no server of {self.servers} has answered for {self._clock() - self._down_s:.0f} s{reason}; trying on")
 
-    def _say(self, what: str) -> None:
-        super().handle(self.makeRecord(self.name, logging.WARNING, __file__, 0, what, (), None))
+    def _warn(self, message: str) -> None:
+        super().handle(self.makeRecord(self.name, logging.WARNING, __file__, 0, message, (), None))

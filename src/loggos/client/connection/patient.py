@@ -7,32 +7,32 @@ from typing import TypeVar
 
 from kazoo.exceptions import KazooException
 
-from loggos.client.connection.refusals import refusal
-from loggos.client.connection.steps import Steps
+from loggos.client.connection.refusals import explain_error
+from loggos.client.connection.steps import Driver
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.times import now_s
 
 T = TypeVar("T")
 
 
-async def answered(steps: Steps, path: str, ask: Callable[[], Awaitable[T]], failure: str) -> T:
+async def with_retry(driver: Driver, path: str, request: Callable[[], Awaitable[T]], failure: str) -> T:
     """What `ask` gives, as soon as a server answers; it works at `path`.
 
     ConnectError, which begins with `failure`: none did for as long as one answer may take. Refused, which does so too: one did.
     """
-    seconds = steps.session.operation_timeout_s
+    seconds = driver.session.operation_timeout_s
     end_s = now_s() + seconds
-    while await steps.connected(end_s):
+    while await driver.wait_connected(end_s):
         try:
-            return await ask()
+            return await request()
         except OutcomeUnknown:
             if now_s() >= end_s:
                 break
         except KazooException as error:
-            raise await refusal(steps, path, error, failure) from None
+            raise await explain_error(driver, path, error, failure) from None
     raise ConnectError(f"{failure} within {seconds:g} s: no server answered; check the cluster, then try again")
 
 
-async def look(steps: Steps, read: Callable[[], Awaitable[T]], path: str) -> T:
+async def read_with_retry(driver: Driver, read: Callable[[], Awaitable[T]], path: str) -> T:
     """What `read` finds at a path."""
-    return await answered(steps, path, read, f"{path} could not be read")
+    return await with_retry(driver, path, read, f"{path} could not be read")

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from loggos.client.connection.line import DOUBT_SHARE
-from loggos.client.connection.session import Session
+from loggos.client.connection.line import PROBE_SHARE
+from loggos.client.connection.session import ClientSession
 
 CONFIRM_SHARE = 1 / 6  # of the session timeout: how often is asked
 
 
-class Witness(Protocol):
+class HeldNode(Protocol):
     """What is held."""
 
     @property
@@ -27,41 +27,41 @@ class Witness(Protocol):
         ...
 
 
-class Pulse:
+class SessionHeartbeat:
     """Whoever holds something calls `beat` when it is looked after."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: ClientSession) -> None:
         self._session = session
-        self._asked_s: float | None = None  # a question is open since then
-        self._doubted_s = 0.0
+        self._sent_s: float | None = None  # a question is open since then
+        self._probed_s = 0.0
         # of the last two connections (by the breaks before each): when the last question was sent that was answered
-        self._proofs = ((-1, 0.0), (-1, 0.0))
+        self._confirmations = ((-1, 0.0), (-1, 0.0))
 
-    def beat(self, time_s: float, witness: Witness) -> float:
+    def tick(self, time_s: float, node: HeldNode) -> float:
         """Ask when it is time, or see what keeps the answer; seconds after which to come again."""
         session = self._session
-        if self._asked_s is None:
-            if session.connected and time_s - self._proofs[0][1] >= session.timeout_s * CONFIRM_SHARE:
-                self._ask(time_s, witness)
+        if self._sent_s is None:
+            if session.connected and time_s - self._confirmations[0][1] >= session.timeout_s * CONFIRM_SHARE:
+                self._send(time_s, node)
             return session.timeout_s * CONFIRM_SHARE
-        if time_s - self._doubted_s >= session.timeout_s * DOUBT_SHARE:
-            self._doubted_s = time_s
-            session.doubt(self._asked_s)
-        return session.timeout_s * DOUBT_SHARE
+        if time_s - self._probed_s >= session.timeout_s * PROBE_SHARE:
+            self._probed_s = time_s
+            session.check_for_hang(self._sent_s)
+        return session.timeout_s * PROBE_SHARE
 
-    def proven_s(self, connection: int) -> float:
+    def confirmed_s(self, connection: int) -> float:
         """Until when it is certain that what was seen on this connection stood there."""
-        return max(sent_s for proven, sent_s in (*self._proofs, (connection, 0.0)) if proven == connection)
+        return max(sent_s for proven, sent_s in (*self._confirmations, (connection, 0.0)) if proven == connection)
 
-    def _ask(self, time_s: float, witness: Witness) -> None:
-        client, connection = self._session.client, self._session.breaks
-        self._asked_s = time_s
+    def _send(self, time_s: float, node: HeldNode) -> None:
+        client, connection = self._session.client, self._session.disconnects
+        self._sent_s = time_s
 
-        def answered(answer: Any) -> None:
-            self._asked_s = None
-            if witness.is_there(answer) and synced.successful():
-                last, before = self._proofs
-                self._proofs = ((connection, time_s), before if last[0] == connection else last)
+        def on_reply(reply: Any) -> None:
+            self._sent_s = None
+            if node.is_there(reply) and synced.successful():
+                last, before = self._confirmations
+                self._confirmations = ((connection, time_s), before if last[0] == connection else last)
 
-        synced = client.sync_async(witness.path)
-        client.exists_async(witness.path).rawlink(answered)
+        synced = client.sync_async(node.path)
+        client.exists_async(node.path).rawlink(on_reply)

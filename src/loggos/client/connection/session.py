@@ -31,7 +31,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.states import KazooState
 
 from loggos.base.limits import CLOSE_S
-from loggos.client.connection.line import DOUBT_SHARE, Line
+from loggos.client.connection.line import PROBE_SHARE, FailoverHandler
 from loggos.client.connection.outages import SessionLogger
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.times import now_s as now_s
@@ -46,32 +46,32 @@ UNKNOWN_OUTCOMES = (
     KazooTimeoutError,
 )
 _VERSION = re.compile(r"Zookeeper version: (\d+)\.(\d+)")
-_SILENCE_SHARE = DOUBT_SHARE / 2  # of the session timeout: a server may have said a last word just after it was asked
-_LEAVE_SHARE = 1 / 3  # of the session timeout: a server that has sent nothing for so long, though asked, is left unexamined
+_SILENCE_SHARE = PROBE_SHARE / 2  # of the session timeout: a server may have said a last word just after it was asked
+_DISCONNECT_SHARE = 1 / 3  # of the session timeout: a server that has sent nothing for so long, though asked, is left unexamined
 
 
-class Session:
+class ClientSession:
     """The connection's state, its epochs, and bounded calls. `changed` is notified whenever anything here moves."""
 
     def __init__(self, client: KazooClient, requested_s: float, operation_timeout_s: float, logger: SessionLogger) -> None:
         self.client = client
-        self._line: Line | None = client.handler if isinstance(client.handler, Line) else None  # None: the caller's own handler
+        self._handler: FailoverHandler | None = client.handler if isinstance(client.handler, FailoverHandler) else None  # None: the caller's own handler
         self.operation_timeout_s = operation_timeout_s
         self.changed = threading.Condition()
         self.epoch = 0  # sessions that have ended
-        self.breaks = 0  # of the connection, whether or not the session outlived them
+        self.disconnects = 0  # of the connection, whether or not the session outlived them
         self.connected = False
         self.closed = False
         self.listeners: set[Callable[[], None]] = set()  # called after `changed` was notified of a new state; they are quick
         self._requested_s = requested_s
         self._logger = logger
         self._process = os.getpid()
-        self._server: str | None = None  # what it says of itself
+        self._server_info: str | None = None  # what it says of itself
         self.has_containers: bool | None = None  # of the server; None: not asked yet
-        self._hearing: dict[str, list[Callable[[], object]]] = {}  # path -> those who wait for an event there
-        self._doubted_s = 0.0  # since when the question was open about which the server was last examined
+        self._subscribers: dict[str, list[Callable[[], object]]] = {}  # path -> those who wait for an event there
+        self._probed_s = 0.0  # since when the question was open about which the server was last examined
         client.add_listener(self._on_state)
-        _EXIT.add(self)
+        _EXIT_HOOK.add(self)
 
     @property
     def timeout_s(self) -> float:
@@ -93,17 +93,17 @@ class Session:
         try:
             self.client.start_async()
             if not self.wait_connected(None if timeout_s is None else now_s() + timeout_s):
-                raise self.no_server(timeout_s)
+                raise self.connect_error(timeout_s)
         except BaseException:
             self.close()
             raise
 
-    def no_server(self, timeout_s: float | None) -> ConnectError:
+    def connect_error(self, timeout_s: float | None) -> ConnectError:
         """What to raise when the first connection did not come about in that time."""
         hosts = ", ".join(f"{host}:{port}" for host, port in self.client.hosts)
-        why = f" ({self._logger.reason})" if self._logger.reason else ""
+        reason = f" ({self._logger.reason})" if self._logger.reason else ""
         return ConnectError(
-            f"no ZooKeeper-compatible server answered at {hosts} within {timeout_s:g} s{why}: "
+            f"no ZooKeeper-compatible server answered at {hosts} within {timeout_s:g} s{reason}: "
             "check the addresses and that a quorum is up"
         )
 
@@ -113,20 +113,20 @@ class Session:
         `seconds`: how long to wait for the server's answer.
         """
         was_connected = self.connected
-        if self._abandon():
-            if self._line is not None:
-                self._line.end_within(seconds)
+        if self._mark_closed():
+            if self._handler is not None:
+                self._handler.set_close_deadline(seconds)
                 if not was_connected:
-                    self._line.leave()  # whoever answers there has not greeted us so far
+                    self._handler.disconnect()  # whoever answers there has not greeted us so far
             self.client.stop()
             self.client.close()
 
-    def end(self, seconds: float) -> None:
+    def close_at_exit(self, seconds: float) -> None:
         """The interpreter ends: tell the server, if there is one, and leave the rest as it is."""
         if self.connected:
             self.close(seconds)
         else:
-            self._abandon()
+            self._mark_closed()
 
     def __reduce__(self) -> Any:
         """Asked by pickle of whatever stands on a session: a Cluster, its locks, what is held."""
@@ -135,9 +135,9 @@ class Session:
             "call loggos.connect() in the other one, or send it a DistributedLock"
         )
 
-    def _abandon(self) -> bool:
+    def _mark_closed(self) -> bool:
         """From now on nothing here works. False: that was so before, or it is the parent's session."""
-        if self.is_parents:
+        if self.is_inherited:
             return False
         with self.changed:
             if self.closed:
@@ -145,35 +145,35 @@ class Session:
             self.closed, self.connected = True, False
             self.epoch += 1
             self.changed.notify_all()
-        self._tell()
+        self._notify_listeners()
         return True
 
     def _on_state(self, state: str) -> None:
         with self.changed:
             self.connected = state == KazooState.CONNECTED and not self.closed
-            self.breaks += not self.connected
+            self.disconnects += not self.connected
             if state == KazooState.LOST:
                 self.epoch += 1
             self.changed.notify_all()
-        self._tell()
+        self._notify_listeners()
         if state == KazooState.CONNECTED:
             self._logger.connected()
         elif not self.closed:
             self._logger.lost()
-        if self._line is not None:
-            self._line.resuming, self._line.timeout_s = state != KazooState.LOST, self.timeout_s
+        if self._handler is not None:
+            self._handler.resuming, self._handler.timeout_s = state != KazooState.LOST, self.timeout_s
 
-    def _tell(self) -> None:
+    def _notify_listeners(self) -> None:
         for listener in tuple(self.listeners):
             listener()
 
     @property
-    def is_parents(self) -> bool:
+    def is_inherited(self) -> bool:
         """Is this the session of the process that this one was forked from?"""
         return os.getpid() != self._process
 
     def check_usable(self) -> None:
-        if self.is_parents:
+        if self.is_inherited:
             raise ConnectError("this connection was made by the parent process: call loggos.connect() again after a fork")
         if self.closed:
             raise ConnectError("this connection was closed: call loggos.connect() for another")
@@ -190,14 +190,14 @@ class Session:
                 self.changed.wait(remaining)
         return True
 
-    def server(self) -> str:
+    def server_info(self) -> str:
         """What the server says of itself (the four-letter word `srvr`), asked once. ConnectError when it could not be asked."""
         self.check_usable()
-        if self._server is None:
-            self._server = self._ask_server()
-        return self._server
+        if self._server_info is None:
+            self._server_info = self._fetch_server_info()
+        return self._server_info
 
-    def _ask_server(self) -> str:
+    def _fetch_server_info(self) -> str:
         try:
             return str(self.client.command(b"srvr"))
         except (OSError, KazooException, AttributeError) as error:  # the last: kazoo has no socket at this moment
@@ -208,7 +208,7 @@ class Session:
         """The servers' addresses, without the chroot."""
         return self._logger.servers.partition("/")[0]
 
-    def kafka(self) -> str:
+    def kafka_address(self) -> str:
         """Where the server's node speaks Kafka's protocol, by the four-letter word `conf`; "" if it does not say."""
         self.check_usable()
         try:
@@ -217,43 +217,43 @@ class Session:
             raise ConnectError("the server could not be asked where its Kafka is (four-letter word conf): try again") from error
         return next((line.removeprefix("kafka=") for line in lines if line.startswith("kafka=")), "")
 
-    def knows_containers(self) -> bool:
+    def supports_containers(self) -> bool:
         """Has the server nodes that go after their last child? ZooKeeper before 3.5 has none, and never answers who asks."""
         if self.has_containers is None:
             try:
-                version = _VERSION.search(self.server())
+                version = _VERSION.search(self.server_info())
             except ConnectError:
                 return False
             self.has_containers = version is not None and (int(version[1]), int(version[2])) >= (3, 5)
         return self.has_containers
 
-    def forget_containers(self) -> None:
+    def disable_containers(self) -> None:
         """The server refused one."""
         self.has_containers = False
 
     @contextmanager
-    def hearing(self, path: str, ring: Callable[[], object]) -> Iterator[None]:
+    def subscribed(self, path: str, callback: Callable[[], object]) -> Iterator[None]:
         """While the block runs, `ring` is called for each event of a watch on `path` that was set with `heard`.
 
         kazoo keeps a watcher until it fires: one that all share leaves nothing behind when somebody gives up waiting.
         """
         with self.changed:
-            self._hearing.setdefault(path, []).append(ring)
+            self._subscribers.setdefault(path, []).append(callback)
         try:
             yield
         finally:
             with self.changed:
-                self._hearing[path].remove(ring)
-                if not self._hearing[path]:
-                    del self._hearing[path]
+                self._subscribers[path].remove(callback)
+                if not self._subscribers[path]:
+                    del self._subscribers[path]
 
-    def heard(self, event: Any) -> None:
+    def on_watch_event(self, event: Any) -> None:
         """The watcher to give to kazoo. An event without a path says that the connection broke, and all watches with it."""
         with self.changed:
-            paths = [event.path] if event.path is not None else list(self._hearing)
-            rings = [ring for path in paths for ring in self._hearing.get(path, ())]
-        for ring in rings:
-            ring()
+            paths = [event.path] if event.path is not None else list(self._subscribers)
+            callbacks = [callback for path in paths for callback in self._subscribers.get(path, ())]
+        for callback in callbacks:
+            callback()
 
     def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """The answer to an asynchronous kazoo method. The protocol's own errors come as they are; the rest is OutcomeUnknown."""
@@ -262,48 +262,48 @@ class Session:
 
     def result(self, pending: Any) -> Any:
         """What a kazoo result in the making comes to, within the operation timeout."""
-        asked_s, end_s = now_s(), now_s() + self.operation_timeout_s
+        sent_s, end_s = now_s(), now_s() + self.operation_timeout_s
         try:
-            while not pending.wait(min(self.timeout_s * DOUBT_SHARE, max(end_s - now_s(), 0))) and now_s() < end_s:
-                self.doubt(asked_s)
+            while not pending.wait(min(self.timeout_s * PROBE_SHARE, max(end_s - now_s(), 0))) and now_s() < end_s:
+                self.check_for_hang(sent_s)
             return pending.get(timeout=0)
         except UNKNOWN_OUTCOMES as error:
-            raise unknown(type(error).__name__) from error
+            raise outcome_unknown(type(error).__name__) from error
 
     # --- servers that hang ------------------------------------------------------------------------------------------------
 
-    def doubt(self, asked_s: float) -> None:
+    def check_for_hang(self, sent_s: float) -> None:
         """A question has been open since then. If the server is gone, the connection is soon left for another's.
 
         To be called every DOUBT_SHARE of the session timeout while the question is open: a server may hang between two answers.
         """
-        if self._line is None or not self.connected:
+        if self._handler is None or not self.connected:
             return
-        silence_s = self._line.silence_s(asked_s)
-        if silence_s >= self.timeout_s * _LEAVE_SHARE:
-            self._line.leave()
+        silence_s = self._handler.silence_s(sent_s)
+        if silence_s >= self.timeout_s * _DISCONNECT_SHARE:
+            self._handler.disconnect()
             return
         if silence_s < self.timeout_s * _SILENCE_SHARE:
             return
         with self.changed:
-            if self._doubted_s >= asked_s:
+            if self._probed_s >= sent_s:
                 return
-            self._doubted_s = now_s()
+            self._probed_s = now_s()
         try:
-            threading.Thread(target=self._examine, args=(self._line, asked_s), name="loggos-doubt", daemon=True).start()
+            threading.Thread(target=self._probe_server, args=(self._handler, sent_s), name="loggos-doubt", daemon=True).start()
         except RuntimeError:
             pass  # the interpreter is ending
 
-    def _examine(self, line: Line, asked_s: float) -> None:
-        line.in_doubt()
+    def _probe_server(self, handler: FailoverHandler, sent_s: float) -> None:
+        handler.use_probe_timeout()
         try:
-            self._ask_server()
+            self._fetch_server_info()
         except ConnectError:
-            if self.connected and line.silence_s(asked_s) >= self.timeout_s * _SILENCE_SHARE:
-                line.leave()
+            if self.connected and handler.silence_s(sent_s) >= self.timeout_s * _SILENCE_SHARE:
+                handler.disconnect()
 
 
-class _Exit:
+class _ExitHook:
     """Ends what is still open when the interpreter does, so that a script that releases nothing leaves no lock behind.
 
     Not before the processes that `multiprocessing` started have ended: they may work under the lock. Its own finalizers run after
@@ -311,32 +311,32 @@ class _Exit:
     """
 
     def __init__(self) -> None:
-        self._open: weakref.WeakSet[Session] = weakref.WeakSet()
+        self._open: weakref.WeakSet[ClientSession] = weakref.WeakSet()
         self._left_to_multiprocessing = 0  # the process in which it is
         atexit.register(self._at_exit)  # as early as can be, so that it runs after what the user has registered
 
-    def add(self, session: Session) -> None:
+    def add(self, session: ClientSession) -> None:
         util = sys.modules.get("multiprocessing.util")
         if util is not None and self._left_to_multiprocessing != os.getpid():
             self._left_to_multiprocessing = os.getpid()
-            util.Finalize(None, self._end_all, exitpriority=-1)
+            util.Finalize(None, self._close_all, exitpriority=-1)
         self._open.add(session)
 
     def _at_exit(self) -> None:
         if self._left_to_multiprocessing != os.getpid():
-            self._end_all()
+            self._close_all()
 
-    def _end_all(self) -> None:
+    def _close_all(self) -> None:
         end_s = now_s() + CLOSE_S
         for session in list(self._open):
-            session.end(max(end_s - now_s(), 0.1))
+            session.close_at_exit(max(end_s - now_s(), 0.1))
 
 
-_EXIT = _Exit()
+_EXIT_HOOK = _ExitHook()
 
 
-def unknown(why: str) -> OutcomeUnknown:
+def outcome_unknown(reason: str) -> OutcomeUnknown:
     return OutcomeUnknown(
-        f"no answer from the server ({why}): what was asked was done once or not at all; "
+        f"no answer from the server ({reason}): what was asked was done once or not at all; "
         "wait for the connection, then read before you repeat it"
     )

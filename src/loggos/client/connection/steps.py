@@ -1,8 +1,8 @@
 """One logic for threads and for asyncio.
 
-A recipe is written once, as coroutines that await nothing but *steps*: a request, a connection, a bell. `InThread` carries a step
+A recipe is written once, as coroutines that await nothing but *steps*: a request, a connection, a bell. `ThreadDriver` carries a step
 out by blocking the calling thread, so that a coroutine over it never suspends, and `run` calls it like a function: one stack, one
-traceback, and a KeyboardInterrupt arrives where it would in any function. `InLoop` (in_loop.py) suspends on the event loop.
+traceback, and a KeyboardInterrupt arrives where it would in any function. `AsyncDriver` (in_loop.py) suspends on the event loop.
 Rules: whoever waits for a watch makes a bell, hands `bell.ring` to kazoo, and looks again after `wait`: kazoo rings for an event,
 and when the connection that held the watch breaks. Clean-up stands in `except BaseException` or `finally`: cancellation and
 interrupts go the same way.
@@ -15,17 +15,17 @@ from collections.abc import Callable, Coroutine, Hashable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol, TypeVar
 
-from loggos.client.connection.callers import thread_or_job
-from loggos.client.connection.session import Session
+from loggos.client.connection.callers import current_caller
+from loggos.client.connection.session import ClientSession
 from loggos.client.times import now_s
 
 T = TypeVar("T")
 
 
-class Bell(Protocol):
+class Wakeup(Protocol):
     """Wakes one waiter, also when the connection comes or goes. A ring that nobody waited for is kept until `clear`."""
 
-    def ring(self, *_: object) -> None:
+    def notify(self, *_: object) -> None:
         """From any thread; as a watch it ignores the event."""
         ...
 
@@ -36,31 +36,31 @@ class Bell(Protocol):
         ...
 
 
-class Steps(Protocol):
+class Driver(Protocol):
     """What can take time. Deadlines are on the clock of `now_s`."""
 
     @property
-    def session(self) -> Session: ...
+    def session(self) -> ClientSession: ...
 
     async def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """The answer to an asynchronous kazoo method; errors as `Session.call` has them."""
         ...
 
-    async def answer(self, pending: Any) -> Any:
+    async def wait_for_reply(self, pending: Any) -> Any:
         """The same for a call that was started already: several can be on their way at once."""
         ...
 
-    async def connected(self, deadline_s: float | None) -> bool:
+    async def wait_connected(self, deadline_s: float | None) -> bool:
         """Wait until connected. False when the deadline passed first; ConnectError when it never will be."""
         ...
 
-    async def aside(self, function: Callable[[], T]) -> T:
+    async def run_blocking(self, function: Callable[[], T]) -> T:
         """What a function gives that blocks; for what is asked once, not for each call."""
         ...
 
-    def bell(self) -> Bell: ...
+    def new_wakeup(self) -> Wakeup: ...
 
-    def mutex(self) -> AbstractAsyncContextManager[object]:
+    def new_mutex(self) -> AbstractAsyncContextManager[object]:
         """For a block that one thread or task after another may enter."""
         ...
 
@@ -69,69 +69,69 @@ class Steps(Protocol):
         ...
 
 
-class Notice:
+class ChangeNotifier:
     """A change that others wait for. `tell` and `until` from any thread."""
 
-    def __init__(self, steps: Steps) -> None:
-        self._steps = steps
-        self._bells: set[Bell] = set()
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._wakeups: set[Wakeup] = set()
 
-    def tell(self) -> None:
+    def notify_all(self) -> None:
         """Something changed: whoever waits looks again."""
-        for bell in tuple(self._bells):
-            bell.ring()
+        for wakeup in tuple(self._wakeups):
+            wakeup.notify()
 
-    async def until(self, condition: Callable[[], bool], deadline_s: float | None) -> bool:
+    async def wait_for(self, condition: Callable[[], bool], deadline_s: float | None) -> bool:
         """Wait for the condition. False when the deadline passed first."""
-        bell = self._steps.bell()
-        self._bells.add(bell)
+        wakeup = self._driver.new_wakeup()
+        self._wakeups.add(wakeup)
         try:
             while not condition():
-                if not await bell.wait(deadline_s):
+                if not await wakeup.wait(deadline_s):
                     return False
-                bell.clear()
+                wakeup.clear()
             return True
         finally:
-            self._bells.discard(bell)
+            self._wakeups.discard(wakeup)
 
 
-def run(steps: Coroutine[Any, Any, T]) -> T:
-    """Carry out steps over `InThread` in this thread, and give what they return."""
+def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Carry out steps over `ThreadDriver` in this thread, and give what they return."""
     try:
-        steps.send(None)
+        coroutine.send(None)
     except StopIteration as done:
         result: T = done.value
         return result
-    steps.close()
+    coroutine.close()
     raise AssertionError("steps of a thread were about to suspend: they await something else than Steps")
 
 
-class InThread:
+class ThreadDriver:
     """Steps that block the calling thread. Threads may share one."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: ClientSession) -> None:
         self.session = session
 
     async def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         return self.session.call(start, *args, **kwargs)
 
-    async def answer(self, pending: Any) -> Any:
+    async def wait_for_reply(self, pending: Any) -> Any:
         return self.session.result(pending)
 
-    async def connected(self, deadline_s: float | None) -> bool:
+    async def wait_connected(self, deadline_s: float | None) -> bool:
         return self.session.wait_connected(deadline_s)
 
-    async def aside(self, function: Callable[[], T]) -> T:
+    async def run_blocking(self, function: Callable[[], T]) -> T:
         return function()
 
-    def bell(self) -> Bell:
-        return _ThreadBell(self.session)
+    def new_wakeup(self) -> Wakeup:
+        return _ThreadWakeup(self.session)
 
-    def mutex(self) -> AbstractAsyncContextManager[object]:
+    def new_mutex(self) -> AbstractAsyncContextManager[object]:
         return _ThreadMutex()
 
     def caller(self) -> Hashable:
-        return thread_or_job()
+        return current_caller()
 
 
 class _ThreadMutex:
@@ -145,23 +145,23 @@ class _ThreadMutex:
         self._lock.release()
 
 
-class _ThreadBell:
-    def __init__(self, session: Session) -> None:
+class _ThreadWakeup:
+    def __init__(self, session: ClientSession) -> None:
         self._session = session
-        self._rung = threading.Event()
+        self._notified = threading.Event()
 
-    def ring(self, *_: object) -> None:
-        self._rung.set()
+    def notify(self, *_: object) -> None:
+        self._notified.set()
 
     def clear(self) -> None:
-        self._rung.clear()
+        self._notified.clear()
 
     async def wait(self, deadline_s: float | None) -> bool:
-        self._session.listeners.add(self.ring)
+        self._session.listeners.add(self.notify)
         try:
             self._session.check_usable()
-            rung = self._rung.wait(None if deadline_s is None else max(deadline_s - now_s(), 0.0))
+            notified = self._notified.wait(None if deadline_s is None else max(deadline_s - now_s(), 0.0))
             self._session.check_usable()
-            return rung
+            return notified
         finally:
-            self._session.listeners.discard(self.ring)
+            self._session.listeners.discard(self.notify)

@@ -15,57 +15,57 @@ from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 
 from loggos.client.errors import OutcomeUnknown
-from loggos.client.files.limits import BUFFERED_BYTES, GREETING_S, IDLE_CONNECTIONS_MAX, IDLE_S, MACHINE_SILENCE_S
-from loggos.client.files.refusals import NotDone
+from loggos.client.files.limits import BUFFERED_BYTES, CONNECT_TIMEOUT_S, IDLE_CONNECTIONS_MAX, IDLE_S, TCP_TIMEOUT_S
+from loggos.client.files.refusals import RetriableError
 
 
 @dataclass(frozen=True, slots=True)
-class Body:
+class RequestBody:
     """Bytes that can be sent more than once: `pieces` begins anew at each call."""
 
     size: int
     pieces: Callable[[], Iterable[bytes]]
 
 
-class Reply:
+class Response:
     """One whose head has come. Leaving it frees its connection."""
 
-    def __init__(self, origin: str, response: HTTPResponse, connection: HTTPConnection, home: Connections) -> None:
+    def __init__(self, origin: str, response: HTTPResponse, connection: HTTPConnection, pool: ConnectionPool) -> None:
         self.origin, self.status, self.headers = origin, response.status, response.headers
-        self._response, self._connection, self._home = response, connection, home
+        self._response, self._connection, self._pool = response, connection, pool
 
     def read(self, size: int | None = None) -> bytes:
         """So many bytes, or all; none at the end. OutcomeUnknown: it broke off."""
         try:
             data = self._response.read(size)
         except (OSError, HTTPException) as error:
-            raise _lost(self.origin, error) from error
+            raise _outcome_unknown(self.origin, error) from error
         if not data and self._response.length:
             raise OutcomeUnknown(f"{self.origin}: the reply broke off")
         return data
 
-    def __enter__(self) -> Reply:
+    def __enter__(self) -> Response:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None and self.status < 500 and self._response.isclosed() and not self._response.will_close:
-            self._home.keep(self.origin, self._connection)
+            self._pool.put_idle(self.origin, self._connection)
         else:
             self._response.close()
             self._connection.close()
 
 
-class Connections:
+class ConnectionPool:
     """An origin is "http://host:port"."""
 
     def __init__(self) -> None:
         self._idle: dict[str, deque[tuple[HTTPConnection, int, float]]] = {}  # with their process, and since when
 
-    def exchange(self, origin: str, method: str, target: str, body: Body | None, timeout_s: float) -> Reply:
-        connection = self._kept(origin) or _connect(origin, min(timeout_s, GREETING_S))
+    def exchange(self, origin: str, method: str, target: str, body: RequestBody | None, timeout_s: float) -> Response:
+        connection = self._take_idle(origin) or _connect(origin, min(timeout_s, CONNECT_TIMEOUT_S))
         try:
             connection.sock.settimeout(timeout_s)
-            _watch_machine(connection.sock, is_long=body is not None and body.size > BUFFERED_BYTES)
+            _enable_keepalive(connection.sock, is_long=body is not None and body.size > BUFFERED_BYTES)
             connection.putrequest(method, target)
             if method != "GET":
                 connection.putheader("Content-Type", "application/octet-stream")
@@ -74,14 +74,14 @@ class Connections:
             try:
                 response = connection.getresponse()
             except (OSError, HTTPException) as error:
-                raise _lost(origin, error) from error
+                raise _outcome_unknown(origin, error) from error
         except BaseException:
             connection.close()
             raise
         response.will_close |= not is_whole
-        return Reply(origin, response, connection, self)
+        return Response(origin, response, connection, self)
 
-    def _kept(self, origin: str) -> HTTPConnection | None:
+    def _take_idle(self, origin: str) -> HTTPConnection | None:
         with suppress(LookupError):
             while True:
                 connection, process, since_s = self._idle[origin].pop()
@@ -90,7 +90,7 @@ class Connections:
                 connection.close()
         return None
 
-    def keep(self, origin: str, connection: HTTPConnection) -> None:
+    def put_idle(self, origin: str, connection: HTTPConnection) -> None:
         idle = self._idle.setdefault(origin, deque())
         if len(idle) < IDLE_CONNECTIONS_MAX:
             idle.append((connection, os.getpid(), time.monotonic()))
@@ -110,34 +110,34 @@ def _connect(origin: str, timeout_s: float) -> HTTPConnection:
         connection.connect()
     except OSError as error:
         connection.close()
-        raise NotDone(f"{origin}: {error.strerror or error}") from error
+        raise RetriableError(f"{origin}: {error.strerror or error}") from error
     return connection
 
 
-def _watch_machine(link: socket.socket, is_long: bool) -> None:
+def _enable_keepalive(link: socket.socket, is_long: bool) -> None:
     """A node may be silent for long, but its machine answers TCP's probes. Linux also counts a body that the node does not take
     as unconfirmed, so a long one has only the probes. Source: tcp(7)."""
     link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    half_s, unconfirmed_ms = MACHINE_SILENCE_S // 2, 0 if is_long else 1000 * MACHINE_SILENCE_S
+    half_s, unconfirmed_ms = TCP_TIMEOUT_S // 2, 0 if is_long else 1000 * TCP_TIMEOUT_S
     options = {"TCP_KEEPIDLE": half_s, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": half_s, "TCP_USER_TIMEOUT": unconfirmed_ms}
     for name, value in options.items():
         if hasattr(socket, name):
             link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-def _send(origin: str, connection: HTTPConnection, body: Body | None) -> bool:
+def _send(origin: str, connection: HTTPConnection, body: RequestBody | None) -> bool:
     """False: the server hung up before the end, and may have said why. An error of the body's source stays its own."""
     try:
         connection.endheaders()
     except OSError as error:
-        raise NotDone(f"{origin}: {error.strerror or error}") from error
+        raise RetriableError(f"{origin}: {error.strerror or error}") from error
     for piece in body.pieces() if body else ():
         try:
             connection.send(piece)
         except ConnectionError:
             return False
         except OSError as error:
-            raise _lost(origin, error) from error
+            raise _outcome_unknown(origin, error) from error
     return True
 
 
@@ -148,5 +148,5 @@ def _has_ended(connection: HTTPConnection) -> bool:
     return bool(poll.poll(0))
 
 
-def _lost(origin: str, error: Exception) -> OutcomeUnknown:
+def _outcome_unknown(origin: str, error: Exception) -> OutcomeUnknown:
     return OutcomeUnknown(f"{origin}: {error!r}")

@@ -19,29 +19,29 @@ from dataclasses import replace
 from typing import IO, Any, Final
 
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.files.connections import Body
-from loggos.client.files.limits import LOST_ANSWERS_MAX, PIECE_BYTES
+from loggos.client.files.connections import RequestBody
+from loggos.client.files.limits import LOST_RESPONSES_MAX, PIECE_BYTES
 from loggos.client.files.webhdfs import WebHdfs
 
 _HIDDEN: Final = re.compile(r"\.loggos-[0-9a-f]{24}\._COPYING_")
 
 
-def draft_beside(path: str) -> str:
+def temporary_path(path: str) -> str:
     return posixpath.join(posixpath.dirname(path), f".loggos-{secrets.token_hex(12)}._COPYING_")
 
 
-def is_draft(path: str) -> bool:
+def is_temporary(path: str) -> bool:
     return _HIDDEN.fullmatch(posixpath.basename(path)) is not None
 
 
 @contextmanager
-def local_draft(path: str) -> Iterator[IO[bytes]]:
+def atomic_local_file(path: str) -> Iterator[IO[bytes]]:
     """A file of this machine that appears whole or not at all. A pipe or a device is not to be replaced."""
     if os.path.exists(path) and not os.path.isfile(path):
         with open(path, "wb") as file:
             yield file
         return
-    draft = draft_beside(path := os.path.realpath(path))
+    draft = temporary_path(path := os.path.realpath(path))
     os.makedirs(os.path.dirname(path), exist_ok=True)
     try:
         with open(draft, "xb") as file:
@@ -54,7 +54,7 @@ def local_draft(path: str) -> Iterator[IO[bytes]]:
             os.remove(draft)
 
 
-def body_of(source: IO[bytes], size: int, reached: Callable[[int], object] = lambda _: None) -> Body:
+def body_of(source: IO[bytes], size: int, on_progress: Callable[[int], object] = lambda _: None) -> RequestBody:
     """The first bytes of a file that can seek. `reached` hears how many are sent."""
 
     def pieces() -> Iterator[bytes]:
@@ -63,12 +63,12 @@ def body_of(source: IO[bytes], size: int, reached: Callable[[int], object] = lam
             if not (piece := source.read(min(PIECE_BYTES, size - sent))):
                 raise OSError(errno.EIO, f"{source.name} became shorter while it was being sent: send it again")
             yield piece
-            reached(sent := sent + len(piece))
+            on_progress(sent := sent + len(piece))
 
-    return Body(size, pieces)
+    return RequestBody(size, pieces)
 
 
-class Draft:
+class AtomicUpload:
     """`creation`: the options of CREATE. Whatever fails discards it."""
 
     def __init__(self, api: WebHdfs, path: str, overwrite: bool, creation: dict[str, Any]) -> None:
@@ -77,8 +77,8 @@ class Draft:
         self._final_permission: str | None = None  # set while the owner has more rights, to join parts
         self._names: list[str] = []  # that may exist
 
-    def add(self, body: Body) -> None:
-        with self._or_discarded():
+    def add(self, body: RequestBody) -> None:
+        with self._discard_on_error():
             if self._first and body.size:
                 self._allow_joining()
             if not self._first:
@@ -101,7 +101,7 @@ class Draft:
 
     def publish(self) -> None:
         assert self._first, self._path
-        with self._or_discarded():
+        with self._discard_on_error():
             if self._final_permission is not None:
                 self._api.set("SETPERMISSION", self._first, permission=self._final_permission)
             if self._overwrite:
@@ -118,9 +118,9 @@ class Draft:
             for name in names:
                 replace(self._api, lock=None).set("DELETE", name)
 
-    def _upload(self, body: Body) -> str:
-        for _ in range(LOST_ANSWERS_MAX):
-            self._names.append(draft_beside(self._path))
+    def _upload(self, body: RequestBody) -> str:
+        for _ in range(LOST_RESPONSES_MAX):
+            self._names.append(temporary_path(self._path))
             try:
                 self._api.once("CREATE", self._names[-1], body, **self._creation)
                 return self._names[-1]
@@ -129,7 +129,7 @@ class Draft:
         raise ConnectError(f"{self._path} was not written, every upload broke off ({cause}): see the logs of the nodes")
 
     @contextmanager
-    def _or_discarded(self) -> Iterator[None]:
+    def _discard_on_error(self) -> Iterator[None]:
         try:
             yield
         except ConnectError:  # to wait for the cluster once more would only double the time
@@ -137,6 +137,6 @@ class Draft:
             raise
         except BaseException as error:
             self.discard()
-            if isinstance(error, OSError) and error.strerror and is_draft(str(error.filename)):
+            if isinstance(error, OSError) and error.strerror and is_temporary(str(error.filename)):
                 error.strerror, error.filename = error.strerror.replace(error.filename, self._path), self._path
             raise

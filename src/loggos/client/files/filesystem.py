@@ -28,20 +28,20 @@ from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import isfilelike, stringify_path
 
 from loggos.base.errors import ClientError
-from loggos.base.users import files_user
-from loggos.client.files.draft import Draft, body_of, is_draft, local_draft
+from loggos.base.users import hadoop_user
+from loggos.client.files.draft import AtomicUpload, body_of, is_temporary, atomic_local_file
 from loggos.client.files.limits import CLUSTERS_KEPT, PART_BYTES, PIECE_BYTES, TIMEOUT_S
-from loggos.client.files.nodes import Nodes
-from loggos.client.files.opened import Appender, Compressing, Reader, TextWriter, Writer
-from loggos.client.files.patterns import Glob, as_pattern, copy_plan, expanded, move_plan
-from loggos.client.files.refusals import failure
-from loggos.client.files.webhdfs import Status, WebHdfs
+from loggos.client.files.nodes import NodeSelector
+from loggos.client.files.opened import Appender, CompressingWriter, Reader, TextWriter, Writer
+from loggos.client.files.patterns import Glob, as_pattern, copy_plan, expand_paths, move_plan
+from loggos.client.files.refusals import os_error
+from loggos.client.files.webhdfs import FileStatus, WebHdfs
 from loggos.client.times import is_number
 
 if TYPE_CHECKING:
-    from loggos.client.holding.held import Hold
+    from loggos.client.holding.held import BaseHeld
 
-_shared_nodes = lru_cache(CLUSTERS_KEPT)(Nodes)
+_shared_nodes = lru_cache(CLUSTERS_KEPT)(NodeSelector)
 
 
 class BlockLocation(NamedTuple):
@@ -64,9 +64,9 @@ class _ListedName(str):
         return str, (str(self),)
 
 
-def _listed_name(path: str, status: Status) -> str:
+def _listed_name(path: str, status: FileStatus) -> str:
     name = _ListedName(path)
-    name.info = described(path, status)
+    name.info = file_info(path, status)
     return name
 
 
@@ -96,7 +96,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if not is_number(timeout) or not 0 < timeout < float("inf"):
             raise ClientError(f"timeout={timeout!r} is no time: give a number of seconds above 0")
         self.cluster = "" if webhdfs else cluster or os.environ.get("LOGGOS_CLUSTER") or "127.0.0.1:2181"
-        self.api = WebHdfs(_shared_nodes(self.cluster, webhdfs, timeout), user or files_user(), lock)
+        self.api = WebHdfs(_shared_nodes(self.cluster, webhdfs, timeout), user or hadoop_user(), lock)
         self._settings: dict[str, Any] = {"webhdfs": webhdfs, "user": self.api.user, "timeout": timeout, "lock": lock}
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -133,7 +133,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def is_loggos(self) -> bool:
         return self.api.nodes.is_loggos
 
-    def fenced(self, lock: str | Hold, token: int | None = None) -> LoggosFileSystem:
+    def fenced(self, lock: str | BaseHeld, token: int | None = None) -> LoggosFileSystem:
         """The same files, where every change raises LockLost unless the lock is held when it takes effect. Only on Loggos.
 
         `lock`: one that is held, or a lock's path (with its chroot, if any) and `token`.
@@ -148,13 +148,13 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def info(self, path: str, **_: Any) -> dict[str, Any]:
         path = self._strip_protocol(path)
-        return described(path, self.api.status(path))
+        return file_info(path, self.api.status(path))
 
     def ls(self, path: str, detail: bool = False, **_: Any) -> list[Any]:
         """Without the drafts of files that are being written."""
-        entries = {name: status for name, status in self.api.listing(self._strip_protocol(path)) if not is_draft(name)}
+        entries = {name: status for name, status in self.api.listing(self._strip_protocol(path)) if not is_temporary(name)}
         if detail:
-            return [described(name, entries[name]) for name in sorted(entries)]
+            return [file_info(name, entries[name]) for name in sorted(entries)]
         if str(path).startswith("loggos://"):
             return [_listed_name(name, entries[name]) for name in sorted(entries)]
         return sorted(entries)
@@ -175,7 +175,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self, path: Any, recursive: bool = False, maxdepth: int | None = None, assume_literal: bool = False, **_: Any
     ) -> list[str]:
         """A name that exists selects itself, even if it could be a pattern."""
-        return expanded(self, path, recursive, maxdepth, assume_literal)
+        return expand_paths(self, path, recursive, maxdepth, assume_literal)
 
     def _kind(self, path: str) -> str | None:
         return (self.api.look(self._strip_protocol(path)) or {}).get("type")
@@ -209,12 +209,12 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
         if not exist_ok and self.exists(path):
-            raise failure(errno.EEXIST, path)
+            raise os_error(errno.EEXIST, path)
         self.api.set("MKDIRS", self._strip_protocol(path))
 
     def rmdir(self, path: str) -> None:
         if self.isfile(path):
-            raise failure(errno.ENOTDIR, path)
+            raise os_error(errno.ENOTDIR, path)
         self.rm_file(path)
 
     def rm_file(self, path: str) -> None:
@@ -225,10 +225,10 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if maxdepth is not None:
             super().rm(path, recursive, maxdepth)
             return
-        for one in reversed(self._meant(path)):
+        for one in reversed(self._select(path)):
             self.api.delete(one, recursive)
 
-    def _meant(self, paths: Any) -> list[str]:
+    def _select(self, paths: Any) -> list[str]:
         """Unlike `expand_path`, accepts an empty list, and raises for each pattern without a match."""
         found: set[str] = set()
         for given in [paths] if isinstance(paths, str | os.PathLike) else paths:
@@ -273,7 +273,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         """A name that the cluster refuses does not stop the other files. Its error is raised at the end."""
         sources, targets = copy_plan(LocalFileSystem(), lpath, self, rpath, recursive, maxdepth)
-        refused = []
+        rejected = []
         callback.set_size(len(targets))
         for source, target in callback.wrap(zip(sources, targets, strict=True)):
             try:
@@ -282,11 +282,11 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             except OSError as error:
                 if error.errno not in (errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG):
                     raise
-                refused.append(error)
-        for other in refused[1:]:
-            refused[0].add_note(f"Also not copied: {other}")
-        if refused:
-            raise refused[0]
+                rejected.append(error)
+        for other in rejected[1:]:
+            rejected[0].add_note(f"Also not copied: {other}")
+        if rejected:
+            raise rejected[0]
 
     def rename_atomically(self, old: str, new: str, overwrite: bool = False) -> None:
         """To exactly this name, never into a folder. FileNotFoundError (also for the new parent), FileExistsError."""
@@ -312,14 +312,14 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return wrapper
         if "r" not in mode and (codec := get_compression(stringify_path(path), compression)):
             file = super().open(path, mode, block_size, **options)
-            return Compressing(compr[codec](file, mode="w"), file)
+            return CompressingWriter(compr[codec](file, mode="w"), file)
         return super().open(path, mode, block_size, cache_options, compression, **options)
 
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **options: Any) -> Reader | Writer | Appender:
         path = self._strip_protocol(path)
         if mode == "rb":
             version = self.api.version(path)
-            return Reader(self, path, version, described(path, version), **options)
+            return Reader(self, path, version, file_info(path, version), **options)
         if mode in ("wb", "xb"):
             part_bytes = max(options.get("blocksize") or PART_BYTES, 1)
             return Writer(path, self._draft(path, mode == "wb", options), part_bytes, autocommit)
@@ -328,26 +328,26 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         with suppress(FileExistsError):
             self.pipe_file(path, b"", "create", **options)
         if (status := self.api.status(path))["type"] == "DIRECTORY":
-            raise failure(errno.EISDIR, path)
+            raise os_error(errno.EISDIR, path)
         return Appender(path, self.api, status["length"])
 
-    def _draft(self, path: str, overwrite: bool, options: dict[str, Any]) -> Draft:
+    def _draft(self, path: str, overwrite: bool, options: dict[str, Any]) -> AtomicUpload:
         if not overwrite and self.exists(path):  # to fail early; the rename decides
-            raise failure(errno.EEXIST, path)
+            raise os_error(errno.EEXIST, path)
         creation = {
             "replication": options.get("replication"),
             "blocksize": options.get("blocksize"),
             "permission": None if options.get("permission") is None else f"{options['permission']:o}",
             "createparent": options.get("create_parent"),
         }
-        return Draft(self.api, path, overwrite, creation)
+        return AtomicUpload(self.api, path, overwrite, creation)
 
     def stream(self, path: str, start: int | None = None, end: int | None = None) -> Iterator[bytes]:
         """`content[start:end]` in pieces, by one request: the quickest way through a large file."""
         path = self._strip_protocol(path)
         version = self.api.version(path)
         if version["type"] == "DIRECTORY":
-            raise failure(errno.EISDIR, path)
+            raise os_error(errno.EISDIR, path)
         return self.api.read(path, version, *slice(start, end).indices(version["length"])[:2])
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
@@ -356,7 +356,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return b"".join(self.stream(path, start, end))
 
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:
-        with self.open(path, _opening(mode), **options) as file:
+        with self.open(path, _open_mode(mode), **options) as file:
             file.write(value)
 
     def put_file(self, lpath: str, rpath: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any) -> None:
@@ -365,7 +365,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return
         with open(lpath, "rb") as source:
             callback.set_size(size := os.fstat(source.fileno()).st_size)
-            if size > PIECE_BYTES and _opening(mode) != "ab" and not self._intrans:  # it can be read again: no copy is kept
+            if size > PIECE_BYTES and _open_mode(mode) != "ab" and not self._intrans:  # it can be read again: no copy is kept
                 draft = self._draft(self._strip_protocol(rpath), mode == "overwrite", options)
                 draft.add(body_of(source, size, callback.absolute_update))
                 draft.publish()
@@ -374,7 +374,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 with self.open(rpath, "ab", **options) as file:
                     self.api.once("APPEND", file.path, body_of(source, size, callback.absolute_update))
                 return
-            with self.open(rpath, _opening(mode), **options) as file:
+            with self.open(rpath, _open_mode(mode), **options) as file:
                 shutil.copyfileobj(source, file, PIECE_BYTES)
             callback.absolute_update(size)
 
@@ -383,13 +383,13 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         be read in part, and applies `on_error` to the top folder only."""
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
-        for top, folders, files in super().walk(path, 1, True, _error_handler(on_error), **options):
+        for top, directories, files in super().walk(path, 1, True, _error_handler(on_error), **options):
             if topdown:
-                yield top, folders, files
-            for name in folders if maxdepth != 1 else ():
+                yield top, directories, files
+            for name in directories if maxdepth != 1 else ():
                 yield from self.walk(posixpath.join(top, name), maxdepth and maxdepth - 1, topdown, on_error, **options)
             if not topdown:
-                yield top, folders, files
+                yield top, directories, files
 
     def get_file(self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
         """A local file, too, appears whole or not at all."""
@@ -401,7 +401,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         elif self.isdir(rpath):
             os.makedirs(lpath, exist_ok=True)
         else:
-            with local_draft(lpath) as file:
+            with atomic_local_file(lpath) as file:
                 self.get_file(rpath, file, callback)
 
     def cp_file(self, path1: str, path2: str, callback: Any = DEFAULT_CALLBACK, **options: Any) -> None:
@@ -436,7 +436,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def set_replication(self, path: str, replication: int) -> None:
         if not self.api.set("SETREPLICATION", self._strip_protocol(path), replication=replication):
-            raise failure(errno.EISDIR if self.exists(path) else errno.ENOENT, path)
+            raise os_error(errno.EISDIR if self.exists(path) else errno.ENOENT, path)
 
     def allow_snapshots(self, path: str) -> None:
         self.api.set("ALLOWSNAPSHOT", self._strip_protocol(path))
@@ -449,7 +449,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self.api.delete_snapshot(self._strip_protocol(path), name)
 
 
-def described(path: str, status: Status) -> dict[str, Any]:
+def file_info(path: str, status: FileStatus) -> dict[str, Any]:
     """As fsspec wants it. Without the time of access: caches take any difference here for a change."""
     return {
         "name": path,
@@ -473,7 +473,7 @@ def _error_handler(on_error: Any) -> Callable[[OSError], object]:
     return on_error if callable(on_error) else handle
 
 
-def _opening(mode: str) -> str:
+def _open_mode(mode: str) -> str:
     modes = {"overwrite": "wb", "create": "xb", "append": "ab"}
     if mode not in modes:
         raise ValueError(f"mode={mode!r} is not known: give one of {', '.join(modes)}")

@@ -8,12 +8,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from loggos.client.connection.opening import Opening
+from loggos.client.connection.opening import AwaitableContext
 from loggos.client.files.filesystem import LoggosFileSystem
-from loggos.client.holding.held import Hold
+from loggos.client.holding.held import BaseHeld
 
 
-class _Awaited:
+class _AsyncProxy:
     """`sync`: the thing itself, whose methods block."""
 
     def __init__(self, sync: Any) -> None:
@@ -25,11 +25,11 @@ class _Awaited:
         return partial(asyncio.to_thread, getattr(self.sync, name))
 
 
-class AsyncFile(_Awaited):
+class AsyncFile(_AsyncProxy):
     """`await file.read(…)`, `write`, `flush`, `close`; `async for line in file`."""
 
     def __aiter__(self) -> AsyncIterator[Any]:
-        return _each(lambda: iter(self.sync))
+        return _iterate_in_thread(lambda: iter(self.sync))
 
     async def __aenter__(self) -> AsyncFile:
         return self
@@ -45,28 +45,28 @@ class AsyncFile(_Awaited):
                     raise asyncio.CancelledError
 
 
-class AsyncFileSystem(_Awaited):
+class AsyncFileSystem(_AsyncProxy):
     """`await fs.cat_file(path)`, and so every method of LoggosFileSystem. Give `fs.sync` to libraries that take fsspec."""
 
     sync: LoggosFileSystem
 
-    def open(self, path: str, mode: str = "rb", **options: Any) -> Opening[AsyncFile]:
+    def open(self, path: str, mode: str = "rb", **options: Any) -> AwaitableContext[AsyncFile]:
         async def opened() -> AsyncFile:
             return AsyncFile(await asyncio.to_thread(self.sync.open, path, mode, **options))
 
-        return Opening(opened())
+        return AwaitableContext(opened())
 
     def stream(self, path: str, start: int | None = None, end: int | None = None) -> AsyncIterator[bytes]:
-        return _each(partial(self.sync.stream, path, start, end))
+        return _iterate_in_thread(partial(self.sync.stream, path, start, end))
 
     def walk(self, path: str, **options: Any) -> AsyncIterator[Any]:
-        return _each(partial(self.sync.walk, path, **options))
+        return _iterate_in_thread(partial(self.sync.walk, path, **options))
 
-    def fenced(self, lock: str | Hold, token: int | None = None) -> AsyncFileSystem:
+    def fenced(self, lock: str | BaseHeld, token: int | None = None) -> AsyncFileSystem:
         return AsyncFileSystem(self.sync.fenced(lock, token))
 
 
-async def _each(begin: Callable[[], Iterator[Any]]) -> AsyncIterator[Any]:
+async def _iterate_in_thread(begin: Callable[[], Iterator[Any]]) -> AsyncIterator[Any]:
     items = await asyncio.to_thread(begin)
     while (item := await asyncio.to_thread(next, items, None)) is not None:
         yield item

@@ -6,13 +6,13 @@ from typing import Final
 
 TIMEOUT_S: Final = 30.0  # of a node's silence, and of trying others; a node without a quorum says so after 20 s
 UPLOAD_TIMEOUTS: Final = 3  # an upload may be silent for so many: its node may be replacing a replica
-SURVEY_TIMEOUTS: Final = 120  # the same of what reads a whole file or tree before it answers
-GREETING_S: Final = 3.0  # to connect, and to say where the nodes are
-HASTE_S: Final = 0.3  # to connect to a member of the cell while others have not been tried
-MACHINE_SILENCE_S: Final = 6  # in which a machine's TCP confirms nothing: then it is gone, and not just slow
-PAUSE_S: Final = 0.05  # after all nodes have failed; it doubles
-PAUSE_S_MAX: Final = 1.0
-LOST_ANSWERS_MAX: Final = 8  # in a row, to one change or at one offset of a read: more than a cell has nodes
+SCAN_TIMEOUTS: Final = 120  # the same of what reads a whole file or tree before it answers
+CONNECT_TIMEOUT_S: Final = 3.0  # to connect, and to say where the nodes are
+QUICK_CONNECT_S: Final = 0.3  # to connect to a member of the cell while others have not been tried
+TCP_TIMEOUT_S: Final = 6  # in which a machine's TCP confirms nothing: then it is gone, and not just slow
+BACKOFF_S: Final = 0.05  # after all nodes have failed; it doubles
+BACKOFF_S_MAX: Final = 1.0
+LOST_RESPONSES_MAX: Final = 8  # in a row, to one change or at one offset of a read: more than a cell has nodes
 IDLE_S: Final = 30.0  # a connection is not used again after it: servers close theirs at 60 s
 IDLE_CONNECTIONS_MAX: Final = 16  # to one node
 CLUSTERS_KEPT: Final = 16  # whose connections a process keeps while no file system uses them

@@ -24,11 +24,11 @@ from crc32c import crc32c
 from fsspec.implementations.local import LocalFileSystem
 
 from loggos.base.errors import ClientError
-from loggos.base.listings import ANY_DEPTH, matching
-from loggos.client.files.draft import is_draft
+from loggos.base.listings import ANY_DEPTH, glob_entries
+from loggos.client.files.draft import is_temporary
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.limits import PIECE_BYTES
-from loggos.client.files.refusals import failure
+from loggos.client.files.refusals import os_error
 
 _DRAFT = "._MIRRORING_"
 _DRAFT_NAME = re.compile(rf"\.[0-9a-f]{{24}}{re.escape(_DRAFT)}")
@@ -71,7 +71,7 @@ def _inode(path: str | Path) -> _Inode:
     return status.st_dev, status.st_ino
 
 
-class _Side:
+class _Root:
     def __init__(self, url: str) -> None:
         try:
             self.fs, path = _resolve(url)
@@ -82,7 +82,7 @@ class _Side:
     def entries(self, follows: bool) -> dict[str, Any]:
         """By their paths below the top. `follows`: links to folders."""
         top = {"name": self.top, "type": "directory"}
-        found = matching(self.fs, top, [ANY_DEPTH], lambda name: not is_draft(name), follows)
+        found = glob_entries(self.fs, top, [ANY_DEPTH], lambda name: not is_temporary(name), follows)
         return dict(sorted([(posixpath.relpath(f"/{info['name']}", f"/{self.top}"), info) for info in found], key=itemgetter(0)))
 
     def inodes(self, entries: dict[str, Any]) -> dict[str, _Inode]:
@@ -105,7 +105,7 @@ class _Side:
         return size, crc
 
 
-def _overlap(source: _Side, target: _Side, dry_run: bool) -> bool:
+def _overlap(source: _Root, target: _Root, dry_run: bool) -> bool:
     """Returns whether one folder contains the other, also when their addresses are different names of one file system."""
     if not source.top.startswith(target.top) and not target.top.startswith(source.top):
         return False
@@ -123,7 +123,7 @@ def _overlap(source: _Side, target: _Side, dry_run: bool) -> bool:
     return False
 
 
-def _sees_writes(source: _Side, target: _Side) -> bool:
+def _sees_writes(source: _Root, target: _Root) -> bool:
     """Returns whether a file that is created in the target appears at the same path of the source's file system."""
     probe = f"{target.top}.{secrets.token_hex(12)}{_DRAFT}"
     target.fs.pipe_file(probe, b"")
@@ -134,65 +134,65 @@ def _sees_writes(source: _Side, target: _Side) -> bool:
             target.fs.rm_file(probe)
 
 
-def _share_a_folder(in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> bool:
+def _share_a_directory(in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> bool:
     """Returns whether a bind mount or a link makes a folder of the target a different folder of the source."""
     inodes = set(in_source.values())
     return any(inode in inodes and (name == "." or in_source.get(name) != inode) for name, inode in in_target.items())
 
 
-class Mirror:
+class DirectoryMirror:
     """`sizes`: of the source's files. `surplus`: the target's other files."""
 
     def __init__(self, source: str, target: str, dry_run: bool = False) -> None:
-        self._source, self._target = one, other = _Side(source), _Side(target)
+        self._source, self._target = one, other = _Root(source), _Root(target)
         overlap = f"one of {source} and {target} lies in the other"
         if _overlap(one, other, dry_run):
             raise ClientError(f"{overlap}: name folders that are apart")
         for url, side in ((source, one), (target, other)):
             if (side is one or side.fs.exists(side.top)) and side.fs.info(side.top)["type"] != "directory":
-                raise failure(errno.ENOTDIR, url, "mirror takes folders")
+                raise os_error(errno.ENOTDIR, url, "mirror takes folders")
         self._entries = one.entries(follows=True)
-        self._there = other.entries(follows=False) if other.fs.exists(other.top) else {}
+        self._target_entries = other.entries(follows=False) if other.fs.exists(other.top) else {}
         in_source = one.inodes(self._entries)
-        in_target = other.inodes(self._there)
-        if _share_a_folder(in_source, self._writable_folders(in_target)):
+        in_target = other.inodes(self._target_entries)
+        if _share_a_directory(in_source, self._writable_directories(in_target)):
             raise ClientError(f"{overlap}, through a mount or a symbolic link: name folders that are apart")
         self._aliases = self._find_aliases(in_source, in_target)
         self.sizes = {name: info["size"] for name, info in self._entries.items() if info["type"] == "file"}
-        self.surplus = [name for name, info in self._there.items() if info["type"] == "file" and name not in self._entries]
+        self.surplus = [name for name, info in self._target_entries.items() if info["type"] == "file" and name not in self._entries]
 
-    def _writable_folders(self, in_target: dict[str, _Inode]) -> dict[str, _Inode]:
+    def _writable_directories(self, in_target: dict[str, _Inode]) -> dict[str, _Inode]:
         """Returns the target's folders without its links or, if it does not exist, the folder in which it will be created."""
-        if self._there or not isinstance(self._target.fs, _Local):
-            return {name: inode for name, inode in in_target.items() if not self._there[name].get("islink")}
+        if self._target_entries or not isinstance(self._target.fs, _Local):
+            return {name: inode for name, inode in in_target.items() if not self._target_entries[name].get("islink")}
         return {".": _inode(next(parent for parent in Path(self._target.top).parents if parent.exists()))}
 
     def _find_aliases(self, in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> set[str]:
         """Returns the target's links, such as `current -> v1`, through which a copy would overwrite another mirrored folder."""
         uses = Counter([*in_source.values(), *in_target.values()])
-        links = [name for name in in_target if self._there[name].get("islink") and name in self._entries]
+        links = [name for name in in_target if self._target_entries[name].get("islink") and name in self._entries]
         return {name for name in links if uses[in_target[name]] > 1 and not self._entries[name].get("is_broken")}
 
-    def _refuse_alias(self, name: str) -> None:
+    def _check_not_alias(self, name: str) -> None:
         for alias in self._aliases:
             if f"{name}/".startswith(f"{alias}/"):
-                why = f"{alias} links to another folder of the source or target: remove the link, or use --delete"
-                raise failure(errno.ELOOP, self._target.top + name, why)
+                reason = f"{alias} links to another folder of the source or target: remove the link, or use --delete"
+                raise os_error(errno.ELOOP, self._target.top + name, reason)
 
     def is_same(self, name: str) -> bool:
         if self._entries[name].get("is_broken"):
-            raise failure(errno.ENOENT, self._source.top + name, "the symbolic link is broken: repair or remove it")
-        there = self._there.get(name, {})
+            raise os_error(errno.ENOENT, self._source.top + name, "the symbolic link is broken: repair or remove it")
+        there = self._target_entries.get(name, {})
         if there.get("type") == "directory":
-            raise failure(
+            raise os_error(
                 errno.EISDIR, self._target.top + name, "the source has a file of this name: remove the folder, or use --delete"
             )
-        self._refuse_alias(name)
+        self._check_not_alias(name)
         if there.get("islink") or there.get("type") != "file":  # a link is no copy: this run may change or delete its file
             return False
         return there.get("size") == self.sizes[name] and self._source.checksum(name) == self._target.checksum(name)
 
-    def copy(self, name: str, advanced: Callable[[int], object]) -> None:
+    def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
         fs, top, crc = self._target.fs, self._target.top, 0
         draft = posixpath.join(posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{_DRAFT}")
         fs.makedirs(posixpath.dirname(top + name), exist_ok=True)
@@ -201,9 +201,9 @@ class Mirror:
                 for piece in self._source.pieces(name):
                     file.write(piece)
                     crc = crc32c(piece, crc)
-                    advanced(len(piece))
+                    on_progress(len(piece))
             if self._target.checksum(draft) != (self.sizes[name], crc):
-                raise failure(errno.EIO, top + name, "its copy differs, and is not kept: was it changed meanwhile? Mirror again")
+                raise os_error(errno.EIO, top + name, "its copy differs, and is not kept: was it changed meanwhile? Mirror again")
             self._publish(top + draft, top + name)
         except OSError as error:
             with suppress(OSError):
@@ -218,7 +218,7 @@ class Mirror:
             fs.api.overwrite(draft, path)
             return
         if fs.isdir(path):  # mv would put the draft into it
-            raise failure(errno.EISDIR, path)
+            raise os_error(errno.EISDIR, path)
         fs.mv(draft, path)
         if fs.exists(draft):  # HDFS does not rename onto a file, and says nothing
             fs.rm_file(path)
@@ -227,23 +227,23 @@ class Mirror:
     def remove_conflicts(self, dry_run: bool) -> int:
         """Deletes what is a file on one side and a folder on the other, and aliases, from the target. Counts the files."""
         known = {name: info for name, info in self._entries.items() if not info.get("is_broken")}
-        conflicts = {name for name, info in self._there.items() if known.get(name, info)["type"] != info["type"]}
+        conflicts = {name for name, info in self._target_entries.items() if known.get(name, info)["type"] != info["type"]}
         conflicts |= self._aliases
         self._aliases = set()
         doomed = [
-            name for name in self._there if name in conflicts or conflicts.intersection(map(str, PurePosixPath(name).parents))
+            name for name in self._target_entries if name in conflicts or conflicts.intersection(map(str, PurePosixPath(name).parents))
         ]
-        count = len([name for name in doomed if self._there[name]["type"] == "file"])
+        count = len([name for name in doomed if self._target_entries[name]["type"] == "file"])
         for name in reversed(doomed):
             if not dry_run:
                 self._remove(name)
-            del self._there[name]
-        self.surplus = [name for name in self.surplus if name in self._there]
+            del self._target_entries[name]
+        self.surplus = [name for name in self.surplus if name in self._target_entries]
         return count
 
     def _remove(self, name: str) -> None:
         """Never expands a pattern, and never follows a link."""
-        fs, path, info = self._target.fs, self._target.top + name, self._there[name]
+        fs, path, info = self._target.fs, self._target.top + name, self._target_entries[name]
         try:
             if info["type"] != "directory" or info.get("islink"):
                 fs.rm_file(path)
@@ -253,12 +253,12 @@ class Mirror:
             if not isinstance(error, FileNotFoundError) and error.errno != errno.ENOTEMPTY:
                 raise
 
-    def missing_folders(self) -> list[str]:
-        folders = [name for name, info in self._entries.items() if info["type"] == "directory"]
-        return [name for name in folders if self._there.get(name, {}).get("type") != "directory" or name in self._aliases]
+    def missing_directories(self) -> list[str]:
+        directories = [name for name, info in self._entries.items() if info["type"] == "directory"]
+        return [name for name in directories if self._target_entries.get(name, {}).get("type") != "directory" or name in self._aliases]
 
-    def make_folder(self, name: str) -> None:
-        self._refuse_alias(name)
+    def make_directory(self, name: str) -> None:
+        self._check_not_alias(name)
         self._target.fs.makedirs(self._target.top + ("" if name == "." else name), exist_ok=True)
 
     def finish(self, deletes: bool) -> None:
@@ -266,6 +266,6 @@ class Mirror:
         for name in self.surplus:
             if deletes or _DRAFT_NAME.fullmatch(posixpath.basename(name)):
                 self._remove(name)
-        for name, info in reversed(self._there.items()):
+        for name, info in reversed(self._target_entries.items()):
             if deletes and info["type"] == "directory" and name not in self._entries and not info.get("islink"):
                 self._remove(name)

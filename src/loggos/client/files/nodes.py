@@ -18,9 +18,9 @@ from urllib.parse import quote, urlencode, urlsplit
 
 from loggos.base.errors import ClientError
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.files.connections import Body, Connections, Reply
-from loggos.client.files.limits import CONF_BYTES_MAX, GREETING_S, HASTE_S, PAUSE_S, PAUSE_S_MAX
-from loggos.client.files.refusals import NotDone, UnencodableName, refusal
+from loggos.client.files.connections import RequestBody, ConnectionPool, Response
+from loggos.client.files.limits import CONF_BYTES_MAX, CONNECT_TIMEOUT_S, QUICK_CONNECT_S, BACKOFF_S, BACKOFF_S_MAX
+from loggos.client.files.refusals import RetriableError, UnencodableName, error_from_response
 
 T = TypeVar("T")
 PREFIX: Final = "/webhdfs/v1"
@@ -28,13 +28,13 @@ _SCHEMES: Final = {"": "http", "http": "http", "webhdfs": "http", "https": "http
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class WebHdfsRequest:
     """`timeouts`: how many of them its node may be silent."""
 
     method: str
     path: str
     query: dict[str, str]
-    body: Body | None = None
+    body: RequestBody | None = None
     timeouts: int = 1
 
     @property
@@ -45,108 +45,108 @@ class Request:
             raise UnencodableName(errno.EILSEQ, "the name is not UTF-8, as all names must be: rename it", error.object) from None
 
 
-def whole(reply: Reply) -> bytes:
+def read_all(reply: Response) -> bytes:
     with reply:
         return reply.read()
 
 
-class Nodes:
+class NodeSelector:
     """Those of the cell at `cluster` (ZooKeeper addresses), or exactly those that `webhdfs` names."""
 
     def __init__(self, cluster: str, webhdfs: str, timeout_s: float) -> None:
         self._name, self._timeout_s = webhdfs or cluster, timeout_s
-        self._cell = [] if webhdfs else _origins(cluster.partition("/")[0] if "://" not in cluster else cluster, 2181)
+        self._members = [] if webhdfs else _origins(cluster.partition("/")[0] if "://" not in cluster else cluster, 2181)
         self._origins = _origins(webhdfs, 9870) if webhdfs else []  # replaced, never changed: threads share it
-        self._connections = Connections()
+        self._connections = ConnectionPool()
         self._has_answered = False
         self._is_loggos = None if webhdfs else True
 
     @property
     def is_loggos(self) -> bool:
         if self._is_loggos is None:
-            with self.ask(Request("GET", "/", {"op": "GETHOMEDIRECTORY"}), lambda reply: reply) as reply:
+            with self.send(WebHdfsRequest("GET", "/", {"op": "GETHOMEDIRECTORY"}), lambda reply: reply) as reply:
                 self._is_loggos = reply.headers.get("Server", "").startswith("Loggos")
         return self._is_loggos
 
-    def ask(self, request: Request, take: Callable[[Reply], T]) -> T:
+    def send(self, request: WebHdfsRequest, take: Callable[[Response], T]) -> T:
         """What `take` makes of the first success. ConnectError: nothing was done. OutcomeUnknown; or what the server refuses."""
-        deadline_s, pause_s = None, PAUSE_S
-        troubles: dict[str, str] = {}
+        deadline_s, pause_s = None, BACKOFF_S
+        errors: dict[str, str] = {}
         if not self._origins:
-            self._discover(troubles)
+            self._discover(errors)
         while True:
             for origin in self._origins:
                 try:
-                    return take(self._ask_one(origin, request))
-                except (NotDone, OutcomeUnknown) as error:
+                    return take(self._send_to(origin, request))
+                except (RetriableError, OutcomeUnknown) as error:
                     self.avoid(origin)
                     if isinstance(error, OutcomeUnknown) and request.method != "GET":
                         raise
-                    troubles[origin] = str(error)
+                    errors[origin] = str(error)
             deadline_s = deadline_s or time.monotonic() + self._timeout_s
             if not self._has_answered or time.monotonic() >= deadline_s:
                 advice = "check the address, and that the cluster runs"
-                raise ConnectError(f"no node serves files at {self._name} ({'; '.join(troubles.values())}): {advice}")
+                raise ConnectError(f"no node serves files at {self._name} ({'; '.join(errors.values())}): {advice}")
             time.sleep(pause_s)
-            pause_s = min(2 * pause_s, PAUSE_S_MAX)
-            self._discover(troubles)
+            pause_s = min(2 * pause_s, BACKOFF_S_MAX)
+            self._discover(errors)
 
     def avoid(self, origin: str) -> None:
         """Make it the last choice."""
         self._origins = sorted(self._origins, key=lambda other: other == origin)
 
-    def _ask_one(self, origin: str, request: Request) -> Reply:
+    def _send_to(self, origin: str, request: WebHdfsRequest) -> Response:
         timeout_s = self._timeout_s * request.timeouts
         at_once = request.body if "data" in request.query else None
         reply = self._connections.exchange(origin, request.method, request.target, at_once, timeout_s)
         self._has_answered = True
         if reply.status == 307:
-            whole(reply)
+            read_all(reply)
             there = urlsplit(reply.headers.get("Location", ""))
             origin = f"{there.scheme}://{there.netloc}" if there.netloc else origin
             reply = self._connections.exchange(origin, request.method, f"{there.path}?{there.query}", request.body, timeout_s)
         if reply.status >= 300:
-            raise refusal(reply.status, whole(reply), request.path)
+            raise error_from_response(reply.status, read_all(reply), request.path)
         return reply
 
-    def _discover(self, troubles: dict[str, str]) -> None:
+    def _discover(self, errors: dict[str, str]) -> None:
         """Ask members of the cell where their WebHDFS is, until one also tells of the others."""
         found: list[str] = []
-        tries = [(member, GREETING_S if member == self._cell[-1] else HASTE_S) for member in self._cell]
+        tries = [(member, CONNECT_TIMEOUT_S if member == self._members[-1] else QUICK_CONNECT_S) for member in self._members]
         for member, connect_s in tries:
             try:
-                door = _door(member, connect_s)
+                address = _webhdfs_address(member, connect_s)
             except OSError as error:
-                if isinstance(error, TimeoutError) and connect_s < GREETING_S:
-                    tries.append((member, GREETING_S))
+                if isinstance(error, TimeoutError) and connect_s < CONNECT_TIMEOUT_S:
+                    tries.append((member, CONNECT_TIMEOUT_S))
                 elif isinstance(error, TimeoutError):
                     self._has_answered = True  # busy rather than absent
-                troubles[member] = f"{urlsplit(member).netloc}: {error.strerror or error}"
+                errors[member] = f"{urlsplit(member).netloc}: {error.strerror or error}"
                 continue
-            if door is None:
-                troubles[member] = f"{urlsplit(member).netloc} tells of no WebHDFS; name one with webhdfs= or --webhdfs"
+            if address is None:
+                errors[member] = f"{urlsplit(member).netloc} tells of no WebHDFS; name one with webhdfs= or --webhdfs"
                 continue
             self._has_answered = True
-            found += _origins(door, 9870) if door else []
-            if door and (others := self._others(found[-1])):
+            found += _origins(address, 9870) if address else []
+            if address and (others := self._list_nodes(found[-1])):
                 self._origins = nearest_first([found[-1], *others])
                 return
-            troubles[member] = f"{urlsplit(member).netloc} does not serve yet"
+            errors[member] = f"{urlsplit(member).netloc} does not serve yet"
         self._origins = list(dict.fromkeys([*found, *self._origins]))
 
-    def _others(self, origin: str) -> list[str]:
-        with suppress(NotDone, OutcomeUnknown, ValueError, LookupError):
-            told = json.loads(whole(self._connections.exchange(origin, "GET", f"{PREFIX}/?op=GETNODES", None, GREETING_S)))
-            return [f"http://{node['webhdfs']}" for node in told["Nodes"] if node["webhdfs"]]
+    def _list_nodes(self, origin: str) -> list[str]:
+        with suppress(RetriableError, OutcomeUnknown, ValueError, LookupError):
+            listing = json.loads(read_all(self._connections.exchange(origin, "GET", f"{PREFIX}/?op=GETNODES", None, CONNECT_TIMEOUT_S)))
+            return [f"http://{node['webhdfs']}" for node in listing["Nodes"] if node["webhdfs"]]
         return []
 
 
 def nearest_first(origins: list[str]) -> list[str]:
     """A task that was sent to its block's machine must not fetch that block through another."""
-    return sorted(dict.fromkeys(origins), key=lambda origin: not _is_here(urlsplit(origin).hostname))
+    return sorted(dict.fromkeys(origins), key=lambda origin: not _is_local(urlsplit(origin).hostname))
 
 
-def _is_here(host: str | None) -> bool:
+def _is_local(host: str | None) -> bool:
     """Only an address of this machine can be bound. Nothing is sent."""
     with suppress(OSError):
         family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
@@ -156,16 +156,16 @@ def _is_here(host: str | None) -> bool:
     return False
 
 
-def _door(member: str, connect_s: float) -> str | None:
+def _webhdfs_address(member: str, connect_s: float) -> str | None:
     """By the four-letter word `conf`. "": the node has no leader just now, and does not say. None: it has none."""
     address = urlsplit(member)
     with socket.create_connection((address.hostname, address.port or 0), connect_s) as connection:
-        connection.settimeout(GREETING_S)
+        connection.settimeout(CONNECT_TIMEOUT_S)
         connection.sendall(b"conf")
         with connection.makefile("rb") as answer:
             text = answer.read(CONF_BYTES_MAX).decode(errors="replace")
-    doors = [line.removeprefix("webhdfs=") for line in text.splitlines() if line.startswith("webhdfs=")]
-    return doors[0] if doors else "" if "not currently serving" in text else None
+    addresses = [line.removeprefix("webhdfs=") for line in text.splitlines() if line.startswith("webhdfs=")]
+    return addresses[0] if addresses else "" if "not currently serving" in text else None
 
 
 def _origins(addresses: str, usual_port: int) -> list[str]:

@@ -16,11 +16,11 @@ from typing import Any, Final, Literal
 
 from fsspec.spec import AbstractBufferedFile
 
-from loggos.client.files.connections import Body
-from loggos.client.files.draft import Draft, body_of
+from loggos.client.files.connections import RequestBody
+from loggos.client.files.draft import AtomicUpload, body_of
 from loggos.client.files.limits import LINE_BYTES, MEMORY_BYTES
-from loggos.client.files.refusals import failure
-from loggos.client.files.webhdfs import Status, WebHdfs
+from loggos.client.files.refusals import os_error
+from loggos.client.files.webhdfs import FileStatus, WebHdfs
 
 _logger = logging.getLogger("loggos.client")
 # Packages whose wrappers close the file beneath them without passing on the exception of a `with` block.
@@ -30,11 +30,11 @@ _WRAPPERS: Final = ("fsspec", "pandas", "pyarrow", "gzip", "bz2", "lzma", "zipfi
 class Reader(AbstractBufferedFile):  # type: ignore[misc]
     """The file as long as it was when it was opened, behind any of fsspec's caches."""
 
-    def __init__(self, fs: Any, path: str, version: Status, details: dict[str, Any], **options: Any) -> None:
+    def __init__(self, fs: Any, path: str, version: FileStatus, details: dict[str, Any], **options: Any) -> None:
         self._version = version
         self.details = details
         if details["type"] == "directory":
-            raise failure(errno.EISDIR, path)
+            raise os_error(errno.EISDIR, path)
         super().__init__(fs, path, "rb", **options)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -89,7 +89,7 @@ class Writer(_Output):
 
     mode = "wb"
 
-    def __init__(self, path: str, draft: Draft, part_bytes: int, autocommit: bool) -> None:
+    def __init__(self, path: str, draft: AtomicUpload, part_bytes: int, autocommit: bool) -> None:
         super().__init__(path)
         self._draft, self._part_bytes, self._autocommit = draft, part_bytes, autocommit
         self._part = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115 (closed with the writer)
@@ -247,7 +247,7 @@ class Appender(_Output):
         data, self._waiting = bytes(self._waiting), bytearray()
         if data and self._process == os.getpid():
             try:
-                self._api.once("APPEND", self.path, Body(len(data), lambda: [data]))
+                self._api.once("APPEND", self.path, RequestBody(len(data), lambda: [data]))
             except BaseException as error:
                 self._error = error
                 raise
@@ -257,7 +257,7 @@ class Appender(_Output):
             self.close()
 
 
-class Compressing(_Output):
+class CompressingWriter(_Output):
     """Closes the file beneath a compressor too, which most of them leave to the garbage collector."""
 
     def __init__(self, compressor: Any, file: Writer | Appender) -> None:

@@ -15,8 +15,8 @@ from typing import Any
 
 from fsspec.utils import glob_translate, other_paths
 
-from loggos.base.listings import ANY_DEPTH, Info, name_of
-from loggos.client.files.refusals import failure
+from loggos.base.listings import ANY_DEPTH, FileInfo, name_of
+from loggos.client.files.refusals import os_error
 
 
 def as_pattern(fs: Any, path: str) -> str | None:
@@ -45,11 +45,11 @@ class Glob:
         self._expressions = [re.compile(glob_translate(part)) for part in self._parts]
         self._depth_max = self._parts.index(ANY_DEPTH) + maxdepth if maxdepth and ANY_DEPTH in self._parts else None
 
-    def matches(self) -> Iterator[Info]:
+    def matches(self) -> Iterator[FileInfo]:
         for root in self._read(lambda: [self._fs.info(self.root)]):
             yield from self._visit(root, {0}, 0)
 
-    def _read(self, request: Callable[[], list[Info]]) -> list[Info]:
+    def _read(self, request: Callable[[], list[FileInfo]]) -> list[FileInfo]:
         try:
             return request()
         except (FileNotFoundError, NotADirectoryError):
@@ -58,17 +58,17 @@ class Glob:
             self._on_error(error)
             return []
 
-    def _visit(self, info: Info, positions: set[int], depth: int) -> Iterator[Info]:
+    def _visit(self, info: FileInfo, positions: set[int], depth: int) -> Iterator[FileInfo]:
         """`positions` holds the indexes of the pattern's parts that the next level may match."""
         end = len(self._parts)
-        is_folder = info["type"] == "directory"
+        is_directory = info["type"] == "directory"
         for index, part in enumerate(self._parts):
-            if is_folder and part == ANY_DEPTH and index in positions:
+            if is_directory and part == ANY_DEPTH and index in positions:
                 positions.add(index + 1)
         if end in positions:
             yield info
         remaining = positions - {end}
-        if not is_folder or not remaining or depth == self._depth_max:
+        if not is_directory or not remaining or depth == self._depth_max:
             return
         for child in self._children(info["name"], {self._parts[index] for index in remaining}):
             following = set()
@@ -79,14 +79,14 @@ class Glob:
                     following.add(index + 1)
             yield from self._visit(child, following, depth + 1)
 
-    def _children(self, folder: str, parts: set[str]) -> list[Info]:
+    def _children(self, directory: str, parts: set[str]) -> list[FileInfo]:
         name, *others = parts
         if others or glob.has_magic(name):
-            return [info for info in self._read(lambda: self._fs.ls(folder, detail=True)) if info["name"] != folder]
-        return self._read(lambda: [self._fs.info(posixpath.join(folder, name))])
+            return [info for info in self._read(lambda: self._fs.ls(directory, detail=True)) if info["name"] != directory]
+        return self._read(lambda: [self._fs.info(posixpath.join(directory, name))])
 
 
-def expanded(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, literal: bool = False, **options: Any) -> list[str]:
+def expand_paths(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, literal: bool = False, **options: Any) -> list[str]:
     """Does what fsspec's `expand_path` does, on any file system, but takes existing names literally."""
     if maxdepth is not None and maxdepth < 1:
         raise ValueError("maxdepth must be at least 1")
@@ -102,7 +102,7 @@ def expanded(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, literal
                 found.update(fs.find(name, maxdepth=maxdepth and maxdepth - 1, withdirs=True, **options))
             found.add(name)
     if not found:
-        raise failure(errno.ENOENT, str(paths))
+        raise os_error(errno.ENOENT, str(paths))
     return sorted(found)
 
 
@@ -114,7 +114,7 @@ def copy_plan(
         return source, target
     if isinstance(source, os.PathLike) and recursive and fs.isdir(source):
         source = f"{os.fspath(source)}/"  # fsspec takes a Path for a list, and would put all files of the tree into one folder
-    sources = expanded(fs, source, recursive, maxdepth)
+    sources = expand_paths(fs, source, recursive, maxdepth)
     is_single = isinstance(source, str)
     if is_single and (not recursive or maxdepth is not None):
         sources = [path for path in sources if not fs.isdir(path)]
@@ -126,7 +126,7 @@ def copy_plan(
         targets = other_paths(sources, to_fs._strip_protocol(target), flatten=True)
         if len(set(targets)) < len(targets):
             files = [new for old, new in zip(sources, targets, strict=True) if not fs.isdir(old)]
-            _refuse_collisions(files)
+            _check_no_collisions(files)
         return sources, targets
     if as_pattern(fs, fs._strip_protocol(source)) is not None:
         keeps_name = len(sources) == 1
@@ -139,11 +139,11 @@ def copy_plan(
 def move_plan(fs: Any, source: Any, target: Any) -> list[tuple[str, str]]:
     """Returns the renames of a move. Raises OSError, before anything is moved, if one would destroy another's file."""
     if isinstance(target, list):
-        sources = fs._strip_protocol(source) if isinstance(source, list) else expanded(fs, source, False, None)
+        sources = fs._strip_protocol(source) if isinstance(source, list) else expand_paths(fs, source, False, None)
         moves = list(zip(sources, fs._strip_protocol(target), strict=True))
     else:
         moves = _moves_to(fs, source, fs._strip_protocol(target), str(target).endswith("/"))
-    _refuse_collisions([new for _, new in moves])
+    _check_no_collisions([new for _, new in moves])
     for old, _ in moves:
         fs.info(old)
     moves = [(old, new) for old, new in moves if old != new]
@@ -151,24 +151,24 @@ def move_plan(fs: Any, source: Any, target: Any) -> list[tuple[str, str]]:
     for old, new in moves:
         waiting.discard(old)
         if new in waiting:
-            raise failure(errno.EEXIST, new, "it would be replaced before it is moved, so nothing was moved")
+            raise os_error(errno.EEXIST, new, "it would be replaced before it is moved, so nothing was moved")
         if new.startswith(old.rstrip("/") + "/"):
-            raise failure(errno.EINVAL, old, f"it cannot be moved into itself, to {new}")
+            raise os_error(errno.EINVAL, old, f"it cannot be moved into itself, to {new}")
     return moves
 
 
-def _moves_to(fs: Any, source: Any, target: str, is_folder: bool) -> list[tuple[str, str]]:
+def _moves_to(fs: Any, source: Any, target: str, is_directory: bool) -> list[tuple[str, str]]:
     if not isinstance(source, str | os.PathLike):
-        sources = _outermost(expanded(fs, source, False, None)) if source else []
+        sources = _outermost(expand_paths(fs, source, False, None)) if source else []
         return [(old, posixpath.join(target, posixpath.basename(old))) for old in sources]
     path = fs._strip_protocol(source)
     if (pattern := as_pattern(fs, path)) is None:
-        is_into = path != target and (is_folder or fs.isdir(target))
+        is_into = path != target and (is_directory or fs.isdir(target))
         return [(path, posixpath.join(target, posixpath.basename(path)) if is_into else target)]
     above = path.removesuffix(f"/{ANY_DEPTH}") or "/"  # `folder/**` also matches the folder, but means its contents
     sources = _outermost([old for old in fs.glob(pattern + _final_slash(source)) if old not in (above, target)])
     if not sources:
-        raise failure(errno.ENOENT, path)
+        raise os_error(errno.ENOENT, path)
     base = posixpath.commonpath([posixpath.dirname(old) for old in sources])
     return [(old, posixpath.join(target, posixpath.relpath(old, base))) for old in sources]
 
@@ -182,9 +182,9 @@ def _outermost(paths: list[str]) -> list[str]:
     return kept
 
 
-def _refuse_collisions(targets: list[str]) -> None:
+def _check_no_collisions(targets: list[str]) -> None:
     seen = set()
     for target in targets:
         if target in seen:
-            raise failure(errno.EEXIST, target, "several files would get the same name, so nothing was done")
+            raise os_error(errno.EEXIST, target, "several files would get the same name, so nothing was done")
         seen.add(target)

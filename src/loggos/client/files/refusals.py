@@ -10,7 +10,7 @@ from typing import Final
 from loggos.base.errors import ClientError
 from loggos.client.errors import LockLost, OutcomeUnknown
 
-_NUMBERS: Final = {
+_ERRNOS: Final = {
     "FileNotFoundException": errno.ENOENT,
     "FileAlreadyExistsException": errno.EEXIST,
     "AccessControlException": errno.EACCES,
@@ -33,10 +33,10 @@ _NUMBERS: Final = {
     "AclException": errno.EINVAL,
     "SnapshotException": errno.EINVAL,
 }
-_PASSING: Final = ("RetriableException", "StandbyException", "RecoveryInProgressException")
+_RETRIABLE: Final = ("RetriableException", "StandbyException", "RecoveryInProgressException")
 
 
-class NotDone(Exception):
+class RetriableError(Exception):
     """Nothing was done, and another node or a later try may do it. Never reaches the user."""
 
 
@@ -55,32 +55,32 @@ def printable(text: str) -> str:
     return "".join([letter if letter.isprintable() else letter.encode("unicode_escape").decode() for letter in letters])
 
 
-def failure(number: int, path: str, why: str = "") -> OSError:
+def os_error(number: int, path: str, reason: str = "") -> OSError:
     """Of the subclass that belongs to this errno."""
-    return OSError(number, why or os.strerror(number), path)
+    return OSError(number, reason or os.strerror(number), path)
 
 
-def refusal(status: int, body: bytes, path: str) -> Exception:
+def error_from_response(status: int, body: bytes, path: str) -> Exception:
     """What a reply that is no success means."""
     try:
         remote = json.loads(body)["RemoteException"]
-        name, why = str(remote["exception"]), printable(str(remote["message"]).partition("\n")[0])
+        name, reason = str(remote["exception"]), printable(str(remote["message"]).partition("\n")[0])
     except (ValueError, LookupError, TypeError):
         if status in (502, 503, 504):  # of a proxy
             return OutcomeUnknown(f"HTTP status {status}")
         if status == 401:
-            return failure(errno.EACCES, path, "the server asks for authentication, and this client only names its user")
-        return failure(errno.EPROTO, path, f"HTTP status {status} with a reply that is not WebHDFS: check the address")
-    if name in _PASSING:
-        return NotDone(why)
+            return os_error(errno.EACCES, path, "the server asks for authentication, and this client only names its user")
+        return os_error(errno.EPROTO, path, f"HTTP status {status} with a reply that is not WebHDFS: check the address")
+    if name in _RETRIABLE:
+        return RetriableError(reason)
     if name == "OutcomeUnknownException":
-        return OutcomeUnknown(why)
+        return OutcomeUnknown(reason)
     if name == "LockLostException":
-        return LockLost(why)
-    if why.startswith("Path is not a file") or why.rstrip(".").endswith("already exists as a directory"):
-        return failure(errno.EISDIR, path)
-    if why.startswith("rename destination directory is not empty"):
-        return failure(errno.ENOTEMPTY, path, why)
-    if why.endswith("(is not a directory)"):  # an AccessControlException, for all but the superuser
-        return failure(errno.ENOTDIR, path, why)
-    return failure(_NUMBERS.get(name, errno.EIO), path, why)
+        return LockLost(reason)
+    if reason.startswith("Path is not a file") or reason.rstrip(".").endswith("already exists as a directory"):
+        return os_error(errno.EISDIR, path)
+    if reason.startswith("rename destination directory is not empty"):
+        return os_error(errno.ENOTEMPTY, path, reason)
+    if reason.endswith("(is not a directory)"):  # an AccessControlException, for all but the superuser
+        return os_error(errno.ENOTDIR, path, reason)
+    return os_error(_ERRNOS.get(name, errno.EIO), path, reason)

@@ -18,66 +18,66 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
-from loggos.client.files.connections import Body
-from loggos.client.files.limits import LOST_ANSWERS_MAX, PIECE_BYTES, SURVEY_TIMEOUTS, UPLOAD_TIMEOUTS
-from loggos.client.files.nodes import Nodes, Request, whole
-from loggos.client.files.refusals import UnencodableName, failure
+from loggos.client.files.connections import RequestBody
+from loggos.client.files.limits import LOST_RESPONSES_MAX, PIECE_BYTES, SCAN_TIMEOUTS, UPLOAD_TIMEOUTS
+from loggos.client.files.nodes import NodeSelector, WebHdfsRequest, read_all
+from loggos.client.files.refusals import UnencodableName, os_error
 
-Status = dict[str, Any]  # the protocol's FileStatus
+FileStatus = dict[str, Any]  # the protocol's FileStatus
 
 _METHODS: Final = {"APPEND": "POST", "CONCAT": "POST", "TRUNCATE": "POST", "DELETE": "DELETE", "DELETESNAPSHOT": "DELETE"}
 _REDIRECTED: Final = ("CREATE", "APPEND", "OPEN", "GETFILECHECKSUM")
-_SURVEYS: Final = ("GETFILECHECKSUM", "GETSNAPSHOTDIFF", "FSCK")
-_OF_LOGGOS: Final = ("FSCK", "GETNODES", "SETNODE", "SCRUB", "BALANCE")
+_SCANS: Final = ("GETFILECHECKSUM", "GETSNAPSHOTDIFF", "FSCK")
+_LOGGOS_ONLY: Final = ("FSCK", "GETNODES", "SETNODE", "SCRUB", "BALANCE")
 
 
 @dataclass(frozen=True, slots=True)
 class WebHdfs:
     """`lock`: the path and token that every change carries."""
 
-    nodes: Nodes
+    nodes: NodeSelector
     user: str
     lock: tuple[str, int] | None = None
 
-    def _request(self, method: str, op: str, path: str, options: dict[str, Any], body: Body | None = None) -> Request:
+    def _request(self, method: str, op: str, path: str, options: dict[str, Any], body: RequestBody | None = None) -> WebHdfsRequest:
         query: dict[str, Any] = {"op": op, "user.name": self.user, **options}
-        if op in _OF_LOGGOS and not self.nodes.is_loggos:
-            raise failure(errno.ENOTSUP, path, f"only Loggos answers {op}, and this server is another: use its own tools")
+        if op in _LOGGOS_ONLY and not self.nodes.is_loggos:
+            raise os_error(errno.ENOTSUP, path, f"only Loggos answers {op}, and this server is another: use its own tools")
         if self.lock is not None and method != "GET":
             if not self.nodes.is_loggos:  # it would ignore the lock
-                raise failure(errno.ENOTSUP, path, "only Loggos enforces a lock on files, and this server is another")
+                raise os_error(errno.ENOTSUP, path, "only Loggos enforces a lock on files, and this server is another")
             query["lock"], query["locktoken"] = self.lock
         if op in _REDIRECTED and self.nodes.is_loggos:
             query["data"] = True
         texts = {name: _text(value) for name, value in query.items() if value is not None}
-        return Request(method, path, texts, body, SURVEY_TIMEOUTS if op in _SURVEYS else UPLOAD_TIMEOUTS if body else 1)
+        return WebHdfsRequest(method, path, texts, body, SCAN_TIMEOUTS if op in _SCANS else UPLOAD_TIMEOUTS if body else 1)
 
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
     def get(self, op: str, path: str = "/", **options: Any) -> Any:
         """The reply's one value. Options that are None are left out."""
-        return _value(self.nodes.ask(self._request("GET", op, path, options), whole), path)
+        return _value(self.nodes.send(self._request("GET", op, path, options), read_all), path)
 
-    def status(self, path: str, **options: Any) -> Status:
+    def status(self, path: str, **options: Any) -> FileStatus:
         if (found := self.look(path, **options)) is None:
-            raise failure(errno.ENOENT, path)
+            raise os_error(errno.ENOENT, path)
         return found
 
-    def look(self, path: str, **options: Any) -> Status | None:
+    def look(self, path: str, **options: Any) -> FileStatus | None:
         """None: nothing is there."""
         try:
             return dict(self.get("GETFILESTATUS", path, **options))
         except (FileNotFoundError, NotADirectoryError, UnencodableName):
             return None
 
-    def version(self, path: str) -> Status:
+    def version(self, path: str) -> FileStatus:
         """Returns the status that `read` takes. Loggos adds how often the file was truncated; HDFS ignores the parameter."""
         return self.status(path, truncations=True)
 
     def _identity(self, path: str) -> int | None:
         return (self.look(path) or {}).get("fileId")
 
-    def listing(self, path: str) -> Iterator[tuple[str, Status]]:
+    def listing(self, path: str) -> Iterator[tuple[str, FileStatus]]:
         """A folder's entries with their paths, page by page; of a file, itself."""
         last = None
         while True:
@@ -86,7 +86,7 @@ class WebHdfs:
             for status in entries:
                 last = status["pathSuffix"]
                 if "/" in last or last in (".", ".."):  # a download would leave its folder
-                    raise failure(errno.EPROTO, path, f"the server lists {last!r}, which is no name")
+                    raise os_error(errno.EPROTO, path, f"the server lists {last!r}, which is no name")
                 yield posixpath.join(path, last) if last else path, status
             if not entries or not page["remainingEntries"]:
                 return
@@ -95,7 +95,7 @@ class WebHdfs:
         """What the file has of this range. By one request, so it is one version however often the file is replaced."""
         request = self._request("GET", "OPEN", path, {"offset": start, "length": None if end is None else max(end - start, 0)})
         try:
-            with self.nodes.ask(request, lambda reply: reply) as reply:
+            with self.nodes.send(request, lambda reply: reply) as reply:
                 return reply.read()
         except OutcomeUnknown:
             self.nodes.avoid(reply.origin)
@@ -106,13 +106,13 @@ class WebHdfs:
         status = self.version(path)
         return b"".join(self.read(path, status, *slice(start, end).indices(status["length"])[:2]))
 
-    def read(self, path: str, version: Status, start: int, end: int) -> Iterator[bytes]:
+    def read(self, path: str, version: FileStatus, start: int, end: int) -> Iterator[bytes]:
         """Exactly these bytes of this version of the file, in pieces. OSError ESTALE: it was replaced or cut."""
         breaks = 0
         while start < end:
             request = self._request("GET", "OPEN", path, {"offset": start, "length": end - start})
             try:
-                with self.nodes.ask(request, lambda reply: reply) as reply:
+                with self.nodes.send(request, lambda reply: reply) as reply:
                     self._check_same(path, version, end)  # only now has the server chosen what it sends
                     while piece := reply.read(PIECE_BYTES):
                         start, breaks = start + len(piece), 0
@@ -122,21 +122,21 @@ class WebHdfs:
             except OSError:
                 self._check_same(path, version, end)
                 raise
-            if (breaks := breaks + 1) > LOST_ANSWERS_MAX:
-                raise failure(errno.EIO, path, f"every reply breaks off at byte {start:,}: check the file with fsck")
+            if (breaks := breaks + 1) > LOST_RESPONSES_MAX:
+                raise os_error(errno.EIO, path, f"every reply breaks off at byte {start:,}: check the file with fsck")
 
-    def _check_same(self, path: str, version: Status, length: int) -> None:
+    def _check_same(self, path: str, version: FileStatus, length: int) -> None:
         status = self.version(path)
         was_truncated = status["length"] < length or status.get("truncations", 0) > version.get("truncations", float("inf"))
         if status["fileId"] != version["fileId"] or was_truncated:
-            raise failure(errno.ESTALE, path, "it was replaced or cut while it was being read: open it again, or read a snapshot")
+            raise os_error(errno.ESTALE, path, "it was replaced or cut while it was being read: open it again, or read a snapshot")
 
     # --- changing --------------------------------------------------------------------------------------------------------------
 
-    def once(self, op: str, path: str, body: Body | None = None, **options: Any) -> Any:
+    def once(self, op: str, path: str, body: RequestBody | None = None, **options: Any) -> Any:
         """A change that is never sent twice."""
         try:
-            return _value(self.nodes.ask(self._request(_METHODS.get(op, "PUT"), op, path, options, body), whole), path)
+            return _value(self.nodes.send(self._request(_METHODS.get(op, "PUT"), op, path, options, body), read_all), path)
         except OutcomeUnknown as error:
             raise OutcomeUnknown(f"{op} of {path} may or may not have been done ({error}): look before you repeat it") from error
 
@@ -151,7 +151,7 @@ class WebHdfs:
         except OutcomeUnknown as error:
             doubt = error
         try:
-            for _ in range(LOST_ANSWERS_MAX):
+            for _ in range(LOST_RESPONSES_MAX):
                 if (verdict := is_done()) is None:
                     break
                 try:
@@ -190,17 +190,17 @@ class WebHdfs:
             if not str(error.strerror).endswith("must both be directories"):  # a plain IOException
                 raise
             unlike = errno.EISDIR if self.status(old)["type"] == "FILE" else errno.ENOTDIR
-            raise failure(unlike if overwrite else errno.EEXIST, new) from None
+            raise os_error(unlike if overwrite else errno.EEXIST, new) from None
 
     def delete(self, path: str, recursive: bool = False) -> None:
         if path == "/":
-            raise failure(errno.EINVAL, path, "the root cannot be deleted")
+            raise os_error(errno.EINVAL, path, "the root cannot be deleted")
         identity = self.status(path)["fileId"]
         self.settled("DELETE", path, lambda: self._identity(path) != identity, recursive=recursive)
 
     def concat(self, path: str, sources: Sequence[str]) -> None:
         if any("," in source for source in sources):
-            raise failure(errno.EINVAL, path, "WebHDFS cannot concatenate files with a comma in their paths: rename them")
+            raise os_error(errno.EINVAL, path, "WebHDFS cannot concatenate files with a comma in their paths: rename them")
         length = sum([self.status(one)["length"] for one in (path, *sources)])
 
         def is_done() -> bool | None:
@@ -228,4 +228,4 @@ def _value(body: bytes, path: str) -> Any:
     try:
         return next(iter((json.loads(body or b"null") or {}).values()), None)
     except (ValueError, AttributeError):
-        raise failure(errno.EPROTO, path, "the reply is not WebHDFS: check the address") from None
+        raise os_error(errno.EPROTO, path, "the reply is not WebHDFS: check the address") from None

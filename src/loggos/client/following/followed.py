@@ -18,18 +18,18 @@ from kazoo.exceptions import KazooException
 
 from loggos.base.errors import ClientError
 from loggos.base.limits import FOLLOW_RETRY_S
-from loggos.client.connection.refusals import refusal
+from loggos.client.connection.refusals import explain_error
 from loggos.client.connection.session import now_s
-from loggos.client.connection.steps import Bell, Notice, Steps, run
+from loggos.client.connection.steps import Wakeup, ChangeNotifier, Driver, run_sync
 from loggos.client.errors import ConnectError, OutcomeUnknown, Refused
-from loggos.client.holding.ground import Ground
+from loggos.client.holding.ground import RecipeContext
 
 S = TypeVar("S")
 _LOGGER = logging.getLogger("loggos.client")
 
 
 @dataclass(frozen=True, slots=True)
-class Shown(Generic[S]):
+class CacheEntry(Generic[S]):
     """`number` grows with each different state, from 1; `read` is the number of the read that last confirmed it."""
 
     number: int
@@ -37,115 +37,115 @@ class Shown(Generic[S]):
     state: S
 
 
-class Followed(Generic[S]):
+class WatchedCache(Generic[S]):
     """`read(steps, bell)` gives the state and leaves watches that ring the bell. Any thread may call what has no underscore."""
 
-    def __init__(self, ground: Ground, path: str, read: Callable[[Steps, Bell], Awaitable[S]]) -> None:
+    def __init__(self, context: RecipeContext, path: str, read: Callable[[Driver, Wakeup], Awaitable[S]]) -> None:
         self.path = path
-        self._ground, self._read = ground, read
-        self._shown: Shown[S] | None = None
-        self._refused: Refused | None = None  # why the server does not let us read
+        self._context, self._read = context, read
+        self._entry: CacheEntry[S] | None = None
+        self._error: Refused | None = None  # why the server does not let us read
         self._reads = 0  # begun so far
-        self._news = Notice(ground.steps)
-        self._watchers: list[_Watcher[S]] = []
-        self._again = ground.background.steps().bell()
-        ground.background.spawn(self._follow())
+        self._notifier = ChangeNotifier(context.driver)
+        self._subscribers: list[_Subscriber[S]] = []
+        self._wakeup = context.background.driver().new_wakeup()
+        context.background.spawn(self._refresh_loop())
 
-    def now(self) -> S:
+    def current(self) -> S:
         """The newest state. ConnectError after the end of its Cluster, when it would silently be an old one."""
-        self._ground.session.check_usable()
-        assert self._shown is not None, "`first` comes before"
-        return self._shown.state
+        self._context.session.check_usable()
+        assert self._entry is not None, "`first` comes before"
+        return self._entry.state
 
     def watch(self, callback: Callable[[S], object]) -> None:
         """Call back with the state as it is, and after every change."""
-        watcher = _Watcher(self, callback)
-        self._watchers.append(watcher)
-        self._ground.call_soon(watcher.look)
+        subscriber = _Subscriber(self, callback)
+        self._subscribers.append(subscriber)
+        self._context.call_soon(subscriber.deliver)
 
     # --- steps ------------------------------------------------------------------------------------------------------------
 
-    async def first(self) -> None:
+    async def wait_loaded(self) -> None:
         """Until there is a state to show. ConnectError when none could be read in time."""
-        deadline_s = now_s() + self._ground.session.operation_timeout_s
-        if not await self._news.until(lambda: self._is(lambda shown: True), deadline_s):
+        deadline_s = now_s() + self._context.session.operation_timeout_s
+        if not await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: True), deadline_s):
             raise ConnectError(
-                f"{self.path} could not be read within {self._ground.session.operation_timeout_s:g} s: "
+                f"{self.path} could not be read within {self._context.session.operation_timeout_s:g} s: "
                 "no server answers; check the cluster, then try again"
             )
 
     def states(self) -> Iterator[S]:
         """For threads: the state as it is, then the newest one after each change. Ends with the Cluster."""
         number = 0
-        while (shown := run(self._next(number))) is not None:
-            number = shown.number
-            yield shown.state
+        while (entry := run_sync(self._next(number))) is not None:
+            number = entry.number
+            yield entry.state
 
-    async def states_as_they_come(self) -> AsyncIterator[S]:
+    async def async_states(self) -> AsyncIterator[S]:
         """The same for asyncio."""
         number = 0
-        while (shown := await self._next(number)) is not None:
-            number = shown.number
-            yield shown.state
+        while (entry := await self._next(number)) is not None:
+            number = entry.number
+            yield entry.state
 
-    async def _next(self, number: int) -> Shown[S] | None:
+    async def _next(self, number: int) -> CacheEntry[S] | None:
         """The first state that is shown with a higher number; None at the end."""
         try:
-            await self._news.until(lambda: self._is(lambda shown: shown.number > number), None)
+            await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: entry.number > number), None)
         except ConnectError:
             return None
-        return self._shown
+        return self._entry
 
     async def refresh(self) -> None:
         """Until what is shown was read after this call; without a connection only for the time of one answer."""
         wanted = self._reads + 1
-        self._again.ring()
-        deadline_s = now_s() + self._ground.session.operation_timeout_s
-        await self._news.until(lambda: self._is(lambda shown: shown.read >= wanted), deadline_s)
+        self._wakeup.notify()
+        deadline_s = now_s() + self._context.session.operation_timeout_s
+        await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: entry.read >= wanted), deadline_s)
 
-    def _is(self, condition: Callable[[Shown[S]], bool]) -> bool:
-        if self._shown is None and self._refused is not None:
-            raise self._refused
-        return self._shown is not None and condition(self._shown)
+    def _entry_matches(self, condition: Callable[[CacheEntry[S]], bool]) -> bool:
+        if self._entry is None and self._error is not None:
+            raise self._error
+        return self._entry is not None and condition(self._entry)
 
     # --- the follower -----------------------------------------------------------------------------------------------------
 
-    async def _follow(self) -> None:
-        steps, bell = self._ground.background.steps(), self._again
-        session, epoch = self._ground.session, -1
+    async def _refresh_loop(self) -> None:
+        driver, wakeup = self._context.background.driver(), self._wakeup
+        session, epoch = self._context.session, -1
         while True:
-            await steps.connected(None)
-            bell.clear()
+            await driver.wait_connected(None)
+            wakeup.clear()
             self._reads = read = self._reads + 1
             try:
                 if epoch != session.epoch:
                     epoch = session.epoch
-                    await steps.call(session.client.sync_async, self.path)
-                state = await self._read(steps, bell)
+                    await driver.call(session.client.sync_async, self.path)
+                state = await self._read(driver, wakeup)
             except OutcomeUnknown:
                 continue
             except KazooException as error:
-                self._refuse(await refusal(steps, self.path, error, f"{self.path} cannot be followed"))
-                await bell.wait(now_s() + FOLLOW_RETRY_S)
+                self._publish_error(await explain_error(driver, self.path, error, f"{self.path} cannot be followed"))
+                await wakeup.wait(now_s() + FOLLOW_RETRY_S)
                 continue
-            self._refused = None
-            self._show(read, state)
-            await bell.wait(None)
+            self._error = None
+            self._publish(read, state)
+            await wakeup.wait(None)
 
-    def _show(self, read: int, state: S) -> None:
-        old = self._shown
+    def _publish(self, read: int, state: S) -> None:
+        old = self._entry
         changed = old is None or old.state != state
-        self._shown = Shown((old.number if old else 0) + changed, read, state)
-        self._news.tell()
+        self._entry = CacheEntry((old.number if old else 0) + changed, read, state)
+        self._notifier.notify_all()
         if changed:
-            for watcher in tuple(self._watchers):
-                self._ground.call_soon(watcher.look)
+            for subscriber in tuple(self._subscribers):
+                self._context.call_soon(subscriber.deliver)
 
-    def _refuse(self, error: Refused) -> None:
-        if str(error) != str(self._refused):
+    def _publish_error(self, error: Refused) -> None:
+        if str(error) != str(self._error):
             _LOGGER.error("%s; the last known state stays", error)
-        self._refused = error
-        self._news.tell()
+        self._error = error
+        self._notifier.notify_all()
 
 
 def check_callback(callback: Callable[..., object]) -> None:
@@ -154,16 +154,16 @@ def check_callback(callback: Callable[..., object]) -> None:
         raise ClientError("a coroutine function cannot be called back: use `async for … in ….changes()` in a task of your own")
 
 
-class _Watcher(Generic[S]):
+class _Subscriber(Generic[S]):
     """One callback, which hears of the newest state that it has not heard of."""
 
-    def __init__(self, followed: Followed[S], callback: Callable[[S], object]) -> None:
-        self._followed, self._callback = followed, callback
-        self._heard = 0
+    def __init__(self, cache: WatchedCache[S], callback: Callable[[S], object]) -> None:
+        self._cache, self._callback = cache, callback
+        self._delivered = 0
 
-    def look(self) -> None:
-        shown = self._followed._shown
-        if shown is None or shown.number <= self._heard:
+    def deliver(self) -> None:
+        entry = self._cache._entry
+        if entry is None or entry.number <= self._delivered:
             return
-        self._heard = shown.number
-        self._callback(shown.state)
+        self._delivered = entry.number
+        self._callback(entry.state)

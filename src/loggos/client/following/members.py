@@ -19,14 +19,14 @@ import msgspec
 from kazoo.exceptions import NoNodeError
 from kazoo.protocol.states import EventType
 
-from loggos.base.limits import READS_TOGETHER_MAX
-from loggos.client.connection.opening import Opening
-from loggos.client.connection.steps import Bell, Steps, run
-from loggos.client.following.followed import Followed, check_callback
-from loggos.client.following.presence import Presence
-from loggos.client.holding.ground import Ground
+from loggos.base.limits import PARALLEL_READS_MAX
+from loggos.client.connection.opening import AwaitableContext
+from loggos.client.connection.steps import Wakeup, Driver, run_sync
+from loggos.client.following.followed import WatchedCache, check_callback
+from loggos.client.following.presence import PersistentNode
+from loggos.client.holding.ground import RecipeContext
 from loggos.client.holding.place import child_path
-from loggos.client.values import Values
+from loggos.client.values import ValueCodec
 
 T = TypeVar("T")
 _LOGGER = logging.getLogger("loggos.client")
@@ -42,25 +42,25 @@ class Member(Generic[T]):
     version: int
 
 
-class Roster(Sequence[Member[T]], Generic[T]):
+class BaseMembers(Sequence[Member[T]], Generic[T]):
     """What can be read of a membership, alike for threads and for asyncio: a sequence of members, the eldest first."""
 
-    def __init__(self, ground: Ground, path: str, kind: Any) -> None:
-        self.path, self._values = path, Values[T](kind)
-        self._ground = ground
+    def __init__(self, ground: RecipeContext, path: str, kind: Any) -> None:
+        self.path, self._codec = path, ValueCodec[T](kind)
+        self._context = ground
         self._known: dict[str, Member[T] | None] = {}  # by the name of the node; None: no member
         self._stale: set[str | None] = set()  # paths whose data changed; None: all
-        self._followed = Followed(ground, path, self._read)
+        self._cache = WatchedCache(ground, path, self._read)
 
     @property
     def value(self) -> tuple[Member[T], ...]:
         """All members of one moment."""
-        return self._followed.now()
+        return self._cache.current()
 
     def watch(self, callback: Callable[[tuple[Member[T], ...]], object]) -> Callable[[tuple[Member[T], ...]], object]:
         """Call back with the members as they are, and after every change; also as a decorator."""
         check_callback(callback)
-        self._followed.watch(callback)
+        self._cache.watch(callback)
         return callback
 
     @overload
@@ -76,52 +76,52 @@ class Roster(Sequence[Member[T]], Generic[T]):
     def __iter__(self) -> Iterator[Member[T]]:
         return iter(self.value)
 
-    async def _appear(self, presence: Presence, data: T) -> None:
-        await presence.appear(self._values.encode(data))
-        await self._see(presence.path)
+    async def _create_member(self, node: PersistentNode, data: T) -> None:
+        await node.start(self._codec.encode(data))
+        await self._wait_until_visible(node.path)
 
-    async def _see(self, path: str) -> None:
+    async def _wait_until_visible(self, path: str) -> None:
         """Until what is shown holds one's own change of this node, if a server is in reach."""
         self._stale.add(path)
-        if self._ground.session.connected:
-            await self._followed.refresh()
+        if self._context.session.connected:
+            await self._cache.refresh()
 
-    def _presence(self) -> Presence:
-        return Presence(self._ground, child_path(self.path, f"{uuid.uuid4().hex}__party__"))
+    def _new_node(self) -> PersistentNode:
+        return PersistentNode(self._context, child_path(self.path, f"{uuid.uuid4().hex}__party__"))
 
     # --- following --------------------------------------------------------------------------------------------------------
 
-    async def _read(self, steps: Steps, bell: Bell) -> tuple[Member[T], ...]:
-        self._bell = bell
+    async def _read(self, driver: Driver, wakeup: Wakeup) -> tuple[Member[T], ...]:
+        self._wakeup = wakeup
         stale, self._stale = self._stale, set()
         try:
-            names = await self._names(steps, bell)
+            names = await self._list_children(driver, wakeup)
             kept = {} if None in stale else self._known
             self._known = {name: kept[name] for name in names if name in kept and child_path(self.path, name) not in stale}
             unknown = [name for name in names if name not in self._known]
-            for start in range(0, len(unknown), READS_TOGETHER_MAX):
-                await self._learn(steps, unknown[start : start + READS_TOGETHER_MAX])
+            for start in range(0, len(unknown), PARALLEL_READS_MAX):
+                await self._read_members(driver, unknown[start : start + PARALLEL_READS_MAX])
         except BaseException:
             self._known.clear()  # what was stale is forgotten by now
             raise
         return tuple(sorted((member for member in self._known.values() if member is not None), key=lambda one: one.joined))
 
-    async def _names(self, steps: Steps, bell: Bell) -> list[str]:
-        client = steps.session.client
+    async def _list_children(self, driver: Driver, wakeup: Wakeup) -> list[str]:
+        client = driver.session.client
         while True:
             try:
-                names: list[str] = await steps.call(client.get_children_async, self.path, bell.ring)
+                names: list[str] = await driver.call(client.get_children_async, self.path, wakeup.notify)
                 return names
             except NoNodeError:
-                if await steps.call(client.exists_async, self.path, bell.ring) is None:
+                if await driver.call(client.exists_async, self.path, wakeup.notify) is None:
                     return []
 
-    async def _learn(self, steps: Steps, names: list[str]) -> None:
+    async def _read_members(self, driver: Driver, names: list[str]) -> None:
         """Read these members, all at once."""
-        pending = [steps.session.client.get_async(child_path(self.path, name), self._changed) for name in names]
-        for name, answer in zip(names, pending, strict=True):
+        pending = [driver.session.client.get_async(child_path(self.path, name), self._on_member_event) for name in names]
+        for name, reply in zip(names, pending, strict=True):
             try:
-                data, stat = await steps.answer(answer)
+                data, stat = await driver.wait_for_reply(reply)
             except NoNodeError:
                 continue
             self._known[name] = self._member(name, data, stat)
@@ -130,44 +130,44 @@ class Roster(Sequence[Member[T]], Generic[T]):
         if not stat.ephemeralOwner:
             return None
         try:
-            return Member(name, self._values.decode(data), int(stat.czxid), int(stat.version))
+            return Member(name, self._codec.decode(data), int(stat.czxid), int(stat.version))
         except msgspec.DecodeError as error:
             _LOGGER.error("a member of %s is left out: the data of %s does not fit: %s", self.path, name, error)
             return None
 
-    def _changed(self, event: Any) -> None:
+    def _on_member_event(self, event: Any) -> None:
         """The watch on a member's data fired, or went with its connection."""
         self._stale.add(event.path if event.type in (EventType.CHANGED, EventType.DELETED) else None)
-        self._bell.ring()
+        self._wakeup.notify()
 
 
-class Seat(Generic[T]):
+class BaseMembership(Generic[T]):
     """One's own place among the members."""
 
-    def __init__(self, presence: Presence, roster: Roster[T]) -> None:
+    def __init__(self, presence: PersistentNode, roster: BaseMembers[T]) -> None:
         self.id = presence.path.rsplit("/", 1)[1]  # that of the Member that others see
-        self._presence, self._roster = presence, roster
+        self._node, self._members = presence, roster
 
     async def _update(self, data: T) -> None:
-        await self._presence.change(self._roster._values.encode(data))
-        await self._roster._see(self._presence.path)
+        await self._node.update(self._members._codec.encode(data))
+        await self._members._wait_until_visible(self._node.path)
 
     async def _leave(self) -> None:
-        if not self._roster._ground.session.closed:
-            await self._presence.change(None)
-            await self._roster._see(self._presence.path)
+        if not self._members._context.session.closed:
+            await self._node.update(None)
+            await self._members._wait_until_visible(self._node.path)
 
 
-class Membership(Seat[T]):
+class Membership(BaseMembership[T]):
     """What `join` gives."""
 
     def update(self, data: T) -> None:
         """Other data from now on, at the same place."""
-        run(self._update(data))
+        run_sync(self._update(data))
 
     def leave(self) -> None:
         """Go. Without a connection it happens with the next one, and at the latest when this session ends."""
-        run(self._leave())
+        run_sync(self._leave())
 
     def __enter__(self) -> Membership[T]:
         return self
@@ -176,7 +176,7 @@ class Membership(Seat[T]):
         self.leave()
 
 
-class AsyncMembership(Seat[T]):
+class AsyncMembership(BaseMembership[T]):
     """The same for asyncio."""
 
     async def update(self, data: T) -> None:
@@ -194,49 +194,49 @@ class AsyncMembership(Seat[T]):
         await self.leave()
 
 
-class Members(Roster[T]):
+class Members(BaseMembers[T]):
     """`team = cluster.members("/services/api")`; `team.join({"url": …})`; `[member.data["url"] for member in team]`."""
 
     def join(self, data: T) -> Membership[T]:
         """Be a member until `leave` or the end of the Cluster; after a lost session one joins again by oneself."""
-        presence = self._presence()
-        run(self._appear(presence, data))
-        return Membership(presence, self)
+        node = self._new_node()
+        run_sync(self._create_member(node, data))
+        return Membership(node, self)
 
     def changes(self) -> Iterator[tuple[Member[T], ...]]:
         """The members as they are, then after each change; states in between may be left out. Ends with the Cluster."""
-        return self._followed.states()
+        return self._cache.states()
 
 
-class AsyncMembers(Roster[T]):
+class AsyncMembers(BaseMembers[T]):
     """`team = await cluster.members("/services/api")`: the same for asyncio. Reading needs no `await`."""
 
-    def join(self, data: T) -> Opening[AsyncMembership[T]]:
+    def join(self, data: T) -> AwaitableContext[AsyncMembership[T]]:
         """Be a member until `leave` or the end of the Cluster; after a lost session one joins again by oneself.
 
         `me = await team.join(data)`, or for the time of a block `async with team.join(data) as me:`.
         """
-        return Opening(self._join(data))
+        return AwaitableContext(self._join(data))
 
     async def _join(self, data: T) -> AsyncMembership[T]:
-        presence = self._presence()
-        await self._appear(presence, data)
-        return AsyncMembership(presence, self)
+        node = self._new_node()
+        await self._create_member(node, data)
+        return AsyncMembership(node, self)
 
     def changes(self) -> AsyncIterator[tuple[Member[T], ...]]:
         """The members as they are, then after each change; states in between may be left out. Ends with the Cluster."""
-        return self._followed.states_as_they_come()
+        return self._cache.async_states()
 
 
-def open_members(ground: Ground, path: str, kind: Any) -> Members[Any]:
+def open_members(context: RecipeContext, path: str, kind: Any) -> Members[Any]:
     """The members at a path, read once at least."""
-    members: Members[Any] = ground.once(("members", path, kind), lambda: Members(ground, path, kind))
-    run(members._followed.first())
+    members: Members[Any] = context.get_or_create(("members", path, kind), lambda: Members(context, path, kind))
+    run_sync(members._cache.wait_loaded())
     return members
 
 
-async def open_async_members(ground: Ground, path: str, kind: Any) -> AsyncMembers[Any]:
+async def open_async_members(context: RecipeContext, path: str, kind: Any) -> AsyncMembers[Any]:
     """The same on an event loop."""
-    members: AsyncMembers[Any] = ground.once(("members", path, kind), lambda: AsyncMembers(ground, path, kind))
-    await members._followed.first()
+    members: AsyncMembers[Any] = context.get_or_create(("members", path, kind), lambda: AsyncMembers(context, path, kind))
+    await members._cache.wait_loaded()
     return members

@@ -24,7 +24,7 @@ class ShapeError(ClientError):
     """A value does not fit its type; the message names the key."""
 
 
-class Shape(Generic[T]):
+class ConfigSchema(Generic[T]):
     """How a JSON object and a value of `kind` become each other."""
 
     def __init__(self, kind: Any) -> None:
@@ -41,7 +41,7 @@ class Shape(Generic[T]):
         try:
             value: T = msgspec.convert(self.raw(data), self.kind, str_keys=True)
         except msgspec.ValidationError as error:
-            raise ShapeError(_in_words(error)) from error
+            raise ShapeError(_describe_error(error)) from error
         return cast(T, MappingProxyType(value)) if isinstance(value, dict) else value
 
     def raw(self, data: bytes) -> dict[str, Any]:
@@ -107,7 +107,7 @@ def _object_type(kind: Any) -> StructType | DataclassType | TypedDictType | Dict
     raise ClientError(f"{kind!r} is no type for a JSON object: give a dataclass, a msgspec.Struct, a TypedDict or dict[str, …]")
 
 
-def _in_words(error: msgspec.ValidationError) -> str:
+def _describe_error(error: msgspec.ValidationError) -> str:
     """msgspec says "Expected `int`, got `str` - at `$.limit`"."""
     what, _, where = str(error).partition(" - at `$")
     what = what[:1].lower() + what[1:].replace("`", "")

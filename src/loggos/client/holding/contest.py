@@ -12,11 +12,11 @@ from typing import Any, NamedTuple, TypeVar
 
 from kazoo.exceptions import KazooException, NoNodeError
 
-from loggos.client.connection.refusals import no_place
+from loggos.client.connection.refusals import explain_lock_error
 from loggos.client.errors import LockTimeout, OutcomeUnknown, Unreachable
-from loggos.client.holding.contenders import Naming, in_order
-from loggos.client.holding.ground import Ground
-from loggos.client.holding.place import Entry, Place, Turn, child_path
+from loggos.client.holding.contenders import NodeNaming, in_order
+from loggos.client.holding.ground import RecipeContext
+from loggos.client.holding.place import NodeCreator, LockNode, QueueWaiter, child_path
 from loggos.client.times import now_s
 
 H = TypeVar("H")
@@ -30,17 +30,17 @@ class Contender(NamedTuple):
     path: str
 
 
-class Contest:
+class LockQueue:
     """A queue as one contender sees it. It holds no state: any number of threads and tasks may use one."""
 
     failure = "the lock at {} was not acquired"  # how errors begin
 
-    def __init__(self, ground: Ground, path: str, identifier: bytes, naming: Naming) -> None:
+    def __init__(self, context: RecipeContext, path: str, identifier: bytes, naming: NodeNaming) -> None:
         self.path = path
-        self._ground, self._steps, self._session = ground, ground.steps, ground.session
+        self._context, self._driver, self._session = context, context.driver, context.session
         self._identifier, self._naming = identifier, naming
 
-    async def win(self, seconds: float | None, hold: Callable[[Ground, Place], H], began_s: float | None = None) -> H:
+    async def acquire(self, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H], began_s: float | None = None) -> H:
         """What `hold` makes of the place whose turn has come. LockTimeout when that takes longer; None: never.
 
         `began_s`: since when it is waited for, if not from now on.
@@ -48,36 +48,36 @@ class Contest:
         deadline_s = None if seconds is None else (now_s() if began_s is None else began_s) + seconds
         while True:
             try:
-                held = await self._attempt(deadline_s, seconds, hold)
+                held = await self._attempt(deadline_s, seconds, make_hold)
             except KazooException as error:
-                raise await no_place(self._steps, self.path, error) from error.__cause__
+                raise await explain_lock_error(self._driver, self.path, error) from error.__cause__
             if held is not None:
                 return held
 
     async def names(self) -> list[str]:
         """The nodes of those who stand in the queue, first in line first."""
-        await self._steps.call(self._session.client.sync_async, self.path)
+        await self._driver.call(self._session.client.sync_async, self.path)
         try:
-            return self._in_order(await self._steps.call(self._session.client.get_children_async, self.path))
+            return self._in_order(await self._driver.call(self._session.client.get_children_async, self.path))
         except NoNodeError:
             return []
 
-    async def contenders(self, most: int | None = None) -> list[Contender]:
+    async def contenders(self, limit: int | None = None) -> list[Contender]:
         """The holder and those who wait, in order. A look at a moving queue: for people and tests."""
         found: list[Contender] = []
         for path in [child_path(self.path, name) for name in await self.names()]:
-            if len(found) == most:
+            if len(found) == limit:
                 break
             try:
-                data, stat = await self._steps.call(self._session.client.get_async, path)
+                data, stat = await self._driver.call(self._session.client.get_async, path)
             except NoNodeError:
                 continue
             found.append(Contender(int(stat.czxid), data.decode("utf-8", "replace"), path))
         return found
 
-    def _turn(self, place: Place) -> Turn:
+    def _new_waiter(self, node: LockNode) -> QueueWaiter:
         """By which rule a place may be held."""
-        return Turn(self._steps, place)
+        return QueueWaiter(self._driver, node)
 
     def _in_order(self, names: list[str]) -> list[str]:
         """The contenders among all that lies there, first in line first."""
@@ -85,89 +85,89 @@ class Contest:
 
     # --- one attempt: everything within one session ---------------------------------------------------------------------
 
-    async def _attempt(self, deadline_s: float | None, seconds: float | None, hold: Callable[[Ground, Place], H]) -> H | None:
+    async def _attempt(self, deadline_s: float | None, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H]) -> H | None:
         """None when the session ended on the way: begin afresh. LockTimeout when the deadline passes."""
-        entry = Entry(self._steps, self.path, self._identifier, self._naming)
-        place: Place | None = None
+        creator = NodeCreator(self._driver, self.path, self._identifier, self._naming)
+        node: LockNode | None = None
         try:
-            place = await self._enter(entry, deadline_s, seconds)
-            if place is not None and await self._wait_turn(place, deadline_s, seconds) and self._is_current(place):
-                return hold(self._ground, place)
+            node = await self._create_node(creator, deadline_s, seconds)
+            if node is not None and await self._wait_until_first(node, deadline_s, seconds) and self._is_current(node):
+                return make_hold(self._context, node)
         except Exception:
-            await self._leave(entry, place)
+            await self._remove_node(creator, node)
             raise
         except BaseException:  # an interrupt from the keyboard, a cancelled task: they must not wait for an answer
-            self._give_up(entry, place)
+            self._start_removal(creator, node)
             raise
-        await self._leave(entry, place)
+        await self._remove_node(creator, node)
         return None
 
-    def _is_current(self, place: Place) -> bool:
+    def _is_current(self, node: LockNode) -> bool:
         """Did the session that owns the place live on until now?"""
-        return place.epoch == self._session.epoch
+        return node.epoch == self._session.epoch
 
-    async def _leave(self, entry: Entry, place: Place | None) -> None:
-        removed = self._give_up(entry, place)
+    async def _remove_node(self, creator: NodeCreator, node: LockNode | None) -> None:
+        removed = self._start_removal(creator, node)
         if removed is not None:
             try:
-                await self._steps.answer(removed)
+                await self._driver.wait_for_reply(removed)
             except (OutcomeUnknown, KazooException):
                 pass  # gone already, or the keeper sees to it
 
-    def _give_up(self, entry: Entry, place: Place | None) -> Any:
-        if place is None and not entry.maybe_made:
+    def _start_removal(self, creator: NodeCreator, node: LockNode | None) -> Any:
+        if node is None and not creator.maybe_created:
             return None
-        return self._ground.keeper.give_up(self.path, entry.guid, None if place is None else place.path)
+        return self._context.watchdog.remove_node(self.path, creator.guid, None if node is None else node.path)
 
-    async def _enter(self, entry: Entry, deadline_s: float | None, seconds: float | None) -> Place | None:
+    async def _create_node(self, creator: NodeCreator, deadline_s: float | None, seconds: float | None) -> LockNode | None:
         while True:
-            await self._connected(deadline_s, seconds)
+            await self._wait_connected(deadline_s, seconds)
             try:
-                return await entry.attempt()
+                return await creator.attempt()
             except OutcomeUnknown:
-                if self._session.epoch != entry.epoch:
+                if self._session.epoch != creator.epoch:
                     return None
-                self._check_time(deadline_s, seconds)
+                self._check_deadline(deadline_s, seconds)
 
-    async def _wait_turn(self, place: Place, deadline_s: float | None, seconds: float | None) -> bool:
+    async def _wait_until_first(self, node: LockNode, deadline_s: float | None, seconds: float | None) -> bool:
         """True when the place is first and known to stand; False when it is gone."""
-        turn = self._turn(place)
+        waiter = self._new_waiter(node)
         waited = False
         while True:
             try:
-                first = await turn.is_first()
+                first = await waiter.is_first()
                 if first and waited:
-                    first = await turn.confirm()
+                    first = await waiter.confirm()
                 if first is None:
                     return False
                 if first:
                     return True
                 waited = True
                 if deadline_s is not None and now_s() >= deadline_s:
-                    raise await self.late(seconds)
-                await turn.wait(deadline_s)
+                    raise await self.timeout_error(seconds)
+                await waiter.wait(deadline_s)
             except OutcomeUnknown:
                 waited = True
-                if not self._is_current(place):
+                if not self._is_current(node):
                     return False
-                self._check_time(deadline_s, seconds)
-                await self._connected(deadline_s, seconds)
+                self._check_deadline(deadline_s, seconds)
+                await self._wait_connected(deadline_s, seconds)
 
-    async def _connected(self, deadline_s: float | None, seconds: float | None) -> None:
-        if not await self._steps.connected(deadline_s):
-            self._check_time(deadline_s, seconds)
+    async def _wait_connected(self, deadline_s: float | None, seconds: float | None) -> None:
+        if not await self._driver.wait_connected(deadline_s):
+            self._check_deadline(deadline_s, seconds)
 
-    def _check_time(self, deadline_s: float | None, seconds: float | None) -> None:
+    def _check_deadline(self, deadline_s: float | None, seconds: float | None) -> None:
         """After a connection was lost, or while there is none."""
         if deadline_s is not None and now_s() >= deadline_s:
             raise Unreachable(f"{self.failure.format(self.path)} within {seconds:g} s: no server answered; check the cluster")
 
-    async def late(self, seconds: float | None) -> LockTimeout:
+    async def timeout_error(self, seconds: float | None) -> LockTimeout:
         """What to raise when the time is up."""
         advice = "wait longer or see what it does"
         try:
-            first = await self.contenders(most=1)
-            if first and self._ground.keeper.keeps(first[0].path):
+            first = await self.contenders(limit=1)
+            if first and self._context.watchdog.is_monitoring(first[0].path):
                 advice = "that is this very connection: release what an earlier `acquire` gave"
         except (OutcomeUnknown, KazooException):
             first = []

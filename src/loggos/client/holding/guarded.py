@@ -15,15 +15,15 @@ from kazoo.exceptions import KazooException, RolledBackError, RuntimeInconsisten
 from kazoo.protocol.serialization import Transaction
 
 from loggos.base.limits import JUTE_FRAME_BYTES_MAX
-from loggos.client.connection.patient import look
-from loggos.client.connection.refusals import refuse_strange
-from loggos.client.connection.steps import Steps, run
+from loggos.client.connection.patient import read_with_retry
+from loggos.client.connection.refusals import check_path_characters
+from loggos.client.connection.steps import Driver, run_sync
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown, WriteRefused
 
 GUARD_VERSION = 0
 
 
-class Guard(Protocol):
+class LockGuard(Protocol):
     """The lock in whose name is written."""
 
     @property
@@ -31,37 +31,37 @@ class Guard(Protocol):
 
     def check(self) -> None: ...
 
-    def _refused(self) -> LockLost: ...
+    def _on_guard_failed(self) -> LockLost: ...
 
 
-class Gathered:
+class BaseGuardedTransaction:
     """Operations that are to be applied together, alike for threads and for asyncio."""
 
-    def __init__(self, steps: Steps, guard: Guard) -> None:
-        self._steps, self._client, self._guard = steps, steps.session.client, guard
+    def __init__(self, steps: Driver, guard: LockGuard) -> None:
+        self._driver, self._client, self._guard = steps, steps.session.client, guard
         self._request = self._client.transaction()
         self._operations: list[tuple[str, str]] = []  # what is done to which path
         self._request.check(guard.path, GUARD_VERSION)
 
     def set(self, path: str, data: bytes, version: int = -1) -> None:
         """Write an existing node; `version` -1 means any."""
-        refuse_strange(path)
+        check_path_characters(path)
         self._request.set_data(path, data, version)
         self._operations.append(("set", path))
 
     def create(self, path: str, data: bytes = b"", *, ephemeral: bool = False, sequence: bool = False) -> None:
-        refuse_strange(path)
+        check_path_characters(path)
         self._request.create(path, data, ephemeral=ephemeral, sequence=sequence)
         self._operations.append(("create", path))
 
     def delete(self, path: str, version: int = -1) -> None:
-        refuse_strange(path)
+        check_path_characters(path)
         self._request.delete(path, version)
         self._operations.append(("delete", path))
 
     def check(self, path: str, version: int) -> None:
         """Apply only if the node has this version."""
-        refuse_strange(path)
+        check_path_characters(path)
         self._request.check(path, version)
         self._operations.append(("check", path))
 
@@ -70,38 +70,38 @@ class Gathered:
             self._guard.check()
             sent_zxid = self._client.last_zxid
             try:
-                return self._results(await self._steps.call(self._request.commit_async))
+                return self._results(await self._driver.call(self._request.commit_async))
             except OutcomeUnknown:
-                if not await self._was_lost(sent_zxid):
+                if not await self._was_not_applied(sent_zxid):
                     raise
-                if why := too_large(self._request):
+                if reason := oversize_reason(self._request):
                     sizes = [len(operation.serialize()) for operation in self._request.operations]
-                    raise WriteRefused(f"nothing was written: {why}; split it", sizes.index(max(sizes)) - 1) from None
+                    raise WriteRefused(f"nothing was written: {reason}; split it", sizes.index(max(sizes)) - 1) from None
             again = self._client.transaction()
             again.operations = self._request.operations
             self._request = again
 
-    async def _was_lost(self, sent_zxid: int) -> bool:
+    async def _was_not_applied(self, sent_zxid: int) -> bool:
         """Is it certain that nothing was applied? So it is where one place is as it was at `sent_zxid`, the last that was seen
         before: all operations are applied or none. In this session nothing is under way any more once a `sync` is through.
         """
         try:
-            return await look(self._steps, lambda: self._is_untouched(sent_zxid), self._guard.path)
+            return await read_with_retry(self._driver, lambda: self._is_unmodified(sent_zxid), self._guard.path)
         except (ConnectError, KazooException):
             return False
 
-    async def _is_untouched(self, sent_zxid: int) -> bool:
-        client, call = self._client, self._steps.call
+    async def _is_unmodified(self, sent_zxid: int) -> bool:
+        client, call = self._client, self._driver.call
         await call(client.sync_async, self._guard.path)
         for kind, path in self._operations:
             if kind == "set" and (stat := await call(client.exists_async, path)) is not None:
-                touched_zxid = int(stat.mzxid)
+                modified_zxid = int(stat.mzxid)
             elif kind in ("create", "delete"):  # both are seen at the parent
                 stat = await call(client.exists_async, path.rpartition("/")[0] or "/")
-                touched_zxid = sent_zxid + 1 if stat is None else int(stat.pzxid)
+                modified_zxid = sent_zxid + 1 if stat is None else int(stat.pzxid)
             else:
                 continue
-            if touched_zxid <= sent_zxid:
+            if modified_zxid <= sent_zxid:
                 return True
         return False
 
@@ -111,17 +111,17 @@ class Gathered:
             return list(results[1:])
         position, cause = failed
         if position == 0:
-            raise self._guard._refused() from cause
-        why = f"{' '.join(self._operations[position - 1])} failed ({type(cause).__name__})"
-        raise WriteRefused(f"nothing was written: {why}; the lock is still held", position - 1) from cause
+            raise self._guard._on_guard_failed() from cause
+        reason = f"{' '.join(self._operations[position - 1])} failed ({type(cause).__name__})"
+        raise WriteRefused(f"nothing was written: {reason}; the lock is still held", position - 1) from cause
 
 
-class GuardedTransaction(Gathered):
+class GuardedTransaction(BaseGuardedTransaction):
     """Gathers operations; `commit` (or leaving the `with` block without an error) applies all or none of them."""
 
     def commit(self) -> list[Any]:
         """One result per operation: Stat of a set, path of a create, True else. LockLost, WriteRefused, OutcomeUnknown."""
-        return run(self._commit())
+        return run_sync(self._commit())
 
     def __enter__(self) -> GuardedTransaction:
         return self
@@ -131,7 +131,7 @@ class GuardedTransaction(Gathered):
             self.commit()
 
 
-class AsyncGuardedTransaction(Gathered):
+class AsyncGuardedTransaction(BaseGuardedTransaction):
     """The same for asyncio: `async with held.transaction() as together: together.set(…)`."""
 
     async def commit(self) -> list[Any]:
@@ -146,7 +146,7 @@ class AsyncGuardedTransaction(Gathered):
             await self.commit()
 
 
-def too_large(request: Any) -> str:
+def oversize_reason(request: Any) -> str:
     """Why servers end each connection that sends this multi; nothing if they take it."""
     size_bytes = len(Transaction(request.operations).serialize())
     if size_bytes <= JUTE_FRAME_BYTES_MAX:

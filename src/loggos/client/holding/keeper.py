@@ -21,17 +21,17 @@ from kazoo.exceptions import KazooException
 
 from loggos.base.errors import LoggosError, OverloadedError
 from loggos.base.limits import LOCKS_ABANDONED_MAX
-from loggos.client.connection.pulse import Pulse
-from loggos.client.connection.session import UNKNOWN_OUTCOMES, Session
-from loggos.client.connection.steps import InThread, run
+from loggos.client.connection.pulse import SessionHeartbeat
+from loggos.client.connection.session import UNKNOWN_OUTCOMES, ClientSession
+from loggos.client.connection.steps import ThreadDriver, run_sync
 from loggos.client.errors import OutcomeUnknown
-from loggos.client.holding.place import remove
+from loggos.client.holding.place import remove_nodes
 from loggos.client.times import now_s
 
 _LOGGER = logging.getLogger("loggos.client")
 
 
-class Kept(Protocol):
+class Monitored(Protocol):
     """What the keeper looks after."""
 
     @property
@@ -42,55 +42,55 @@ class Kept(Protocol):
         ...
 
 
-class Keeper:
+class LockWatchdog:
     """Starts its thread with the first thing to look after; ends it with `close`."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: ClientSession) -> None:
         self.session = session
-        self._steps = InThread(session)
-        self.pulse = Pulse(session)
-        self._kept: list[tuple[float, int, Kept]] = []  # a heap: when to look, a number that decides between equals, after what
+        self._driver = ThreadDriver(session)
+        self.heartbeat = SessionHeartbeat(session)
+        self._monitored: list[tuple[float, int, Monitored]] = []  # a heap: when to look, a number that decides between equals, after what
         self._numbers = itertools.count()
         self._state: tuple[int, int, bool] | None = None  # of the session, when all was looked after
-        self._abandoned: deque[tuple[str, str]] = deque()  # (parent, GUID) of places to remove
+        self._pending_removals: deque[tuple[str, str]] = deque()  # (parent, GUID) of places to remove
         self._callbacks: deque[Callable[[], None]] = deque()
         self._thread: threading.Thread | None = None
 
-    def keep(self, kept: Kept, time_s: float) -> None:
+    def monitor(self, monitored: Monitored, time_s: float) -> None:
         """Look after it from then on, and whenever the connection comes or goes."""
         with self.session.changed:
-            entry = (time_s, next(self._numbers), kept)
-            heapq.heappush(self._kept, entry)
-            if self._kept[0] is entry:
+            entry = (time_s, next(self._numbers), monitored)
+            heapq.heappush(self._monitored, entry)
+            if self._monitored[0] is entry:
                 self._wake()
 
-    def keeps(self, path: str) -> bool:
+    def is_monitoring(self, path: str) -> bool:
         """Is the node there one of those that are looked after?"""
         with self.session.changed:
-            return any(kept.path == path for _, _, kept in self._kept)
+            return any(monitored.path == path for _, _, monitored in self._monitored)
 
-    def abandon(self, parent: str, guid: str) -> None:
+    def remove_later(self, parent: str, guid: str) -> None:
         """Remove the place made under this GUID as soon as that can be done."""
         with self.session.changed:
             if self.session.closed:
                 return
-            if len(self._abandoned) >= LOCKS_ABANDONED_MAX:
+            if len(self._pending_removals) >= LOCKS_ABANDONED_MAX:
                 raise OverloadedError(
                     f"{LOCKS_ABANDONED_MAX} places in queues wait for a connection to be removed: close this Cluster"
                 )
-            self._abandoned.append((parent, guid))
+            self._pending_removals.append((parent, guid))
             self._wake()
 
-    def give_up(self, parent: str, guid: str, path: str | None) -> Any:
+    def remove_node(self, parent: str, guid: str, path: str | None) -> Any:
         """Remove a place now if the connection allows, else as soon as it does. `path`: of its node, if it is known.
 
         What is given is kazoo's answer, which may be waited for; None: it is not removed yet.
         """
         if path is None or not self.session.connected:
-            self.abandon(parent, guid)
+            self.remove_later(parent, guid)
             return None
         removed = self.session.client.delete_async(path)
-        removed.rawlink(lambda answer: self.abandon(parent, guid) if isinstance(answer.exception, UNKNOWN_OUTCOMES) else None)
+        removed.rawlink(lambda reply: self.remove_later(parent, guid) if isinstance(reply.exception, UNKNOWN_OUTCOMES) else None)
         return removed
 
     def call_soon(self, callback: Callable[[], None]) -> None:
@@ -113,38 +113,38 @@ class Keeper:
 
     def _run(self) -> None:
         while True:
-            self._look_after_due()
+            self._check_due()
             self._run_callbacks()
             self._remove_one()
             with self.session.changed:
-                if self.session.closed and not self._kept and not self._callbacks:
+                if self.session.closed and not self._monitored and not self._callbacks:
                     return
-                if self._callbacks or (self._abandoned and self.session.connected):
+                if self._callbacks or (self._pending_removals and self.session.connected):
                     continue
                 # A notification that arrived during this round woke no thread, so its cause is read here, under the lock.
                 if self._session_state() == self._state:
-                    self.session.changed.wait(max(self._kept[0][0] - now_s(), 0.0) if self._kept else None)
+                    self.session.changed.wait(max(self._monitored[0][0] - now_s(), 0.0) if self._monitored else None)
 
     def _session_state(self) -> tuple[int, int, bool]:
-        return self.session.epoch, self.session.breaks, self.session.connected
+        return self.session.epoch, self.session.disconnects, self.session.connected
 
-    def _look_after_due(self) -> None:
-        for _, number, kept in self._due():
-            again_s = kept.look_after(now_s())
+    def _check_due(self) -> None:
+        for _, number, monitored in self._due():
+            again_s = monitored.look_after(now_s())
             if again_s is not None:
                 with self.session.changed:
-                    heapq.heappush(self._kept, (again_s, number, kept))
+                    heapq.heappush(self._monitored, (again_s, number, monitored))
 
-    def _due(self) -> list[tuple[float, int, Kept]]:
+    def _due(self) -> list[tuple[float, int, Monitored]]:
         with self.session.changed:
             state = self._session_state()
             if state != self._state:
                 self._state = state
-                due, self._kept = self._kept, []
+                due, self._monitored = self._monitored, []
                 return due
             due, time_s = [], now_s()
-            while self._kept and self._kept[0][0] <= time_s:
-                due.append(heapq.heappop(self._kept))
+            while self._monitored and self._monitored[0][0] <= time_s:
+                due.append(heapq.heappop(self._monitored))
             return due
 
     def _run_callbacks(self) -> None:
@@ -157,13 +157,13 @@ class Keeper:
 
     def _remove_one(self) -> None:
         with self.session.changed:
-            if not self._abandoned or not self.session.connected:
+            if not self._pending_removals or not self.session.connected:
                 return
-            parent, guid = self._abandoned[0]
+            parent, guid = self._pending_removals[0]
         try:
-            run(remove(self._steps, parent, guid))
+            run_sync(remove_nodes(self._driver, parent, guid))
         except OutcomeUnknown:
             return  # it stays first in line; the loop waits for the connection
         except (KazooException, LoggosError):
             _LOGGER.exception("a place under %s could not be removed; it goes when this session ends", parent)
-        self._abandoned.popleft()
+        self._pending_removals.popleft()

@@ -14,8 +14,8 @@ from kazoo.exceptions import NodeExistsError, NoNodeError, UnimplementedError
 from kazoo.protocol.serialization import Create2
 from kazoo.security import OPEN_ACL_UNSAFE
 
-from loggos.base.limits import FOLDER_TRIES_MAX
-from loggos.client.connection.steps import Steps
+from loggos.base.limits import CONTAINER_TRIES_MAX
+from loggos.client.connection.steps import Driver
 
 _CONTAINER_FLAG = 4
 
@@ -24,14 +24,14 @@ class _CreateContainer(Create2):  # type: ignore[misc]  # kazoo has no types, no
     type = 19
 
 
-async def make_folder(steps: Steps, path: str) -> None:
+async def ensure_container(driver: Driver, path: str) -> None:
     """Make the node at `path` and all that is missing above it. The protocol's own errors come as they are."""
     parent = path.rpartition("/")[0]
-    for _ in range(FOLDER_TRIES_MAX):
+    for _ in range(CONTAINER_TRIES_MAX):
         try:
-            await _make_container(steps, path)
+            await _create_container(driver, path)
         except NoNodeError:
-            await _make_parent(steps, parent)
+            await _create_parent(driver, parent)
         except NodeExistsError:
             return
         else:
@@ -39,26 +39,26 @@ async def make_folder(steps: Steps, path: str) -> None:
     raise NoNodeError(f"{parent or 'the chroot'} went each time before {path} could be made in it: see who deletes it")
 
 
-async def _make_parent(steps: Steps, parent: str) -> None:
+async def _create_parent(driver: Driver, parent: str) -> None:
     if parent.count("/") > 1:
-        await make_folder(steps, parent)
+        await ensure_container(driver, parent)
     else:
-        await steps.call(steps.session.client.ensure_path_async, parent or "/")  # "/": the chroot itself
+        await driver.call(driver.session.client.ensure_path_async, parent or "/")  # "/": the chroot itself
 
 
-async def _make_container(steps: Steps, path: str) -> None:
-    session, client = steps.session, steps.session.client
+async def _create_container(driver: Driver, path: str) -> None:
+    session, client = driver.session, driver.session.client
     has_containers = session.has_containers
     if has_containers is None:
-        has_containers = await steps.aside(session.knows_containers)
+        has_containers = await driver.run_blocking(session.supports_containers)
     if has_containers:
         request = _CreateContainer(client.chroot + path, b"", client.default_acl or OPEN_ACL_UNSAFE, _CONTAINER_FLAG)
         try:
-            await steps.call(_send, client, request)
+            await driver.call(_send, client, request)
             return
         except UnimplementedError:
-            session.forget_containers()
-    await steps.call(client.create_async, path, b"")
+            session.disable_containers()
+    await driver.call(client.create_async, path, b"")
 
 
 def _send(client: Any, request: _CreateContainer) -> Any:

@@ -9,37 +9,37 @@ from __future__ import annotations
 from kazoo.exceptions import BadVersionError, KazooException, NodeExistsError, NoNodeError
 
 from loggos.base.errors import ClientError
-from loggos.client.connection.patient import look
-from loggos.client.connection.refusals import no_change
-from loggos.client.connection.steps import Steps, run
+from loggos.client.connection.patient import read_with_retry
+from loggos.client.connection.refusals import explain_write_error
+from loggos.client.connection.steps import Driver, run_sync
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.recipes.ticket import Ticket
-from loggos.client.times import now_s, patience, takes_seconds
+from loggos.client.recipes.ticket import WriteMarker
+from loggos.client.times import now_s, parse_timeout, accepts_timeout_s
 
 
-class Count:
+class BaseCounter:
     """How a counter counts, alike for threads and for asyncio."""
 
-    def __init__(self, steps: Steps, path: str, initial: int = 0) -> None:
+    def __init__(self, steps: Driver, path: str, initial: int = 0) -> None:
         self.path = path
-        self._steps, self._client, self._initial = steps, steps.session.client, initial
-        self._one_by_one = steps.mutex()
-        self._ticket = Ticket(steps, path)
+        self._driver, self._client, self._initial = steps, steps.session.client, initial
+        self._mutex = steps.new_mutex()
+        self._marker = WriteMarker(steps, path)
 
     async def _value(self) -> int:
-        return await look(self._steps, self._read_newest, self.path)
+        return await read_with_retry(self._driver, self._read_newest, self.path)
 
     async def _read_newest(self) -> int:
-        await self._steps.call(self._client.sync_async, self.path)
+        await self._driver.call(self._client.sync_async, self.path)
         return (await self._read())[0]
 
     async def _add(self, delta: int, seconds: float | None) -> int:
         if not isinstance(delta, int):
             raise ClientError(f"{delta!r} cannot be added to the counter at {self.path}: it holds whole numbers")
         deadline_s = None if seconds is None else now_s() + seconds
-        async with self._one_by_one:
+        async with self._mutex:
             while True:
-                if not await self._steps.connected(deadline_s):
+                if not await self._driver.wait_connected(deadline_s):
                     raise ConnectError(
                         f"nothing was added to the counter at {self.path} within {seconds:g} s: no server was reachable; "
                         "check the cluster, then try again"
@@ -47,7 +47,7 @@ class Count:
                 try:
                     added = await self._attempt(delta, deadline_s)
                 except KazooException as error:
-                    raise await no_change(self._steps, self.path, error) from error
+                    raise await explain_write_error(self._driver, self.path, error) from error
                 if added is not None:
                     return added
 
@@ -60,32 +60,32 @@ class Count:
             return None  # no write of the counter is under way
         request = self._client.transaction()
         request.set_data(self.path, b"%d" % (number + delta), version)
-        refusal = await self._ticket.commit(request, f"an addition to the counter at {self.path}", deadline_s)
-        if refusal is None:
+        rejection = await self._marker.commit(request, f"an addition to the counter at {self.path}", deadline_s)
+        if rejection is None:
             return number + delta
-        if refusal.cause is None or isinstance(refusal.cause, BadVersionError | NoNodeError):
+        if rejection.cause is None or isinstance(rejection.cause, BadVersionError | NoNodeError):
             return None  # another was faster
-        raise refusal.cause
+        raise rejection.cause
 
     async def _prepare(self) -> None:
         try:
-            await self._ticket.prepare()
+            await self._marker.prepare()
         except NoNodeError:
-            await self._make_counter()
-            await self._ticket.prepare()
+            await self._create_counter()
+            await self._marker.prepare()
 
-    async def _make_counter(self) -> None:
+    async def _create_counter(self) -> None:
         try:
-            await self._steps.call(self._client.create_async, self.path, b"%d" % self._initial, makepath=True)
+            await self._driver.call(self._client.create_async, self.path, b"%d" % self._initial, makepath=True)
         except NodeExistsError:
             pass
 
     async def _read(self) -> tuple[int, int]:
         try:
-            data, stat = await self._steps.call(self._client.get_async, self.path)
+            data, stat = await self._driver.call(self._client.get_async, self.path)
         except NoNodeError:
-            await self._make_counter()
-            data, stat = await self._steps.call(self._client.get_async, self.path)
+            await self._create_counter()
+            data, stat = await self._driver.call(self._client.get_async, self.path)
         try:
             return int(data or b"0"), int(stat.version)
         except ValueError as error:
@@ -94,21 +94,21 @@ class Count:
             ) from error
 
 
-class Counter(Count):
+class Counter(BaseCounter):
     """`cluster.counter("/counters/jobs").add(1)`. Threads may share one."""
 
     @property
     def value(self) -> int:
         """The number now: not older than any `add` that returned before, anywhere (a `sync` goes first)."""
-        return run(self._value())
+        return run_sync(self._value())
 
-    @takes_seconds
+    @accepts_timeout_s
     def add(self, delta: int = 1, timeout: float | None = None) -> int:
         """Add, and give the number just after. OutcomeUnknown: the session ended on the way; applied once or not at all."""
-        return run(self._add(delta, patience(timeout)))
+        return run_sync(self._add(delta, parse_timeout(timeout)))
 
 
-class AsyncCounter(Count):
+class AsyncCounter(BaseCounter):
     """`await cluster.counter("/counters/jobs").add(1)`. Tasks may share one."""
 
     async def value(self) -> int:

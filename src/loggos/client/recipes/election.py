@@ -14,13 +14,13 @@ from typing import TypeVar
 from kazoo.exceptions import NotReadOnlyCallError
 
 from loggos.base.limits import FOLLOW_RETRY_S
-from loggos.client.connection.opening import Opening
+from loggos.client.connection.opening import AwaitableContext
 from loggos.client.connection.session import UNKNOWN_OUTCOMES
-from loggos.client.connection.steps import run
+from loggos.client.connection.steps import run_sync
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
 from loggos.client.holding.held import AsyncHeld, Held
-from loggos.client.recipes.lock import AsyncLock, Contender, Lock, Queued
-from loggos.client.times import now_s, takes_seconds
+from loggos.client.recipes.lock import AsyncLock, Contender, Lock, BaseLock
+from loggos.client.times import now_s, accepts_timeout_s
 
 T = TypeVar("T")
 _LOGGER = logging.getLogger("loggos.client")
@@ -37,7 +37,7 @@ class Election:
     def path(self) -> str:
         return self._lock.path
 
-    @takes_seconds
+    @accepts_timeout_s
     def lead(self, timeout: float | None = None) -> Held:
         """Stand as a candidate and wait to be elected; `leadership.token` is the term. LockTimeout: not elected in time,
         candidacy withdrawn.
@@ -59,15 +59,15 @@ class Election:
             try:
                 leadership = self.lead()
             except NotReadOnlyCallError as error:
-                run(room(self._lock, error))
+                run_sync(wait_for_free_space(self._lock, error))
                 continue
-            breaks = self._lock.breaks
+            disconnects = self._lock.breaks
             try:
                 with leadership:
                     task(leadership)
                 return
             except INTERRUPTIONS as error:
-                stand_again(self._lock, breaks, error)
+                check_can_requeue(self._lock, disconnects, error)
 
     def leader(self) -> Contender | None:
         """Who leads, as far as the log says now; None when nobody stands."""
@@ -89,8 +89,8 @@ class AsyncElection:
     def path(self) -> str:
         return self._lock.path
 
-    @takes_seconds
-    def lead(self, timeout: float | None = None) -> Opening[AsyncHeld]:
+    @accepts_timeout_s
+    def lead(self, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
         """`async with election.lead() as leadership: …`: wait to be elected, and resign at the end of the block.
 
         `leadership.token` is the term. LockTimeout: not elected in time, candidacy withdrawn.
@@ -114,15 +114,15 @@ class AsyncElection:
             try:
                 leadership = await self.lead()
             except NotReadOnlyCallError as error:
-                await room(self._lock, error)
+                await wait_for_free_space(self._lock, error)
                 continue
-            breaks = self._lock.breaks
+            disconnects = self._lock.breaks
             try:
                 async with leadership:
                     await task(leadership)
                 return
             except INTERRUPTIONS as error:
-                stand_again(self._lock, breaks, error)
+                check_can_requeue(self._lock, disconnects, error)
 
     async def leader(self) -> Contender | None:
         """Who leads, as far as the log says now; None when nobody stands."""
@@ -134,14 +134,14 @@ class AsyncElection:
         return await self._lock.contenders()
 
 
-def stand_again(lock: Queued, breaks: int, error: Exception) -> None:
+def check_can_requeue(lock: BaseLock, disconnects: int, error: Exception) -> None:
     """Say why a leader stands again; or raise the error, if it was another connection that broke."""
-    if not isinstance(error, LockLost | OutcomeUnknown) and lock.breaks == breaks:
+    if not isinstance(error, LockLost | OutcomeUnknown) and lock.breaks == disconnects:
         raise error
     _LOGGER.info("the leader at %s was interrupted and stands again: %s", lock.path, error)
 
 
-async def room(lock: Queued, error: NotReadOnlyCallError) -> None:
+async def wait_for_free_space(lock: BaseLock, error: NotReadOnlyCallError) -> None:
     """Wait a while: servers without room on their disks take no candidate, and have room again sooner or later."""
     _LOGGER.warning("nobody can stand for the office at %s now, trying on: %s", lock.path, error)
     await lock.pause(now_s() + FOLLOW_RETRY_S)

@@ -14,12 +14,12 @@ import msgspec
 from kazoo.exceptions import BadVersionError, NodeExistsError, NoNodeError
 
 from loggos.base.errors import ClientError
-from loggos.client.connection.patient import answered
-from loggos.client.connection.steps import run
-from loggos.client.holding.ground import Ground
+from loggos.client.connection.patient import with_retry
+from loggos.client.connection.steps import run_sync
+from loggos.client.holding.ground import RecipeContext
 
 
-class _Written(msgspec.Struct):
+class _LeaseRecord(msgspec.Struct):
     """What the node says; its mtime says since when."""
 
     holder: str
@@ -27,52 +27,52 @@ class _Written(msgspec.Struct):
     id: str  # of one `take`: tells after a lost answer whether it was applied
 
 
-class Term:
+class BaseLease:
     """How a lease is taken, alike for threads and for asyncio."""
 
-    def __init__(self, ground: Ground, path: str, seconds: float, holder: str) -> None:
+    def __init__(self, ground: RecipeContext, path: str, seconds: float, holder: str) -> None:
         if seconds <= 0:
             raise ClientError(f"a lease of {seconds:g} s is none: give a time above 0")
         self.path, self.seconds, self.holder = path, seconds, holder
-        self._steps, self._client = ground.steps, ground.session.client
+        self._driver, self._client = ground.driver, ground.session.client
 
     async def _take(self) -> bool:
-        mine = _Written(self.holder, self.seconds, uuid.uuid4().hex)
-        return await answered(self._steps, self.path, lambda: self._attempt(mine), f"the lease at {self.path} was not taken")
+        mine = _LeaseRecord(self.holder, self.seconds, uuid.uuid4().hex)
+        return await with_retry(self._driver, self.path, lambda: self._attempt(mine), f"the lease at {self.path} was not taken")
 
-    async def _attempt(self, mine: _Written) -> bool:
+    async def _attempt(self, mine: _LeaseRecord) -> bool:
         data = msgspec.json.encode(mine)
         while True:
-            written, version, over = await self._look()
-            if written is not None and written.id == mine.id:
+            record, version, is_expired = await self._read()
+            if record is not None and record.id == mine.id:
                 return True
-            if written is not None and written.holder != self.holder and not over:
+            if record is not None and record.holder != self.holder and not is_expired:
                 return False
             try:
-                if written is None:
-                    await self._steps.call(self._client.create_async, self.path, data, makepath=True)
+                if record is None:
+                    await self._driver.call(self._client.create_async, self.path, data, makepath=True)
                 else:
-                    await self._steps.call(self._client.set_async, self.path, data, version)
+                    await self._driver.call(self._client.set_async, self.path, data, version)
             except (BadVersionError, NodeExistsError, NoNodeError):
                 continue  # another was faster: see who
             return True
 
-    async def _look(self) -> tuple[_Written | None, int, bool]:
+    async def _read(self) -> tuple[_LeaseRecord | None, int, bool]:
         """What is written, its version, and whether its time is over."""
-        await self._steps.call(self._client.sync_async, self.path)
+        await self._driver.call(self._client.sync_async, self.path)
         try:
-            data, stat = await self._steps.call(self._client.get_async, self.path)
+            data, stat = await self._driver.call(self._client.get_async, self.path)
         except NoNodeError:
             return None, -1, True
         try:
-            written = msgspec.json.decode(data, type=_Written)
+            record = msgspec.json.decode(data, type=_LeaseRecord)
         except msgspec.DecodeError as error:
             raise ClientError(f"the node {self.path} holds {data[:40]!r}, which is no lease: use another path") from error
-        return written, int(stat.version), await self._now_ms() - int(stat.mtime) >= written.seconds * 1000
+        return record, int(stat.version), await self._now_ms() - int(stat.mtime) >= record.seconds * 1000
 
     async def _now_ms(self) -> int:
         """The cell's time."""
-        path, stat = await self._steps.call(
+        path, stat = await self._driver.call(
             self._client.create_async, f"{self.path}/now-", b"", ephemeral=True, sequence=True, include_data=True
         )
         self._client.delete_async(path)  # if that fails it goes with the session
@@ -80,33 +80,33 @@ class Term:
 
     async def _give_back(self) -> None:
         async def attempt() -> None:
-            written, version, _ = await self._look()
-            if written is not None and written.holder == self.holder:
+            record, version, _ = await self._read()
+            if record is not None and record.holder == self.holder:
                 try:
-                    await self._steps.call(self._client.set_async, self.path, msgspec.json.encode(_over(written)), version)
+                    await self._driver.call(self._client.set_async, self.path, msgspec.json.encode(_expired(record)), version)
                 except (BadVersionError, NoNodeError):
                     pass  # it is another's
 
-        await answered(self._steps, self.path, attempt, f"the lease at {self.path} was not given back")
+        await with_retry(self._driver, self.path, attempt, f"the lease at {self.path} was not given back")
 
 
-def _over(written: _Written) -> _Written:
-    return msgspec.structs.replace(written, seconds=0.0)
+def _expired(record: _LeaseRecord) -> _LeaseRecord:
+    return msgspec.structs.replace(record, seconds=0.0)
 
 
-class Lease(Term):
+class Lease(BaseLease):
     """`if cluster.lease("/leases/cleanup", 3600).take(): clean_up()`"""
 
     def take(self) -> bool:
         """Is it ours from now on, for its whole time? True also for who has it already: that renews it. Does not wait."""
-        return run(self._take())
+        return run_sync(self._take())
 
     def give_back(self) -> None:
         """Let others have it before its time is over. Nothing, if it is another's."""
-        run(self._give_back())
+        run_sync(self._give_back())
 
 
-class AsyncLease(Term):
+class AsyncLease(BaseLease):
     """`if await cluster.lease("/leases/cleanup", 3600).take(): await clean_up()`"""
 
     async def take(self) -> bool:

@@ -7,48 +7,48 @@ object holds no state of its own: any number of threads may use one, each acquis
 
 from __future__ import annotations
 
-from loggos.client.connection.opening import Opening
-from loggos.client.connection.patient import look
-from loggos.client.connection.steps import run
-from loggos.client.holding.contenders import KAZOO, Naming
+from loggos.client.connection.opening import AwaitableContext
+from loggos.client.connection.patient import read_with_retry
+from loggos.client.connection.steps import run_sync
+from loggos.client.holding.contenders import KAZOO, NodeNaming
 from loggos.client.holding.contest import Contender as Contender
-from loggos.client.holding.contest import Contest
-from loggos.client.holding.entering import AsyncEntered, Entered
-from loggos.client.holding.ground import Ground
+from loggos.client.holding.contest import LockQueue
+from loggos.client.holding.entering import AsyncAcquirable, SyncAcquirable
+from loggos.client.holding.ground import RecipeContext
 from loggos.client.holding.held import AsyncHeld, Held
-from loggos.client.times import acquiring, patience, takes_seconds
+from loggos.client.times import parse_acquire_timeout, parse_timeout, accepts_timeout_s
 
 
-class Queued:
+class BaseLock:
     """What threads and asyncio have in common."""
 
     def __init__(
-        self, ground: Ground, path: str, identifier: bytes, timeout: float | None = None, naming: Naming = KAZOO
+        self, ground: RecipeContext, path: str, identifier: bytes, timeout: float | None = None, naming: NodeNaming = KAZOO
     ) -> None:
         self.path = path
-        self.timeout = patience(timeout)
-        self._ground, self._contest = ground, Contest(ground, path, identifier, naming)
+        self.timeout = parse_timeout(timeout)
+        self._context, self._queue = ground, LockQueue(ground, path, identifier, naming)
 
     @property
     def breaks(self) -> int:
         """How often the connection has broken so far."""
-        return self._ground.session.breaks
+        return self._context.session.disconnects
 
     async def pause(self, deadline_s: float) -> None:
         """Until then, or until the connection comes or goes."""
-        await self._ground.steps.bell().wait(deadline_s)
+        await self._context.driver.new_wakeup().wait(deadline_s)
 
     async def _contenders(self) -> list[Contender]:
-        return await look(self._ground.steps, self._contest.contenders, self.path)
+        return await read_with_retry(self._context.driver, self._queue.contenders, self.path)
 
     async def _locked(self) -> bool:
-        return bool(await look(self._ground.steps, self._contest.names, self.path))
+        return bool(await read_with_retry(self._context.driver, self._queue.names, self.path))
 
 
-class Lock(Queued, Entered):
+class Lock(BaseLock, SyncAcquirable):
     """`with cluster.lock("/locks/report") as held: …`"""
 
-    @takes_seconds
+    @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held:
         """Wait for the lock; what is given holds it until `release()` or the end of its `with` block.
 
@@ -56,24 +56,24 @@ class Lock(Queued, Entered):
         when it passes. `acquire(5)` waits for 5 seconds, too. A single answer of the server may take up to the operation timeout
         on top.
         """
-        return run(self._contest.win(acquiring(blocking, timeout, self.timeout), Held))
+        return run_sync(self._queue.acquire(parse_acquire_timeout(blocking, timeout, self.timeout), Held))
 
     def locked(self) -> bool:
         """Does anybody hold the lock, here or elsewhere? A look at what others may change at once."""
-        return run(self._locked())
+        return run_sync(self._locked())
 
     def contenders(self) -> list[Contender]:
         """The holder and those who wait, in order. A look at a moving queue: for people and tests."""
-        return run(self._contenders())
+        return run_sync(self._contenders())
 
 
-class AsyncLock(Queued, AsyncEntered):
+class AsyncLock(BaseLock, AsyncAcquirable):
     """`async with cluster.lock("/locks/report") as held: …`. Tasks exclude each other; the block is cancelled if it is lost."""
 
-    @takes_seconds
-    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Opening[AsyncHeld]:
+    @accepts_timeout_s
+    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
         """Wait for the lock: `held = await lock.acquire()`, or `async with lock.acquire(5) as held:`; times as for `Lock`."""
-        return Opening(self._contest.win(acquiring(blocking, timeout, self.timeout), AsyncHeld))
+        return AwaitableContext(self._queue.acquire(parse_acquire_timeout(blocking, timeout, self.timeout), AsyncHeld))
 
     async def locked(self) -> bool:
         """Does anybody hold the lock, here or elsewhere? A look at what others may change at once."""

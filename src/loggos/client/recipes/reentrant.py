@@ -6,22 +6,22 @@ enters the same hold again, with the same token; the outermost block releases. E
 
 from __future__ import annotations
 
-from loggos.client.holding.held import Held, Hold
+from loggos.client.holding.held import Held, BaseHeld
 from loggos.client.recipes.lock import AsyncLock, Lock
-from loggos.client.times import takes_seconds
+from loggos.client.times import accepts_timeout_s
 
 
 class ReentrantLock(Lock):
     """`with cluster.rlock("/locks/report") as held: …`, as deep as you like; or `acquire()` and as many times `release()`."""
 
-    @takes_seconds
+    @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held:
         """Wait for the lock, as `Lock.acquire` does; at once if this thread has it."""
-        held = self._again()
+        held = self._reenter()
         if held is None:
             held = super().acquire(blocking, timeout)
         assert isinstance(held, Held)
-        return self._enter(held)
+        return self._push_block(held)
 
     def release(self) -> None:
         """Undo one `acquire` of this thread; the last one lets the next contender in. LockLost when it had been lost before."""
@@ -30,18 +30,18 @@ class ReentrantLock(Lock):
     def __enter__(self) -> Held:
         return self.acquire()
 
-    def _again(self) -> Hold | None:
-        return enter_again(self._blocks())
+    def _reenter(self) -> BaseHeld | None:
+        return innermost_hold(self._open_holds())
 
 
 class AsyncReentrantLock(AsyncLock):
     """`async with cluster.rlock("/locks/report") as held: …`, as deep as you like in one task."""
 
-    def _again(self) -> Hold | None:
-        return enter_again(self._blocks())
+    def _reenter(self) -> BaseHeld | None:
+        return innermost_hold(self._open_holds())
 
 
-def enter_again(blocks: list[Hold]) -> Hold | None:
+def innermost_hold(blocks: list[BaseHeld]) -> BaseHeld | None:
     """The hold of the innermost block, if it is still one."""
     if not blocks:
         return None

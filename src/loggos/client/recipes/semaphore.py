@@ -16,63 +16,63 @@ from typing import Final, NamedTuple, TypeVar
 from kazoo.exceptions import NoNodeError
 
 from loggos.base.errors import ClientError
-from loggos.client.connection.opening import Opening
-from loggos.client.connection.patient import look
-from loggos.client.connection.steps import Steps, run
+from loggos.client.connection.opening import AwaitableContext
+from loggos.client.connection.patient import read_with_retry
+from loggos.client.connection.steps import Driver, run_sync
 from loggos.client.errors import LockTimeout, Unreachable
-from loggos.client.holding.contenders import CURATOR, KAZOO, Naming, is_ahead
-from loggos.client.holding.contest import Contender, Contest
-from loggos.client.holding.entering import AsyncEntered, Entered
-from loggos.client.holding.ground import Ground
-from loggos.client.holding.held import AsyncHeld, Held, Hold
-from loggos.client.holding.place import Place, Turn
-from loggos.client.times import acquiring, now_s, patience, takes_seconds
+from loggos.client.holding.contenders import CURATOR, KAZOO, NodeNaming, is_ahead
+from loggos.client.holding.contest import Contender, LockQueue
+from loggos.client.holding.entering import AsyncAcquirable, SyncAcquirable
+from loggos.client.holding.ground import RecipeContext
+from loggos.client.holding.held import AsyncHeld, Held, BaseHeld
+from loggos.client.holding.place import LockNode, QueueWaiter
+from loggos.client.times import parse_acquire_timeout, now_s, parse_timeout, accepts_timeout_s
 
 H = TypeVar("H")
 _LEASE: Final = re.compile(r"lease(?:-|__)(-?\d{10})$")
 
 
-class Layout(NamedTuple):
+class SemaphoreLayout(NamedTuple):
     """Where a make of semaphore keeps its nodes, below or beside its path."""
 
     gate: str
-    gate_naming: Naming
+    gate_naming: NodeNaming
     leases: str
-    lease_naming: Naming
+    lease_naming: NodeNaming
 
 
 LAYOUTS: Final = {
-    "kazoo": Layout("-__lock__", KAZOO, "", Naming("a lease", "__lease__", (), names="kazoo", queues=False)),
-    "curator": Layout("/locks", CURATOR, "/leases", Naming("a lease", "lease-", (), names="curator", queues=False)),
+    "kazoo": SemaphoreLayout("-__lock__", KAZOO, "", NodeNaming("a lease", "__lease__", (), names="kazoo", is_lock_queue=False)),
+    "curator": SemaphoreLayout("/locks", CURATOR, "/leases", NodeNaming("a lease", "lease-", (), names="curator", is_lock_queue=False)),
 }
 
 
-def _number(name: str) -> int | None:
+def _sequence_number(name: str) -> int | None:
     """The sequence number of a lease; None for those of kazoo, which takes one only when there is room."""
     match = _LEASE.search(name)
     return None if match is None else int(match.group(1))
 
 
-class _Leases(Contest):
+class _LeaseQueue(LockQueue):
     """The folder of the leases as a queue, in which the first so many hold at once."""
 
     failure = "no lease of the semaphore at {} was free"
 
-    def __init__(self, ground: Ground, path: str, identifier: bytes, naming: Naming, most: int) -> None:
-        super().__init__(ground, path, identifier, naming)
-        self._most = most
+    def __init__(self, context: RecipeContext, path: str, identifier: bytes, naming: NodeNaming, max_leases: int) -> None:
+        super().__init__(context, path, identifier, naming)
+        self._max_leases = max_leases
 
-    def _turn(self, place: Place) -> Turn:
-        return _LeaseTurn(self._steps, place, self._most)
+    def _new_waiter(self, node: LockNode) -> QueueWaiter:
+        return _LeaseWaiter(self._driver, node, self._max_leases)
 
     def _in_order(self, names: list[str]) -> list[str]:
-        return sorted(names, key=lambda name: _number(name) or 0)
+        return sorted(names, key=lambda name: _sequence_number(name) or 0)
 
 
-class _LeaseTurn(Turn):
-    def __init__(self, steps: Steps, place: Place, most: int) -> None:
-        super().__init__(steps, place)
-        self._most = most
+class _LeaseWaiter(QueueWaiter):
+    def __init__(self, driver: Driver, node: LockNode, max_leases: int) -> None:
+        super().__init__(driver, node)
+        self._max_leases = max_leases
         self._seen: frozenset[str] = frozenset()
 
     async def is_first(self) -> bool | None:
@@ -80,81 +80,81 @@ class _LeaseTurn(Turn):
             names = await self._children()
         except NoNodeError:
             return None
-        if self.place.name not in names:
+        if self.node.name not in names:
             return None
-        mine, self._seen = _number(self.place.name), frozenset(names)
-        assert mine is not None, self.place.name
-        others = [number for name in names if (number := _number(name)) != mine]
-        return sum(number is None or is_ahead(number, mine) for number in others) < self._most
+        mine, self._seen = _sequence_number(self.node.name), frozenset(names)
+        assert mine is not None, self.node.name
+        others = [number for name in names if (number := _sequence_number(name)) != mine]
+        return sum(number is None or is_ahead(number, mine) for number in others) < self._max_leases
 
     async def wait(self, deadline_s: float | None) -> None:
-        session, bell, folder = self.steps.session, self.steps.bell(), self.place.parent
-        with session.hearing(folder, bell.ring):
+        session, wakeup, parent = self.driver.session, self.driver.new_wakeup(), self.node.parent
+        with session.subscribed(parent, wakeup.notify):
             try:
-                names = await self.steps.call(self.client.get_children_async, folder, session.heard)
+                names = await self.driver.call(self.client.get_children_async, parent, session.on_watch_event)
             except NoNodeError:
                 return
             if frozenset(names) == self._seen:
-                await bell.wait(deadline_s)
+                await wakeup.wait(deadline_s)
 
 
-class Places:
+class BaseSemaphore:
     """How leases are had, alike for threads and for asyncio."""
 
     def __init__(
-        self, ground: Ground, path: str, identifier: bytes, leases: int, timeout: float | None = None, names: str = "kazoo"
+        self, ground: RecipeContext, path: str, identifier: bytes, leases: int, timeout: float | None = None, names: str = "kazoo"
     ) -> None:
         if leases < 1:
             raise ClientError(f"a semaphore with {leases} leases lets nobody in: give 1 or more")
         if names not in LAYOUTS:
             raise ClientError(f"names={names!r} is not known: give one of {', '.join(map(repr, LAYOUTS))}")
-        self.path, self.leases, self.timeout = path, leases, patience(timeout)
+        self.path, self.leases, self.timeout = path, leases, parse_timeout(timeout)
         layout = LAYOUTS[names]
-        self._ground = ground
-        self._gate = Contest(ground, path + layout.gate, identifier, layout.gate_naming)
-        self._folder = _Leases(ground, path + layout.leases, identifier, layout.lease_naming, leases)
+        self._context = ground
+        self._gate = LockQueue(ground, path + layout.gate, identifier, layout.gate_naming)
+        self._lease_queue = _LeaseQueue(ground, path + layout.leases, identifier, layout.lease_naming, leases)
 
-    async def _win(self, seconds: float | None, hold: Callable[[Ground, Place], H]) -> H:
+    async def _acquire(self, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H]) -> H:
         began_s = now_s()
         try:
-            gate = await self._gate.win(seconds, Hold)
+            gate = await self._gate.acquire(seconds, BaseHeld)
         except Unreachable:
             raise
         except LockTimeout as error:
-            raise await self._folder.late(seconds) from error
+            raise await self._lease_queue.timeout_error(seconds) from error
         try:
-            return await self._folder.win(seconds, hold, began_s)
+            return await self._lease_queue.acquire(seconds, make_hold, began_s)
         finally:
             gate.let_go()
 
 
-class Semaphore(Places, Entered):
+class Semaphore(BaseSemaphore, SyncAcquirable):
     """`with cluster.semaphore("/limits/api", leases=3) as held: …`"""
 
-    @takes_seconds
+    @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held:
         """Wait for a lease, as `Lock.acquire` waits for the lock; it is held until `release()` or the end of its `with` block."""
-        return run(self._win(acquiring(blocking, timeout, self.timeout), Held))
+        return run_sync(self._acquire(parse_acquire_timeout(blocking, timeout, self.timeout), Held))
 
     def holders(self) -> list[Contender]:
         """Who has a lease."""
-        return run(look(self._ground.steps, self._folder.contenders, self.path))
+        return run_sync(read_with_retry(self._context.driver, self._lease_queue.contenders, self.path))
 
-    def _again(self) -> None:
+    def _reenter(self) -> None:
         return  # a thread may have several leases
 
 
-class AsyncSemaphore(Places, AsyncEntered):
+class AsyncSemaphore(BaseSemaphore, AsyncAcquirable):
     """`async with cluster.semaphore("/limits/api", leases=3) as held: …`"""
 
-    @takes_seconds
-    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Opening[AsyncHeld]:
+    @accepts_timeout_s
+    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
         """Wait for a lease, as `AsyncLock.acquire` waits for the lock."""
-        return Opening(self._win(acquiring(blocking, timeout, self.timeout), AsyncHeld))
+        return AwaitableContext(self._acquire(parse_acquire_timeout(blocking, timeout, self.timeout), AsyncHeld))
 
     async def holders(self) -> list[Contender]:
         """Who has a lease."""
-        return await look(self._ground.steps, self._folder.contenders, self.path)
+        return await read_with_retry(self._context.driver, self._lease_queue.contenders, self.path)
 
-    def _again(self) -> None:
+    def _reenter(self) -> None:
         return  # a task may have several leases

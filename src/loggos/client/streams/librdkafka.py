@@ -47,5 +47,5 @@ def new_client(kind: Callable[[dict[str, Any]], C], servers: str, settings: Mapp
     try:
         return kind({"bootstrap.servers": servers, **COMMON, **settings})
     except (KafkaException, TypeError, ValueError) as error:
-        why = error.args[0].str() if isinstance(error, KafkaException) else error
-        raise TopicError(f"confluent-kafka does not take these settings: {why}") from None
+        reason = error.args[0].str() if isinstance(error, KafkaException) else error
+        raise TopicError(f"confluent-kafka does not take these settings: {reason}") from None

@@ -23,7 +23,7 @@ _PERMANENT: Final = (KafkaError.TOPIC_EXCEPTION, KafkaError.TOPIC_AUTHORIZATION_
 _PASSIVE: Final = {"allow.auto.create.topics": False, "topic.metadata.refresh.interval.ms": -1}
 
 
-class NoAnswer(TopicError):
+class LookupTimeout(TopicError):
     """No broker answered a look-up in time."""
 
 
@@ -32,7 +32,7 @@ class TopicState(NamedTuple):
     partitions: int
 
 
-class Lookup:
+class TopicLookup:
     """An admin client for one thread. `servers` returns the bootstrap servers; setting `closed` ends any wait."""
 
     def __init__(self, servers: Callable[[], str], settings: Mapping[str, Any], closed: threading.Event) -> None:
@@ -56,7 +56,7 @@ class Lookup:
             if error_of_kafka.code() in _PERMANENT:
                 raise TopicError(f"cannot use topic {topic!r}: {error_of_kafka.str()}") from None
             self.close()
-            raise NoAnswer(f"no broker at {self.servers} described topic {topic}: {error_of_kafka.str()}") from None
+            raise LookupTimeout(f"no broker at {self.servers} described topic {topic}: {error_of_kafka.str()}") from None
         return TopicState(str(found.topic_id), len(found.partitions))
 
     def max_message_bytes(self, topic: str) -> int | None:
@@ -87,7 +87,7 @@ class Lookup:
             try:
                 self.servers = self._find_servers()
             except ConnectError as error:
-                raise NoAnswer(str(error)) from None
+                raise LookupTimeout(str(error)) from None
             self._admin = new_client(AdminClient, self.servers, {"log_level": 0, **self._settings, **_PASSIVE})
         self._admin.poll(0)  # discards the connection errors that would otherwise pile up
         return self._admin

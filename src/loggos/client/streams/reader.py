@@ -31,9 +31,9 @@ from loggos.client.streams.librdkafka import (
     TopicPartition,
     new_client,
 )
-from loggos.client.streams.lookup import LOOKUP_S, Lookup, NoAnswer, TopicState
+from loggos.client.streams.lookup import LOOKUP_S, TopicLookup, LookupTimeout, TopicState
 from loggos.client.streams.records import Record, TopicError
-from loggos.client.values import Values
+from loggos.client.values import ValueCodec
 
 T = TypeVar("T")
 STARTS: Final = {"earliest": OFFSET_BEGINNING, "latest": OFFSET_END}
@@ -59,7 +59,7 @@ _numbers = itertools.count()
 _logger = logging.getLogger("loggos.client")
 
 
-class Reader(Generic[T]):
+class TopicReader(Generic[T]):
     """Without a `group`, reads every partition and commits nothing. `start` applies where the group has no offset.
 
     The constructor does no I/O. `interrupt` and `close` may be called from any thread.
@@ -69,7 +69,7 @@ class Reader(Generic[T]):
         self,
         servers: Callable[[], str],
         topic: str,
-        values: Values[T],
+        codec: ValueCodec[T],
         group: str | None,
         start: str,
         settings: Mapping[str, Any],
@@ -77,13 +77,13 @@ class Reader(Generic[T]):
         if start not in STARTS:
             raise ClientError(f"start={start!r} is no place in a topic: give 'earliest' or 'latest'")
         self._topic = topic
-        self._values = values
+        self._codec = codec
         self._group = group
         self._start = start
         self._settings = settings
         self._closed = threading.Event()
         self._lock = threading.Lock()
-        self._lookup = Lookup(servers, settings, self._closed)
+        self._lookup = TopicLookup(servers, settings, self._closed)
         self._consumer: Any = None
         self._state: TopicState | None = None  # of the topic that the consumer reads
         self._old_partitions = 0  # how many existed when reading began
@@ -103,7 +103,7 @@ class Reader(Generic[T]):
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         with self._lock:
             try:
-                if self._consumer is None and not self._begin(deadline):
+                if self._consumer is None and not self._start_consumer(deadline):
                     return None
                 self._store_last()
                 return self._next(deadline, is_last_wait)
@@ -129,7 +129,7 @@ class Reader(Generic[T]):
             message = consumer.poll(WAIT_S if has_backlog else max(min(WAIT_S, left_s), 0.0))
             is_record = message is not None and self._is_record(message)
             is_over = message is None and left_s <= 0
-            self._follow_topic(RECORD_CHECK_S if is_record or is_over else IDLE_CHECK_S)
+            self._check_topic(RECORD_CHECK_S if is_record or is_over else IDLE_CHECK_S)
             if is_record and consumer is self._consumer:
                 record = self._record(message)
                 self._last = message
@@ -148,10 +148,10 @@ class Reader(Generic[T]):
 
         Silence does not mean the end: librdkafka pauses fetching for a second whenever its queue is full.
         """
-        for place in self._consumer.position(self._consumer.assignment()):
-            if place.offset > self._end_offsets.get(place.partition, -1):  # an open transaction ends below the high watermark
-                _, high_watermark = self._consumer.get_watermark_offsets(place, cached=True)
-                if place.offset < high_watermark:
+        for position in self._consumer.position(self._consumer.assignment()):
+            if position.offset > self._end_offsets.get(position.partition, -1):  # an open transaction ends below the high watermark
+                _, high_watermark = self._consumer.get_watermark_offsets(position, cached=True)
+                if position.offset < high_watermark:
                     return True
         return False
 
@@ -175,8 +175,8 @@ class Reader(Generic[T]):
         if error.code() == KafkaError._PARTITION_EOF:
             self._end_offsets[message.partition()] = message.offset()
         elif error.code() == KafkaError._MAX_POLL_EXCEEDED:
-            fix = "process records faster, or raise the setting max.poll.interval.ms"
-            _logger.warning("a reader of %s rejoins group %s, and records may come again: %s", self._topic, self._group, fix)
+            hint = "process records faster, or raise the setting max.poll.interval.ms"
+            _logger.warning("a reader of %s rejoins group %s, and records may come again: %s", self._topic, self._group, hint)
             self._expect(None)
         elif not error.retriable() and error.code() not in _TRANSIENT:
             raise KafkaException(error)
@@ -185,7 +185,7 @@ class Reader(Generic[T]):
     def _record(self, message: Any) -> Record[T]:
         data = message.value()
         try:
-            value: Any = None if data is None else self._values.decode(data)
+            value: Any = None if data is None else self._codec.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             where = f"record {message.offset()} of {self._topic}/{message.partition()}"
             raise TopicError(f"{where} does not fit the type: {error}: read it with kind=bytes to see it") from None
@@ -205,7 +205,7 @@ class Reader(Generic[T]):
 
     # --- the consumer --------------------------------------------------------------------------------------------------------
 
-    def _begin(self, deadline: float) -> bool:
+    def _start_consumer(self, deadline: float) -> bool:
         """Start the consumer. Return False if the reader is closed first, or if no broker answers a group by `deadline`."""
         began = time.monotonic()
         for attempt in itertools.count():
@@ -214,7 +214,7 @@ class Reader(Generic[T]):
             try:
                 state = self._lookup.state(self._topic)
                 break
-            except NoAnswer as error:
+            except LookupTimeout as error:
                 if self._group is None and time.monotonic() - began > METADATA_S:
                     raise
                 if not self._has_warned and not self._closed.is_set():
@@ -241,25 +241,25 @@ class Reader(Generic[T]):
         self._end_offsets.clear()
         self._checked_at = time.monotonic()
         if self._group is not None:
-            self._consumer.subscribe([self._topic], on_assign=self._assigned)
+            self._consumer.subscribe([self._topic], on_assign=self._on_assign)
             self._expect(set() if state is None else None)
         elif state is not None:
             self._assign(range(state.partitions))
 
     def _assign(self, numbers: range) -> None:
         starts = [STARTS[self._start] if number < self._old_partitions else OFFSET_BEGINNING for number in numbers]
-        places = [TopicPartition(self._topic, number, start) for number, start in zip(numbers, starts, strict=True)]
-        self._consumer.incremental_assign(places)
+        assignment = [TopicPartition(self._topic, number, start) for number, start in zip(numbers, starts, strict=True)]
+        self._consumer.incremental_assign(assignment)
         self._expect(set(numbers))
 
-    def _assigned(self, consumer: Any, places: list[Any]) -> None:
+    def _on_assign(self, consumer: Any, assignment: list[Any]) -> None:
         """Commit where the group starts. Otherwise "latest" would skip the records that arrive during each later rebalance."""
         self._assigned_at = time.monotonic()
-        self._unfetched = {place.partition for place in places}
-        if self._start != "latest" or not places:
+        self._unfetched = {position.partition for position in assignment}
+        if self._start != "latest" or not assignment:
             return
         try:
-            fresh = [place.partition for place in consumer.committed(places, LOOKUP_S) if place.offset < 0]
+            fresh = [position.partition for position in consumer.committed(assignment, LOOKUP_S) if position.offset < 0]
             old = [TopicPartition(self._topic, number, OFFSET_END) for number in fresh if number < self._old_partitions]
             starts = [TopicPartition(self._topic, number, 0) for number in fresh if number >= self._old_partitions]
             starts += consumer.offsets_for_times(old, LOOKUP_S) if old else []
@@ -268,13 +268,13 @@ class Reader(Generic[T]):
         except KafkaException as error:
             _logger.warning("group %s could not commit its start in %s: %s", self._group, self._topic, error.args[0].str())
 
-    def _follow_topic(self, max_age_s: float) -> None:
+    def _check_topic(self, max_age_s: float) -> None:
         """Look for added partitions and for a topic that was created again, unless the last check is recent."""
         if time.monotonic() - self._checked_at < max_age_s:
             return
         try:
             state = self._lookup.state(self._topic, CHECK_TIMEOUT_S)
-        except NoAnswer:
+        except LookupTimeout:
             self._checked_at = time.monotonic() + CHECK_BACKOFF_S
             return
         has_rebalanced = self._assigned_at > self._checked_at  # then the group has probably seen the change before this check
@@ -297,7 +297,7 @@ class Reader(Generic[T]):
 
     def _start_over(self, state: TopicState) -> None:
         _logger.warning("topic %s was deleted and created again: reading it from its beginning", self._topic)
-        own = [place.partition for place in self._consumer.assignment() if place.partition < state.partitions]
+        own = [position.partition for position in self._consumer.assignment() if position.partition < state.partitions]
         if self._group is not None and own:
             # Offsets are committed by topic name, so those of the deleted topic must be overwritten.
             starts = [TopicPartition(self._topic, number, 0) for number in own]

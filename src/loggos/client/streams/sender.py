@@ -22,7 +22,7 @@ from typing import Any, Final
 from loggos.base.errors import LoggosError
 from loggos.client.streams.delivery import Delivery
 from loggos.client.streams.librdkafka import BATCH_BYTES, RECORD_BYTES_MAX, KafkaError, KafkaException, Producer, new_client
-from loggos.client.streams.lookup import Lookup, NoAnswer
+from loggos.client.streams.lookup import TopicLookup, LookupTimeout
 from loggos.client.streams.records import NotSent, Sent, TopicError
 
 POLL_S: Final = 0.1
@@ -61,15 +61,15 @@ class PolledProducer:
     def __init__(self, client: Any, on_broken: Callable[[], None]) -> None:
         self.client = client
         self.is_broken = False
-        self.why_stopped = "the cluster was closed"
+        self.stop_reason = "the cluster was closed"
         self._on_broken = on_broken
         self._is_polling = True
         self._thread = threading.Thread(target=self._poll, name="loggos-topics", daemon=True)
         self._thread.start()
 
-    def mark_broken(self, why: str) -> None:
+    def mark_broken(self, reason: str) -> None:
         if not self.is_broken:
-            self.why_stopped = why
+            self.stop_reason = reason
             self.is_broken = True
             self._on_broken()
 
@@ -89,7 +89,7 @@ class PolledProducer:
         self.client = None
 
 
-class Route:
+class TopicRoute:
     """The way to one topic with one set of client settings. `producer` is None until the route is prepared."""
 
     def __init__(self, topic: str, settings: Mapping[str, Any]) -> None:
@@ -101,10 +101,10 @@ class Route:
         self.max_message_bytes: int | None = None
         self.produced = 0  # written under the sender's lock
         self.reported = 0  # written by the producer's thread
-        self.turn = asyncio.Lock()  # held by the task whose record waits, so that tasks keep the order of their calls
+        self.order_lock = asyncio.Lock()  # held by the task whose record waits, so that tasks keep the order of their calls
         self.wanted_at = 0.0
         self.failure: LoggosError | None = None  # why preparing failed
-        self.obstacle = ""  # why preparing takes long
+        self.delay_reason = ""  # why preparing takes long
         self.is_topic_deleted = False
         self.is_limit_outdated = False
         self.displaced: list[tuple[Delivery, bytes | None, bytes | None]] = []  # to be sent again
@@ -122,29 +122,29 @@ class Route:
         return size + BATCH_OVERHEAD_BYTES > (self.max_message_bytes or BATCH_BYTES)
 
 
-class Sender:
+class RecordSender:
     """`servers` returns the bootstrap servers, and may block. Tests pass their own `producer` and `lookup` classes."""
 
-    def __init__(self, servers: Callable[[], str], producer: Callable[..., Any] = Producer, lookup: Any = Lookup) -> None:
+    def __init__(self, servers: Callable[[], str], producer: Callable[..., Any] = Producer, lookup: Any = TopicLookup) -> None:
         self._servers = servers
         self._producer_class = producer
         self._lookup_class = lookup
         self._lock = threading.Lock()
-        self._routes: dict[tuple[str, str], Route] = {}
+        self._routes: dict[tuple[str, str], TopicRoute] = {}
         self._producers: dict[tuple[str, int], PolledProducer] = {}  # by settings and batch size
-        self._lookups: dict[str, Lookup] = {}  # by settings
+        self._lookups: dict[str, TopicLookup] = {}  # by settings
         self._is_accepting = True
         self._closed = threading.Event()
         self._work = threading.Event()
         self._thread = threading.Thread(target=self._maintain, name="loggos-topics-maintenance", daemon=True)
         self._thread.start()
 
-    def route(self, topic: str, settings: Mapping[str, Any]) -> Route:
-        route = Route(topic, settings)
+    def route(self, topic: str, settings: Mapping[str, Any]) -> TopicRoute:
+        route = TopicRoute(topic, settings)
         with self._lock:
             return self._routes.setdefault((topic, route.settings_key), route)
 
-    def offer(self, route: Route, key: bytes | None, value: bytes | None) -> Delivery | None:
+    def offer(self, route: TopicRoute, key: bytes | None, value: bytes | None) -> Delivery | None:
         """Queue a record and return its outcome, or return None if the caller has to offer it again a little later."""
         with self._lock:
             if not self._is_accepting:
@@ -152,7 +152,7 @@ class Sender:
             if route.is_limit_outdated and not route.in_flight:
                 route.producer = None
             if route.producer is None:
-                self._ask_for(route)
+                self._request_route(route)
                 return None
             if route.producer.is_broken:
                 return None
@@ -182,7 +182,7 @@ class Sender:
 
     # --- records -------------------------------------------------------------------------------------------------------------
 
-    def _ask_for(self, route: Route) -> None:
+    def _request_route(self, route: TopicRoute) -> None:
         failure = route.failure
         route.failure = None
         if failure is not None and time.monotonic() - route.wanted_at < WANTED_S:  # else it was meant for a sender that gave up
@@ -191,7 +191,7 @@ class Sender:
         self._work.set()
 
     def _produce(
-        self, route: Route, producer: PolledProducer, delivery: Delivery, key: bytes | None, value: bytes | None
+        self, route: TopicRoute, producer: PolledProducer, delivery: Delivery, key: bytes | None, value: bytes | None
     ) -> bool:
         """Return False if the producer cannot take the record at present. The caller holds the lock."""
         try:
@@ -206,8 +206,8 @@ class Sender:
                 producer.mark_broken(f"the producer was replaced ({error.str()})")
                 return False
             is_too_large = error.code() == KafkaError.MSG_SIZE_TOO_LARGE
-            why = "it exceeds the client setting message.max.bytes" if is_too_large else error.str()
-            raise TopicError(f"a record for {route.topic} cannot be sent: {why}") from None
+            reason = "it exceeds the client setting message.max.bytes" if is_too_large else error.str()
+            raise TopicError(f"a record for {route.topic} cannot be sent: {reason}") from None
         route.produced += 1
         return True
 
@@ -236,12 +236,12 @@ class Sender:
                 if route.producer is None and route.failure is None and is_wanted and not self._closed.is_set():
                     self._prepare(route)
 
-    def _lookup(self, route: Route) -> Lookup:
+    def _lookup(self, route: TopicRoute) -> TopicLookup:
         if route.settings_key not in self._lookups:
             self._lookups[route.settings_key] = self._lookup_class(self._servers, route.settings, self._closed)
         return self._lookups[route.settings_key]
 
-    def _check_id(self, route: Route) -> None:
+    def _check_id(self, route: TopicRoute) -> None:
         producer = route.producer
         if producer is None or self._closed.is_set() or (route.topic_id is not None and not route.in_flight):
             return
@@ -256,10 +256,10 @@ class Sender:
             route.is_topic_deleted = True
             producer.mark_broken(f"the producer was replaced because topic {route.topic} was deleted")
 
-    def _retire(self, producer: PolledProducer, routes: list[Route]) -> None:
+    def _retire(self, producer: PolledProducer, routes: list[TopicRoute]) -> None:
         with self._lock:  # after this no record is being handed to the producer
             own = [route for route in routes if route.producer is producer]
-        _logger.info("%s", producer.why_stopped)
+        _logger.info("%s", producer.stop_reason)
         self._drain(lambda: any(route.in_flight for route in own), GRACE_S)
         self._drain(lambda: any(route.in_flight and not route.is_topic_deleted for route in own), FLUSH_S)
         producer.stop()
@@ -267,13 +267,13 @@ class Sender:
             for route in own:
                 route.producer = None
 
-    def _prepare(self, route: Route) -> None:
+    def _prepare(self, route: TopicRoute) -> None:
         try:
             producer = self._producer_for(route)
-        except NoAnswer as error:
-            if not route.obstacle and not self._closed.is_set():
+        except LookupTimeout as error:
+            if not route.delay_reason and not self._closed.is_set():
                 _logger.warning("records for %s are waiting for the brokers: %s", route.topic, error)
-            route.obstacle = str(error)
+            route.delay_reason = str(error)
             self._closed.wait(POLL_S)
             return
         except LoggosError as error:
@@ -281,13 +281,13 @@ class Sender:
             route.failure = error
             return
         with self._lock:
-            route.obstacle = ""
+            route.delay_reason = ""
             route.is_topic_deleted = False
             route.is_limit_outdated = False
             self._send_displaced(route, producer)
             route.producer = producer
 
-    def _producer_for(self, route: Route) -> PolledProducer:
+    def _producer_for(self, route: TopicRoute) -> PolledProducer:
         lookup = self._lookup(route)
         state = lookup.state(route.topic)
         if state is None:
@@ -301,7 +301,7 @@ class Sender:
             self._producers[key] = PolledProducer(new_client(self._producer_class, lookup.servers, settings), self._work.set)
         return self._producers[key]
 
-    def _send_displaced(self, route: Route, producer: PolledProducer) -> None:
+    def _send_displaced(self, route: TopicRoute, producer: PolledProducer) -> None:
         count = len(route.displaced)
         for delivery, key, value in route.displaced[:count]:
             try:
@@ -312,7 +312,7 @@ class Sender:
         del route.displaced[:count]
 
 
-def _producer_settings(route: Route) -> dict[str, Any]:
+def _producer_settings(route: TopicRoute) -> dict[str, Any]:
     defaults = {**_DEFAULTS, "batch.size": route.batch_bytes}
     acks = route.settings.get("acks", route.settings.get("request.required.acks", "all"))
     if str(acks) not in ("all", "-1"):
@@ -321,13 +321,13 @@ def _producer_settings(route: Route) -> dict[str, Any]:
     return {**defaults, **route.settings, "allow.auto.create.topics": False}
 
 
-def _fail_displaced(route: Route, error: LoggosError) -> None:
+def _fail_displaced(route: TopicRoute, error: LoggosError) -> None:
     for delivery, _, _ in route.displaced:
         delivery.fail(error)
     route.displaced.clear()
 
 
-def _report(route: Route, producer: PolledProducer, delivery: Delivery, error: Any, message: Any) -> None:
+def _report(route: TopicRoute, producer: PolledProducer, delivery: Delivery, error: Any, message: Any) -> None:
     """Handle a delivery report, in the producer's thread."""
     if error is None:
         route.reported += 1
@@ -348,15 +348,15 @@ def _report(route: Route, producer: PolledProducer, delivery: Delivery, error: A
     delivery.fail(failure)
 
 
-def _failure(route: Route, producer: PolledProducer, error: Any, message: Any) -> TopicError:
+def _failure(route: TopicRoute, producer: PolledProducer, error: Any, message: Any) -> TopicError:
     what = f"a record for {route.topic}"
     if error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
         size = len(message.key() or b"") + len(message.value() or b"")
-        fix = f"raise the limit with `loggos topic alter {route.topic} --set max.message.bytes=N`"
-        return TopicError(f"{what} was not taken: with {size:,} bytes it is too large for the topic: {fix}")
+        hint = f"raise the limit with `loggos topic alter {route.topic} --set max.message.bytes=N`"
+        return TopicError(f"{what} was not taken: with {size:,} bytes it is too large for the topic: {hint}")
     if error.code() in _TOPIC_GONE:
         return TopicError(f"{what} was not taken: the topic does not exist: create it with `loggos topic create {route.topic}`")
     if error.code() in (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT):
-        return NotSent(f"{what} was not acknowledged, and may or may not be written: {producer.why_stopped}")
+        return NotSent(f"{what} was not acknowledged, and may or may not be written: {producer.stop_reason}")
     kind = NotSent if error.retriable() or error.code() in _OUTCOME_UNKNOWN else TopicError
     return kind(f"{what} was not taken: {error.str()}")

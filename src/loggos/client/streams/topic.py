@@ -18,13 +18,13 @@ from functools import cached_property
 from typing import Any, Final, Generic, TypeVar
 
 from loggos.base.errors import ClientError, LoggosError
-from loggos.base.limits import TOPIC_UNHEARD_MAX
+from loggos.base.limits import TOPIC_IN_FLIGHT_MAX
 from loggos.client.streams.delivery import Delivery
-from loggos.client.streams.reader import IDLE_CHECK_S, Reader
+from loggos.client.streams.reader import IDLE_CHECK_S, TopicReader
 from loggos.client.streams.records import NotSent, Record, Sent, TopicError
-from loggos.client.streams.sender import FLUSH_S, Route, Sender
-from loggos.client.times import patience, takes_seconds
-from loggos.client.values import Values
+from loggos.client.streams.sender import FLUSH_S, TopicRoute, RecordSender
+from loggos.client.times import parse_timeout, accepts_timeout_s
+from loggos.client.values import ValueCodec
 
 T = TypeVar("T")
 Key = str | bytes
@@ -35,16 +35,16 @@ DELIVERY_TIMEOUT_MS: Final = 300_000  # librdkafka's default
 CLOSE_READER_S: Final = 5.0  # how long a task waits for its reader to leave the group; a thread finishes the rest
 
 
-class Brokers:
+class BrokerAccess:
     """The brokers of one Cluster. Without `servers`, `find` returns them when needed. `settings` go to every Kafka client."""
 
-    def __init__(self, servers: str, find: Callable[[], str], settings: Mapping[str, Any], sender: Any = Sender) -> None:
+    def __init__(self, servers: str, find: Callable[[], str], settings: Mapping[str, Any], sender: Any = RecordSender) -> None:
         self.settings = dict(settings)
         self._given = servers
         self._find = find
         self._found: tuple[str, ...] = ()
         self._sender_class = sender
-        self._sender: Sender | None = None
+        self._sender: RecordSender | None = None
         self._is_closed = False
         self._lock = threading.Lock()
 
@@ -60,11 +60,11 @@ class Brokers:
             found = ""
         self._found = tuple(dict.fromkeys(filter(None, (found, *self._found))))
         if not self._found:
-            mend = "give its brokers, connect(…, kafka='host:9092'), or add [streams] to the nodes' configuration"
-            raise ClientError(f"this server tells of no Kafka: {mend}")
+            hint = "give its brokers, connect(…, kafka='host:9092'), or add [streams] to the nodes' configuration"
+            raise ClientError(f"this server tells of no Kafka: {hint}")
         return ",".join(self._found)
 
-    def sender(self) -> Sender:
+    def sender(self) -> RecordSender:
         """Return the sender of all topics."""
         with self._lock:
             if self._is_closed:
@@ -116,12 +116,12 @@ class _Outcomes:
         raise self.failure
 
 
-class _Named(Generic[T]):
+class _BaseTopic(Generic[T]):
     """What both kinds of topics have."""
 
     def __init__(
         self,
-        brokers: Brokers,
+        brokers: BrokerAccess,
         name: str,
         kind: Any,
         partitioner: str | None = None,
@@ -131,7 +131,7 @@ class _Named(Generic[T]):
             raise ClientError(f"unknown partitioner {partitioner!r}: use 'crc32' (librdkafka) or 'murmur2' (Java, kafka-python)")
         self.name = name
         self._brokers = brokers
-        self._values: Values[T] = Values(kind)
+        self._codec: ValueCodec[T] = ValueCodec(kind)
         self._own_settings = dict(settings or {})
         if partitioner is not None:
             self._own_settings["partitioner"] = PARTITIONERS[partitioner]
@@ -141,19 +141,19 @@ class _Named(Generic[T]):
         return {**self._brokers.settings, **self._own_settings}
 
     @cached_property
-    def _sender(self) -> Sender:
+    def _sender(self) -> RecordSender:
         return self._brokers.sender()
 
     @cached_property
-    def _route(self) -> Route:
+    def _route(self) -> TopicRoute:
         return self._sender.route(self.name, self._settings)
 
     def _encode(self, value: T, key: Key | None) -> tuple[bytes | None, bytes | None]:
-        return _key_bytes(key), self._values.bare(value)
+        return _key_bytes(key), self._codec.encode_unbounded(value)
 
     def _pending_max(self, key: bytes | None, value: bytes | None) -> int:
         """How many records may be in flight after this one: none if it is likely to fail, so that nothing overtakes it."""
-        return 0 if self._route.may_be_too_large(len(key or b"") + len(value or b"")) else TOPIC_UNHEARD_MAX
+        return 0 if self._route.may_be_too_large(len(key or b"") + len(value or b"")) else TOPIC_IN_FLIGHT_MAX
 
     def _check_waiting(self, began: float, timeout_s: float | None) -> None:
         """Raise NotSent if a record has waited too long for a place in the producer's queue."""
@@ -166,11 +166,11 @@ class _Named(Generic[T]):
             raise self._timed_out(timeout_s)
 
     def _timed_out(self, timeout_s: float | None) -> NotSent:
-        why = self._route.obstacle or "are its brokers there?"
-        return NotSent(f"a record for {self.name} was not acknowledged in {timeout_s:g} s: {why}")
+        reason = self._route.delay_reason or "are its brokers there?"
+        return NotSent(f"a record for {self.name} was not acknowledged in {timeout_s:g} s: {reason}")
 
-    def _reader(self, group: str | None, start: str) -> Reader[T]:
-        return Reader(self._brokers.servers, self.name, self._values, group, start, self._settings)
+    def _reader(self, group: str | None, start: str) -> TopicReader[T]:
+        return TopicReader(self._brokers.servers, self.name, self._codec, group, start, self._settings)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
@@ -190,21 +190,21 @@ def _tombstone_key(key: Key) -> bytes | None:
     return _key_bytes(key)
 
 
-class Topic(_Named[T]):
+class Topic(_BaseTopic[T]):
     """For any number of threads."""
 
-    @takes_seconds
+    @accepts_timeout_s
     def send(self, value: T, *, key: Key | None = None, timeout: float | None = 30.0) -> Sent:
         """Send a record and wait until it is acknowledged. Records with the same key keep their order.
 
         Raises NotSent if the outcome is unknown after `timeout` seconds, and TopicError if the record was rejected.
         """
-        return self._send(*self._encode(value, key), patience(timeout))
+        return self._send(*self._encode(value, key), parse_timeout(timeout))
 
-    @takes_seconds
+    @accepts_timeout_s
     def send_tombstone(self, key: Key, *, timeout: float | None = 30.0) -> Sent:
         """Send a record without a value, which deletes `key` from a compacted topic. Raises as `send` does."""
-        return self._send(_tombstone_key(key), None, patience(timeout))
+        return self._send(_tombstone_key(key), None, parse_timeout(timeout))
 
     def send_all(self, values: Iterable[T], *, key: Callable[[T], Key] | None = None) -> int:
         """Send the values in batches, wait for the last, and return their number.
@@ -227,7 +227,7 @@ class Topic(_Named[T]):
             blocker.finished().result()
         return outcomes.result()
 
-    @takes_seconds
+    @accepts_timeout_s
     def read(
         self, group: str | None = None, *, start: str = "earliest", timeout: float | None = None
     ) -> Generator[Record[T], None, None]:
@@ -235,7 +235,7 @@ class Topic(_Named[T]):
 
         A `timeout` is extended by up to 15 s while the reader joins its group, or while stored records are still being fetched.
         """
-        seconds = patience(timeout)
+        seconds = parse_timeout(timeout)
         reader = self._reader(group, start)
         try:
             while (record := reader.next(seconds)) is not None:
@@ -258,7 +258,7 @@ class Topic(_Named[T]):
         return delivery
 
 
-async def _next_record(reader: Reader[T], thread: ThreadPoolExecutor, timeout_s: float | None) -> Record[T] | None:
+async def _next_record(reader: TopicReader[T], thread: ThreadPoolExecutor, timeout_s: float | None) -> Record[T] | None:
     """Call `reader.next` in bounded waits: the interpreter joins the thread at exit, even if the task was never cancelled."""
     loop = asyncio.get_running_loop()
     deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
@@ -270,16 +270,16 @@ async def _next_record(reader: Reader[T], thread: ThreadPoolExecutor, timeout_s:
             return record
 
 
-class AsyncTopic(_Named[T]):
+class AsyncTopic(_BaseTopic[T]):
     """For an event loop, which no method blocks. A cancelled send may still be written; later sends are not affected."""
 
     async def send(self, value: T, *, key: Key | None = None, timeout: float | None = None) -> Sent:  # noqa: ASYNC109
         """As `Topic.send`."""
-        return await self._send(*self._encode(value, key), patience(timeout))
+        return await self._send(*self._encode(value, key), parse_timeout(timeout))
 
     async def send_tombstone(self, key: Key, *, timeout: float | None = None) -> Sent:  # noqa: ASYNC109
         """As `Topic.send_tombstone`."""
-        return await self._send(_tombstone_key(key), None, patience(timeout))
+        return await self._send(_tombstone_key(key), None, parse_timeout(timeout))
 
     async def send_all(self, values: Iterable[T], *, key: Callable[[T], Key] | None = None) -> int:
         """As `Topic.send_all`."""
@@ -309,7 +309,7 @@ class AsyncTopic(_Named[T]):
         timeout: float | None = None,  # noqa: ASYNC109 - of silence, not of the whole
     ) -> AsyncGenerator[Record[T], None]:
         """As `Topic.read`."""
-        seconds = patience(timeout)
+        seconds = parse_timeout(timeout)
         reader = self._reader(group, start)
         loop = asyncio.get_running_loop()
         thread = ThreadPoolExecutor(1, "loggos-topic-reader")  # waiting readers would use up the loop's default executor
@@ -333,7 +333,7 @@ class AsyncTopic(_Named[T]):
 
     async def _enqueue(self, key: bytes | None, value: bytes | None) -> Delivery:
         began = time.monotonic()
-        async with self._route.turn:
+        async with self._route.order_lock:
             while (delivery := self._sender.offer(self._route, key, value)) is None:
                 self._check_waiting(began, None)
                 await asyncio.sleep(RETRY_S)

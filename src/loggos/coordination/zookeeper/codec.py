@@ -66,8 +66,8 @@ WRITE_OPS: Final = frozenset(
 
 # those that clients may have in numbers; and the ones of them that are taken even where there is no room for more: they give some
 # back, and nobody's lock outlives its holder's will
-PLAIN_WRITES: Final = WRITE_OPS - {OP_AUTH, OP_CLOSE_SESSION}
-SPARING_WRITES: Final = frozenset((OP_DELETE, OP_CHECK))
+BATCHED_WRITES: Final = WRITE_OPS - {OP_AUTH, OP_CLOSE_SESSION}
+LOW_SPACE_WRITES: Final = frozenset((OP_DELETE, OP_CHECK))
 
 # --- xids that are no request numbers --------------------------------------------------------------------------------------
 XID_EVENT: Final = -1

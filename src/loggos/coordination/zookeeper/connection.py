@@ -31,62 +31,62 @@ from loggos.base.limits import (
     JUTE_FRAME_BYTES_MAX,
     REQUESTS_PER_COMMAND_MAX,
 )
-from loggos.coordination.commands import Attached, Outcome, encode_lone
+from loggos.coordination.commands import Attached, Outcome, encode_single_request
 from loggos.coordination.zookeeper import reads, requests
 from loggos.coordination.zookeeper.codec import (
     INT32,
     OP_CLOSE_SESSION,
     OP_GET_ALL_CHILDREN_NUMBER,
     OP_SYNC,
-    PLAIN_WRITES,
+    BATCHED_WRITES,
     REQUEST_HEAD,
     WRITE_OPS,
     encode_event,
     encode_request,
 )
-from loggos.coordination.zookeeper.greeting import NO_NONCE, Greeting
-from loggos.coordination.zookeeper.input import BLOCKED, BUDGET, LOG_FULL, OUTPUT, PIPELINE, Input
-from loggos.coordination.zookeeper.output import Output
-from loggos.coordination.zookeeper.runs import RUN_BYTES_MAX, Runs
-from loggos.coordination.zookeeper.states import ATTACHING, BAD_FRAME, CLOSED, CUT_OFF, ENDING, HELLO, LIVE, NO_EVENT, REFUSED
-from loggos.coordination.zookeeper.tally import Tally
-from loggos.coordination.zookeeper.waiting import Waiting
+from loggos.coordination.zookeeper.greeting import NO_NONCE, Handshake
+from loggos.coordination.zookeeper.input import BLOCKED, BUDGET, LOG_FULL, OUTPUT, PIPELINE, InputBuffer
+from loggos.coordination.zookeeper.output import OutputQueue
+from loggos.coordination.zookeeper.runs import RUN_BYTES_MAX, WriteBatcher
+from loggos.coordination.zookeeper.states import ATTACHING, BAD_FRAME, CLOSED, DISCONNECTED, ENDING, CONNECTING, LIVE, NO_EVENT, REFUSED
+from loggos.coordination.zookeeper.tally import ConnectionStats
+from loggos.coordination.zookeeper.waiting import QueuedRead
 
 if TYPE_CHECKING:
-    from loggos.coordination.zookeeper.server import ZooKeeperDoor
+    from loggos.coordination.zookeeper.server import ZooKeeperServer
 
 logger = logging.getLogger(__name__)
 
 
-class Connection(asyncio.Protocol):
+class ZooKeeperConnection(asyncio.Protocol):
     """An asyncio protocol; a `Client` of the service."""
 
     __slots__ = (
-        "_dirty", "_gathering", "_instead", "_pending_bytes", "_waiting", "address", "answered_to", "closed_why", "counters",
-        "door", "established_ms", "generation", "greeting", "input", "output", "port", "runs", "sequence", "service", "session",
-        "state", "syncs", "tally", "timeout_ms", "touched",
+        "_dirty", "_gathering", "_reply_overrides", "_pending_bytes", "_waiting", "address", "answered_to", "close_reason", "counters",
+        "server", "established_ms", "generation", "handshake", "input", "output", "port", "batcher", "sequence", "service", "session",
+        "state", "syncs", "stats", "timeout_ms", "heartbeat_pending",
     )  # fmt: skip
 
-    def __init__(self, door: ZooKeeperDoor) -> None:
-        self.door, self.service, self.counters = door, door.service, door.service.counters
-        self.state = HELLO
+    def __init__(self, server: ZooKeeperServer) -> None:
+        self.server, self.service, self.counters = server, server.service, server.service.counters
+        self.state = CONNECTING
         self.address, self.port, self.established_ms = "", 0, 0
         self.session = SessionId(0)
         self.generation = self.timeout_ms = 0
-        self.touched = False
-        self.closed_why = ""
-        self.input = Input()
-        self.output = Output(self.counters)
-        self.runs = Runs()
-        self.tally = Tally(self.service.clock, self.counters)
-        self.greeting: Greeting | None = Greeting(self)
+        self.heartbeat_pending = False
+        self.close_reason = ""
+        self.input = InputBuffer()
+        self.output = OutputQueue(self.counters)
+        self.batcher = WriteBatcher()
+        self.stats = ConnectionStats(self.service.clock, self.counters)
+        self.handshake: Handshake | None = Handshake(self)
         self._dirty = False  # the service will call `flush`
         self._gathering = False  # the service will call `flush_writes`
         self._pending_bytes = 0  # of all that is not answered yet
         self.sequence = 0  # of the last write taken from the input
         self.answered_to = 0  # of the last write whose reply is queued
-        self._instead: dict[int, bytes] = {}  # by sequence, writes of our own making: this is sent instead of their replies
-        self._waiting: list[Waiting] = []  # reads behind writes
+        self._reply_overrides: dict[int, bytes] = {}  # by sequence, writes of our own making: this is sent instead of their replies
+        self._waiting: list[QueuedRead] = []  # reads behind writes
         self.syncs = 0
 
     # --- the transport -----------------------------------------------------------------------------------------------------
@@ -98,26 +98,26 @@ class Connection(asyncio.Protocol):
             self.address, self.port = str(peer[0]), int(peer[1])
         self.established_ms = self.service.clock.wall_ms()
         self.output.transport.set_write_buffer_limits(high=CLIENT_OUTPUT_COUNT_BYTES)
-        if not self.door.admit(self):
+        if not self.server.admit(self):
             self.close("too many connections", event=REFUSED)
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self.state in (LIVE, ENDING):
             self.flush_writes()  # what it asked for last, the end of its session perhaps, is still done if anybody leads
         self.release("the client is gone", NO_EVENT)
-        self.door.dismiss(self)
+        self.server.remove(self)
 
     def pause_writing(self) -> None:
-        if self.output.is_deaf():
+        if self.output.update_backlog():
             self.close("the client does not read its replies", abort=True)
             return
-        if self.output.is_choked:
+        if self.output.is_congested:
             self.input.pause(OUTPUT)
-        self.service.budget.count(self)
+        self.service.budget.update(self)
 
     def resume_writing(self) -> None:
-        self.output.was_read()
-        self.service.budget.count(self)
+        self.output.clear_backlog()
+        self.service.budget.update(self)
         self.unblock()
         self._resume(OUTPUT)
         if self._waiting and self.state < CLOSED:
@@ -128,27 +128,27 @@ class Connection(asyncio.Protocol):
 
     def attached(self, answer: Attached) -> None:
         """The log's word on our connect request."""
-        greeting, self.greeting = self.greeting, None
-        assert greeting is not None, "a connection is attached once"
-        greeting.attached(answer)
+        handshake, self.handshake = self.handshake, None
+        assert handshake is not None, "a connection is attached once"
+        handshake.attached(answer)
 
-    def begin(self, reply: bytes) -> None:
+    def start_session(self, reply: bytes) -> None:
         """The session is there: its client may be told, and what it asked for meanwhile is taken."""
         self.state = LIVE
         self.queue(reply)
-        self._touch()
+        self._record_heartbeat()
         self.unblock()
 
     def end_session(self, reply: bytes) -> None:
         """End the session in the log; then the client gets `reply`, and the connection closes."""
         self.state = ENDING
-        self._take(encode_request(0, OP_CLOSE_SESSION), 1)
-        self._instead[self.sequence] = reply
+        self._add_writes(encode_request(0, OP_CLOSE_SESSION), 1)
+        self._reply_overrides[self.sequence] = reply
 
-    def _touch(self) -> None:
+    def _record_heartbeat(self) -> None:
         """Any byte of a client counts as a sign of life."""
-        if not self.touched and self.state == LIVE:
-            self.service.liveness.touch(self)
+        if not self.heartbeat_pending and self.state == LIVE:
+            self.service.session_tracker.record_heartbeat(self)
 
     # --- input -------------------------------------------------------------------------------------------------------------
 
@@ -157,41 +157,41 @@ class Connection(asyncio.Protocol):
         held = self.input
         if held.held or held.is_blocked:
             if held.keep_more(data):
-                self.service.budget.count(self)
-                self._touch()
+                self.service.budget.update(self)
+                self._record_heartbeat()
                 if self.state == ATTACHING and len(held.held) > CLIENT_EARLY_BYTES_MAX:
                     held.pause(BLOCKED)
                 return
             data = self._release_held()
         if self.state == LIVE:
-            if not self.touched:
-                self._touch()
-            if self.sequence != self.answered_to or len(data) < 12 or not self._take_alone(data):
-                self._scan(data)
+            if not self.heartbeat_pending:
+                self._record_heartbeat()
+            if self.sequence != self.answered_to or len(data) < 12 or not self._handle_single_request(data):
+                self._parse_requests(data)
         elif self.state < LIVE:
-            self._hello(data)
+            self._handle_handshake(data)
 
-    def _hello(self, data: bytes) -> None:
-        assert self.greeting is not None
-        taken = self.greeting.hello(data)
+    def _handle_handshake(self, data: bytes) -> None:
+        assert self.handshake is not None
+        taken = self.handshake.receive(data)
         if self.state == LIVE:  # a log that answers at once
-            self._scan(data[taken:])
+            self._parse_requests(data[taken:])
         elif self.state < LIVE:
-            self._keep(data, taken)
+            self._buffer_partial(data, taken)
             # and read on: whoever is gone shall not be attached
-            self.input.is_blocked = self.state == ATTACHING or self.output.is_choked
+            self.input.is_blocked = self.state == ATTACHING or self.output.is_congested
 
-    def _keep(self, data: bytes, at: int) -> None:
+    def _buffer_partial(self, data: bytes, at: int) -> None:
         """Hold what is left of the input until its request is whole: in time, and counted among what all clients hold."""
         if at < len(data):
             self.input.keep(data, at)
-            self.door.begun(self)
-            self.service.budget.count(self)
+            self.server.frame_started(self)
+            self.service.budget.update(self)
 
     def _release_held(self) -> bytes:
         data = self.input.release()
-        self.door.whole(self)
-        self.service.budget.count(self)
+        self.server.frame_finished(self)
+        self.service.budget.update(self)
         return data
 
     def _block(self) -> None:
@@ -204,23 +204,23 @@ class Connection(asyncio.Protocol):
             return
         self.input.is_blocked = False
         if self.input.held:
-            (self._scan if self.state == LIVE else self._hello)(self._release_held())
+            (self._parse_requests if self.state == LIVE else self._handle_handshake)(self._release_held())
         if not self.input.is_blocked:
             self._resume(BLOCKED)
 
     def _resume(self, reason: int) -> None:
         if self.input.resume(reason):
-            self.door.goes_on(self)
+            self.server.reading_resumed(self)
 
-    def bad_input(self, why: str) -> None:
+    def reject_input(self, reason: str) -> None:
         self.counters.bad_frames += 1
-        self.close(why, event=BAD_FRAME)
+        self.close(reason, event=BAD_FRAME)
 
     # --- requests --------------------------------------------------------------------------------------------------------
 
-    def _scan(self, data: bytes) -> None:
+    def _parse_requests(self, data: bytes) -> None:
         """Take every whole request. The hot loop: writes are only counted here, and copied as a run."""
-        head, plain_writes = REQUEST_HEAD.unpack_from, self.service.plain_writes
+        head, plain_writes = REQUEST_HEAD.unpack_from, self.service.accepted_writes
         size = len(data)
         at = run_at = count = 0
         opcode = xid = 0
@@ -228,93 +228,93 @@ class Connection(asyncio.Protocol):
             length, xid, opcode = head(data, at)
             after = at + 4 + length
             if not 8 <= length <= JUTE_FRAME_BYTES_MAX:
-                self.bad_input(f"a request of {length} bytes")
+                self.reject_input(f"a request of {length} bytes")
                 return
             if after > size:
                 break
             if opcode in plain_writes and not self.syncs:
                 if count and (after - run_at > RUN_BYTES_MAX or count >= REQUESTS_PER_COMMAND_MAX):
-                    self._take(data[run_at:at], count)
+                    self._add_writes(data[run_at:at], count)
                     run_at, count = at, 0
                 count += 1
                 at = after
                 continue
             if count:
-                self._take(data[run_at:at], count)
+                self._add_writes(data[run_at:at], count)
                 count = 0
-            if not self._request(opcode, xid, data[at:after]):
+            if not self._handle_request(opcode, xid, data[at:after]):
                 run_at = at
                 break
             at = run_at = after
         if count:
-            self._take(data[run_at:at], count)
-        self.tally.last_opcode, self.tally.last_xid = opcode, xid
-        self._scanned(data, at)
+            self._add_writes(data[run_at:at], count)
+        self.stats.last_opcode, self.stats.last_xid = opcode, xid
+        self._finish_parsing(data, at)
 
-    def _take_alone(self, data: bytes) -> bool:
+    def _handle_single_request(self, data: bytes) -> bool:
         """One whole request of a client that waits for nothing, as clients without a pipeline send them: a read is answered, a
         write handed to the log, at once. False: it is anything else, and nothing was done."""
         length, xid, opcode = REQUEST_HEAD.unpack_from(data)
         if length != len(data) - 4 or self._waiting or length > JUTE_FRAME_BYTES_MAX:
             return False
-        tally, output = self.tally, self.output
-        if opcode in reads.OF_ONE_NODE and not output.frames and not output.is_unread:
-            tally.read_at_once(opcode, xid)
-            output.send_alone(requests.answer(self, opcode, xid, data))
+        stats, output = self.stats, self.output
+        if opcode in reads.SINGLE_NODE_READS and not output.frames and not output.has_backlog:
+            stats.record_immediate_read(opcode, xid)
+            output.send_now(requests.answer(self, opcode, xid, data))
             return True
-        if opcode not in self.service.plain_writes:
+        if opcode not in self.service.accepted_writes:
             return False
-        assert not self.runs.count and not self.runs.sealed, "what is gathered waits for nothing"
-        tally.last_opcode, tally.last_xid = opcode, xid
-        tally.writes(1)
+        assert not self.batcher.count and not self.batcher.sealed, "what is gathered waits for nothing"
+        stats.last_opcode, stats.last_xid = opcode, xid
+        stats.record_writes(1)
         self.sequence += 1
-        command = encode_lone(self.session, self.generation, self.sequence, data)
+        command = encode_single_request(self.session, self.generation, self.sequence, data)
         now_s = self.service.clock.monotonic()
         self._pending_bytes += len(command)
-        self.runs.in_flight.append((self.sequence, len(command), now_s))
+        self.batcher.in_flight.append((self.sequence, len(command), now_s))
         if not self.service.propose(command):
-            self.runs.in_flight.pop()
-            self.runs.sealed.append((command, self.sequence, now_s))
-            self._gather()
+            self.batcher.in_flight.pop()
+            self.batcher.sealed.append((command, self.sequence, now_s))
+            self._schedule_flush_writes()
         return True
 
-    def _scanned(self, data: bytes, at: int) -> None:
+    def _finish_parsing(self, data: bytes, at: int) -> None:
         """What has been taken is under way; keep the rest, and send what could be answered."""
         if self.state == LIVE:
             left = len(data) - at
             if left:
                 if 4 <= left < 12 and not 8 <= INT32.unpack_from(data, at)[0] <= JUTE_FRAME_BYTES_MAX:
-                    self.bad_input("a request's length is impossible")
+                    self.reject_input("a request's length is impossible")
                     return
-                self._keep(data, at)
+                self._buffer_partial(data, at)
             if self._waiting:
-                self.service.budget.count(self)
+                self.service.budget.update(self)
             if self.sequence - self.answered_to > CLIENT_PIPELINE_MAX or self._pending_bytes > CLIENT_PIPELINE_BYTES_MAX:
                 self.input.pause(PIPELINE)
         if self.output.frames:
             self.flush()
 
-    def _request(self, opcode: int, xid: int, frame: bytes) -> bool:
+    def _handle_request(self, opcode: int, xid: int, frame: bytes) -> bool:
         """A request that is no plain write. False: it cannot be taken now (then the input is blocked), or no further one may."""
-        if opcode in WRITE_OPS and (opcode not in PLAIN_WRITES or opcode in self.service.plain_writes):
+        if opcode in WRITE_OPS and (opcode not in BATCHED_WRITES or opcode in self.service.accepted_writes):
             if self.syncs:
                 self._block()
                 return False
-            return self._special_write(opcode, xid, frame)
-        if self.output.is_choked or len(self._waiting) >= CLIENT_WAITING_READS_MAX:
+            return self._handle_special_write(opcode, xid, frame)
+        if self.output.is_congested or len(self._waiting) >= CLIENT_WAITING_READS_MAX:
             self._block()
             return False
-        self.tally.request(opcode)
+        self.stats.record_request(opcode)
         if opcode == OP_SYNC:
             self._sync(xid, frame)
         elif opcode == OP_GET_ALL_CHILDREN_NUMBER:
-            self._wait(opcode, xid, frame)
+            self._queue_read(opcode, xid, frame)
             self.syncs += 1
             self._drain()
         elif self.sequence != self.answered_to or self._waiting:
-            self._wait(opcode, xid, frame)
+            self._queue_read(opcode, xid, frame)
         else:
-            self.tally.took_no_time()
+            self.stats.record_zero_latency()
             self._answer(opcode, xid, frame)
         return self.state == LIVE
 
@@ -325,11 +325,11 @@ class Connection(asyncio.Protocol):
         if self.output.size_bytes > CLIENT_OUTPUT_PAUSE_BYTES:
             self.flush()
 
-    def _wait(self, opcode: int, xid: int, frame: bytes, *, done: bool = True) -> Waiting:
+    def _queue_read(self, opcode: int, xid: int, frame: bytes, *, done: bool = True) -> QueuedRead:
         """Queue a read behind the writes before it; the next write begins a new run."""
-        if self.runs.count:
+        if self.batcher.count:
             self._seal()
-        waiting = Waiting(self.sequence, opcode, xid, frame, self.service.clock.monotonic(), done)
+        waiting = QueuedRead(self.sequence, opcode, xid, frame, self.service.clock.monotonic(), done)
         self._waiting.append(waiting)
         self._pending_bytes += len(frame)
         return waiting
@@ -338,15 +338,15 @@ class Connection(asyncio.Protocol):
         """Answer the waiting reads whose turn has come."""
         waiting = self._waiting
         while waiting and waiting[0].after <= self.answered_to and waiting[0].done:
-            if self.output.is_choked and self.state == LIVE:
+            if self.output.is_congested and self.state == LIVE:
                 return  # each reply may have megabytes: not all at once
             first = waiting[0]
             if first.opcode == OP_GET_ALL_CHILDREN_NUMBER and first.reply is None:
-                self._count(first)
+                self._start_count(first)
                 continue
             waiting.pop(0)
             self._pending_bytes -= len(first.frame)
-            self.tally.took(first.arrived_s, 1)
+            self.stats.record_latency(first.arrived_s, 1)
             if first.failed:
                 self.queue(requests.sync_failed(self, first.xid, first.frame))
             elif first.reply is not None:
@@ -357,98 +357,98 @@ class Connection(asyncio.Protocol):
             if self.state >= CLOSED:
                 return
             if not waiting:
-                self.service.budget.count(self)
+                self.service.budget.update(self)
         if self.input.is_blocked:
             self.unblock()
 
-    def _count(self, waiting: Waiting) -> None:
+    def _start_count(self, waiting: QueuedRead) -> None:
         """It is its turn; until it is done, writes behind it wait as behind a sync."""
 
-        def later(reply: bytes) -> None:
+        def on_counted(reply: bytes) -> None:
             waiting.reply, waiting.done = reply, True
             self._drain()
             self.flush()
 
-        waiting.reply = requests.answer_or_later(self, waiting.xid, waiting.frame, later, lambda: self.state < CLOSED)
+        waiting.reply = requests.answer_count(self, waiting.xid, waiting.frame, on_counted, lambda: self.state < CLOSED)
         waiting.done = waiting.reply is not None
 
     def _sync(self, xid: int, frame: bytes) -> None:
-        waiting = self._wait(OP_SYNC, xid, frame, done=False)
+        waiting = self._queue_read(OP_SYNC, xid, frame, done=False)
         self.syncs += 1
 
-        def met(index: Index | None) -> None:
+        def on_barrier(index: Index | None) -> None:
             waiting.done, waiting.failed = True, index is None
             self.syncs -= 1
             if self.state < CLOSED:
                 self._drain()
                 self.flush()
 
-        self.service.sync(met)
+        self.service.sync(on_barrier)
 
     # --- writes ----------------------------------------------------------------------------------------------------------
 
-    def _special_write(self, opcode: int, xid: int, frame: bytes) -> bool:
+    def _handle_special_write(self, opcode: int, xid: int, frame: bytes) -> bool:
         """Authentication, whose secret must not reach the log, and the end of the session, after which nothing is read."""
         if opcode == OP_CLOSE_SESSION:
-            self._take(frame, 1)
+            self._add_writes(frame, 1)
             self.state = ENDING
             return False
         self.counters.requests["auths"] += 1
-        proofs = requests.proofs(xid, frame, self.address, self.service.options.super_digest)
+        proofs = requests.rewrite_auth(xid, frame, self.address, self.service.options.super_digest)
         if not proofs:
-            self.tally.received += 1
+            self.stats.received += 1
             if self.outstanding:
-                self._wait(opcode, xid, frame)
+                self._queue_read(opcode, xid, frame)
                 self.state = ENDING
             else:
                 self._answer(opcode, xid, frame)
             return False
         for number, proof in enumerate(proofs):
-            self._take(proof, 1)
+            self._add_writes(proof, 1)
             if number:
-                self._instead[self.sequence] = b""
+                self._reply_overrides[self.sequence] = b""
         return True
 
-    def _take(self, chunk: bytes, count: int) -> None:
+    def _add_writes(self, chunk: bytes, count: int) -> None:
         """Writes are taken from the input: they will be in a command of this loop turn."""
-        if not self.runs.has_room(chunk, count):
+        if not self.batcher.fits(chunk, count):
             self._seal()
-        self.runs.gather(chunk, count)
+        self.batcher.add(chunk, count)
         self.sequence += count
-        self.tally.writes(count)
-        self._gather()
+        self.stats.record_writes(count)
+        self._schedule_flush_writes()
 
-    def _gather(self) -> None:
+    def _schedule_flush_writes(self) -> None:
         """Have the service call `flush_writes` at the end of this turn."""
         if not self._gathering:
             self._gathering = True
-            self.service.gathered(self)
+            self.service.schedule_flush_writes(self)
 
     def _seal(self) -> None:
         """Close the run that is being gathered: one command."""
-        self._pending_bytes += self.runs.seal(self.session, self.generation, self.sequence, self.service.clock.monotonic())
+        self._pending_bytes += self.batcher.seal(self.session, self.generation, self.sequence, self.service.clock.monotonic())
 
     def flush_writes(self) -> bool:
         self._gathering = False
         if self.state >= CLOSED:
             return True
-        if self.runs.count:
+        if self.batcher.count:
             self._seal()
-        if not self.runs.hand_over(self.service.propose):
+        if not self.batcher.propose_sealed(self.service.propose):
             self.input.pause(LOG_FULL)
-            self.service.budget.count(self)
+            self.service.budget.update(self)
             return False
         if self.input.paused & LOG_FULL:
             self._resume(LOG_FULL)
-            self.service.budget.count(self)
+            self.service.budget.update(self)
         return True
 
-    def has_unknown(self) -> bool:
-        return bool(self.runs.in_flight) or self.state == ATTACHING
+    def has_writes_in_flight(self) -> bool:
+        return bool(self.batcher.in_flight) or self.state == ATTACHING
 
-    def answered(self, replies: list[bytes], from_position: int, to_position: int) -> None:
-        if self._instead:
-            self._answered_otherwise(replies, from_position, to_position)
+    def queue_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
+        if self._reply_overrides:
+            self._queue_overridden_replies(replies, from_position, to_position)
         elif to_position - from_position == len(replies):
             self.output.frames.extend(replies)
         else:
@@ -456,33 +456,33 @@ class Connection(asyncio.Protocol):
         self.answered_to += to_position - from_position
         if not self._dirty:
             self._dirty = True
-            self.service.dirty(self)
+            self.service.schedule_flush(self)
 
-    def _answered_otherwise(self, replies: list[bytes], from_position: int, to_position: int) -> None:
+    def _queue_overridden_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
         for position in range(from_position, to_position):
-            reply = self._instead.pop(self.answered_to + 1 + position - from_position, replies[position])
+            reply = self._reply_overrides.pop(self.answered_to + 1 + position - from_position, replies[position])
             if reply:
                 self.output.frames.append(reply)
 
-    def answered_alone(self, reply: bytes) -> None:
-        if self._instead:
-            self._answered_otherwise([reply], 0, 1)
+    def queue_single_reply(self, reply: bytes) -> None:
+        if self._reply_overrides:
+            self._queue_overridden_replies([reply], 0, 1)
         else:
             self.output.frames.append(reply)
         self.answered_to += 1
         if not self._dirty:
             self._dirty = True
-            self.service.dirty(self)
-        self._run_done(1)
+            self.service.schedule_flush(self)
+        self._batch_applied(1)
 
-    def run_done(self, outcome: Outcome) -> None:
-        self._run_done(len(outcome.codes))
+    def batch_applied(self, outcome: Outcome) -> None:
+        self._batch_applied(len(outcome.codes))
 
-    def _run_done(self, count: int) -> None:
-        last, size, when_s = self.runs.in_flight.popleft()
+    def _batch_applied(self, count: int) -> None:
+        last, size, when_s = self.batcher.in_flight.popleft()
         assert last == self.answered_to, (last, self.answered_to)
         self._pending_bytes -= size
-        self.tally.took(when_s, count)
+        self.stats.record_latency(when_s, count)
         if self._waiting:
             self._drain()
         elif self.input.is_blocked:
@@ -498,20 +498,20 @@ class Connection(asyncio.Protocol):
 
     def held_bytes(self) -> int:
         waiting = sum([len(request.frame) for request in self._waiting]) if self._waiting else 0
-        return waiting + self.runs.held_bytes() + len(self.input.held) + self.output.unread_bytes()
+        return waiting + self.batcher.held_bytes() + len(self.input.held) + self.output.unread_bytes()
 
-    def hold_back(self, on: bool) -> None:
+    def set_throttled(self, on: bool) -> None:
         if on:
             self.input.pause(BUDGET)
         else:
             self._resume(BUDGET)
 
-    def evict(self, why: str) -> None:
-        self.output.was_read()  # nobody counts it any more
+    def evict(self, reason: str) -> None:
+        self.output.clear_backlog()  # nobody counts it any more
         if self.state == CLOSED:
             self.output.transport.abort()
         else:
-            self.close(why, abort=True)
+            self.close(reason, abort=True)
 
     # --- output ------------------------------------------------------------------------------------------------------------
 
@@ -533,14 +533,14 @@ class Connection(asyncio.Protocol):
         """Something is queued that nobody else will flush: the service does, when the batch is done."""
         if not self._dirty:
             self._dirty = True
-            self.service.dirty(self)
+            self.service.schedule_flush(self)
 
     def flush(self) -> None:
         """Send what is queued, in one write."""
         self._dirty = False
         output = self.output
         if output.frames and self.state != CLOSED:
-            was_unread = output.is_unread
+            was_unread = output.has_backlog
             output.send()
             if was_unread:
                 self.pause_writing()
@@ -550,13 +550,13 @@ class Connection(asyncio.Protocol):
     def finish(self) -> None:
         self.close("the session ended", event=NO_EVENT)
 
-    def hang_up(self, why: str, event: str = CUT_OFF) -> None:
+    def close_after_flush(self, reason: str, event: str = DISCONNECTED) -> None:
         """No further request is taken; close once the queue of this turn is sent."""
         if self.state < CLOSED:
             self.state = ENDING
-            self.door.loop_soon(lambda: self.close(why, event=event))
+            self.server.loop_soon(lambda: self.close(reason, event=event))
 
-    def close(self, why: str, *, abort: bool = False, event: str = CUT_OFF) -> None:
+    def close(self, reason: str, *, abort: bool = False, event: str = DISCONNECTED) -> None:
         """Send what is queued, then close; or `abort`: drop everything."""
         if self.state == CLOSED:
             return
@@ -564,32 +564,32 @@ class Connection(asyncio.Protocol):
             self.flush()
         if self.state == CLOSED:
             return
-        self.release(why, event)
+        self.release(reason, event)
         if abort:
             self.output.transport.abort()
         else:
             self.output.transport.close()
-            self.door.linger(self)
+            self.server.linger(self)
 
-    def release(self, why: str, event: str) -> None:
+    def release(self, reason: str, event: str) -> None:
         """Nothing more will come of this connection: forget all input and everything outstanding, and be forgotten by the
         service."""
         if self.state == CLOSED:
             return
         self.state = CLOSED
-        self.closed_why = why
+        self.close_reason = reason
         self.counters.connections_closed += 1
         if event and logger.isEnabledFor(logging.INFO):
             session = f"{self.session:#x}" if self.session else "none"
-            logger.info(event, {"client": f"{self.address}:{self.port}", "session": session, "why": why})
+            logger.info(event, {"client": f"{self.address}:{self.port}", "session": session, "why": reason})
         self.output.frames.clear()
         self.input.held.clear()
-        self.door.whole(self)
+        self.server.frame_finished(self)
         self._waiting.clear()
-        self.runs.drop()
-        greeting, self.greeting = self.greeting, None
-        self.service.forget(self, greeting.nonce if greeting is not None else NO_NONCE)
-        self.service.budget.count(self)
+        self.batcher.drop()
+        handshake, self.handshake = self.handshake, None
+        self.service.forget(self, handshake.nonce if handshake is not None else NO_NONCE)
+        self.service.budget.update(self)
 
     @property
     def outstanding(self) -> int:

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from loggos.coordination.zookeeper import codec
-from loggos.coordination.zookeeper.tally import Tally
+from loggos.coordination.zookeeper.tally import ConnectionStats
 
 if TYPE_CHECKING:
-    from loggos.coordination.zookeeper.connection import Connection
-    from loggos.coordination.zookeeper.server import ZooKeeperDoor
+    from loggos.coordination.zookeeper.connection import ZooKeeperConnection
+    from loggos.coordination.zookeeper.server import ZooKeeperServer
 
 # every word that ZooKeeper knows: others are no words, but the length of an impossible frame
 _KNOWN_WORDS: Final = b"conf cons crst dirs dump envi gtmk hash isro lead mntr orst ruok srst srvr stat stmk wchc wchp wchs"
@@ -56,22 +56,22 @@ _PEER_STATES: Final = {
     "observer": "observing - broadcast",
 }
 
-Word = Callable[["ZooKeeperDoor"], str]
+Word = Callable[["ZooKeeperServer"], str]
 
 
 def is_known(word: bytes) -> bool:
     return word in KNOWN
 
 
-def answer(door: ZooKeeperDoor, word: bytes) -> bytes:
+def answer(server: ZooKeeperServer, word: bytes) -> bytes:
     """The whole text that answers a known word."""
     name = word.decode("ascii")
     handler = WORDS.get(name)
-    if handler is None or name not in door.service.options.words:
+    if handler is None or name not in server.service.options.words:
         return f"{name} is not executed because it is not in the whitelist.\n".encode()
-    if handler in _NEED_SERVICE and not door.service.serving():
+    if handler in _NEED_SERVICE and not server.service.is_serving():
         return NOT_SERVING.encode()
-    return handler(door).encode()
+    return handler(server).encode()
 
 
 def hexadecimal(number: int) -> str:
@@ -82,71 +82,71 @@ def hexadecimal(number: int) -> str:
 # --- the server ----------------------------------------------------------------------------------------------------------
 
 
-def ruok(door: ZooKeeperDoor) -> str:
+def ruok(server: ZooKeeperServer) -> str:
     return "imok"
 
 
-def isro(door: ZooKeeperDoor) -> str:
-    return "rw" if door.service.serving() and not door.service.refusal else "ro"
+def isro(server: ZooKeeperServer) -> str:
+    return "rw" if server.service.is_serving() and not server.service.write_refusal else "ro"
 
 
-def _latencies_ms(door: ZooKeeperDoor) -> tuple[int, float, int]:
-    counters = door.service.counters
+def _latencies_ms(server: ZooKeeperServer) -> tuple[int, float, int]:
+    counters = server.service.counters
     average = counters.latency_total_s * 1000 / counters.latency_count if counters.latency_count else 0.0
     return int(counters.latency_min_s * 1000), round(average, 4), int(counters.latency_max_s * 1000)
 
 
-def version(door: ZooKeeperDoor) -> str:
-    options = door.service.options
+def version(server: ZooKeeperServer) -> str:
+    options = server.service.options
     return f"{options.version}, built on {options.built_on}"
 
 
-def _statistics(door: ZooKeeperDoor) -> str:
-    service = door.service
-    low, average, high = _latencies_ms(door)
+def _statistics(server: ZooKeeperServer) -> str:
+    service = server.service
+    low, average, high = _latencies_ms(server)
     lines = [
         f"Latency min/avg/max: {low}/{average}/{high}",
         f"Received: {service.counters.packets_received}",
         f"Sent: {service.counters.packets_sent}",
-        f"Connections: {len(door.connections)}",
-        f"Outstanding: {door.outstanding()}",
+        f"Connections: {len(server.connections)}",
+        f"Outstanding: {server.outstanding()}",
         f"Zxid: {hexadecimal(service.index)}",
         f"Mode: {service.mode}",
         f"Node count: {len(service.machine.tree.nodes)}",
     ]
     if service.mode == "leader":
         lines.append("Proposal sizes last/min/max: -1/-1/-1")
-    if service.refusal:
-        lines.append(f"Writes refused: {service.refusal}")
+    if service.write_refusal:
+        lines.append(f"Writes refused: {service.write_refusal}")
     if crash_loop := service.options.crash_loop():
         lines.append(f"Data process crash loop: {' '.join(crash_loop.split())}")
     return "".join([line + "\n" for line in lines])
 
 
-def srvr(door: ZooKeeperDoor) -> str:
-    return f"Zookeeper version: {version(door)}\n" + _statistics(door)
+def srvr(server: ZooKeeperServer) -> str:
+    return f"Zookeeper version: {version(server)}\n" + _statistics(server)
 
 
-def stat(door: ZooKeeperDoor) -> str:
-    clients = "".join([_brief(connection) + "\n" for connection in door.connections])
-    return f"Zookeeper version: {version(door)}\nClients:\n{clients}\n" + _statistics(door)
+def stat(server: ZooKeeperServer) -> str:
+    clients = "".join([_brief(connection) + "\n" for connection in server.connections])
+    return f"Zookeeper version: {version(server)}\nClients:\n{clients}\n" + _statistics(server)
 
 
-def monitored(door: ZooKeeperDoor) -> dict[str, object]:
+def monitor_values(server: ZooKeeperServer) -> dict[str, object]:
     """What monitors read, under ZooKeeper's names. All are numbers but the version and the two states: there are exporters that
     pass every line on. What does not exist here (TLS, sessions of one server, sizes of proposals) has the value of a server that
     has none."""
-    service = door.service
-    low, average, high = _latencies_ms(door)
+    service = server.service
+    low, average, high = _latencies_ms(server)
     counters, sessions = service.counters, service.machine.sessions.values()
     values: dict[str, object] = {
-        "version": version(door),
+        "version": version(server),
         "server_state": service.mode,
         "peer_state": _PEER_STATES.get(service.mode),
         "ephemerals_count": sum(len(session.ephemerals) for session in sessions),
-        "num_alive_connections": len(door.connections),
+        "num_alive_connections": len(server.connections),
         "avg_latency": average,
-        "outstanding_requests": door.outstanding(),
+        "outstanding_requests": server.outstanding(),
         "znode_count": len(service.machine.tree.nodes),
         "global_sessions": len(service.machine.sessions),
         "non_mtls_remote_conn_count": 0,
@@ -158,9 +158,9 @@ def monitored(door: ZooKeeperDoor) -> dict[str, object]:
         "watch_count": len(service.watches),
         "auth_failed_count": counters.authentications_failed,
         "min_latency": low,
-        "approximate_data_size": service.census.whole().size_bytes,
+        "approximate_data_size": service.subtree_counter.estimate_tree().size_bytes,
         "local_sessions": 0,
-        "uptime": int((service.clock.monotonic() - door.started_s) * 1000),
+        "uptime": int((service.clock.monotonic() - server.started_s) * 1000),
         "max_latency": high,
         "outstanding_tls_handshake": 0,
         "min_client_response_size": -1,
@@ -172,40 +172,40 @@ def monitored(door: ZooKeeperDoor) -> dict[str, object]:
         "last_client_zxid": service.index,
     }
     if service.mode == "leader":
-        values["pending_syncs"] = sum(connection.syncs for connection in door.connections)
+        values["pending_syncs"] = sum(connection.syncs for connection in server.connections)
         values |= dict.fromkeys(("last_proposal_size", "max_proposal_size", "min_proposal_size"), -1)
-    values.update(service.options.facts())
+    values.update(service.options.extra_stats())
     for name, value in service.metrics().items():
         values.setdefault(f"loggos_{name}", value)
     return {name: value for name, value in values.items() if value is not None}
 
 
-def mntr(door: ZooKeeperDoor) -> str:
-    return "".join([f"zk_{key}\t{value}\n" for key, value in monitored(door).items()])
+def mntr(server: ZooKeeperServer) -> str:
+    return "".join([f"zk_{key}\t{value}\n" for key, value in monitor_values(server).items()])
 
 
-def srst(door: ZooKeeperDoor) -> str:
-    door.service.counters.reset()
+def srst(server: ZooKeeperServer) -> str:
+    server.service.counters.reset()
     return "Server stats reset.\n"
 
 
-def conf(door: ZooKeeperDoor) -> str:
-    options = door.service.options
+def conf(server: ZooKeeperServer) -> str:
+    options = server.service.options
     values: dict[str, object] = {
-        "clientPort": door.port,
+        "clientPort": server.port,
         "secureClientPort": -1,
         "tickTime": options.tick_ms,
         "maxClientCnxns": options.connections_per_address_max,
         "minSessionTimeout": options.timeout_ms_min,
         "maxSessionTimeout": options.timeout_ms_max,
-        "serverId": door.service.node,
+        "serverId": server.service.node,
     }
     values.update(options.configuration)
     return "".join([f"{key}={value}\n" for key, value in values.items()])
 
 
-def envi(door: ZooKeeperDoor) -> str:
-    values = {"zookeeper.version": version(door), **dict(door.service.options.environment)}
+def envi(server: ZooKeeperServer) -> str:
+    values = {"zookeeper.version": version(server), **dict(server.service.options.environment)}
     return "Environment:\n" + "".join([f"{key}={value}\n" for key, value in values.items()])
 
 
@@ -216,45 +216,45 @@ def operation_name(opcode: int) -> str:
     return _OPERATION_NAMES.get(opcode, "NA")
 
 
-def _peer(connection: Connection) -> str:
-    counts = f"queued={connection.outstanding},recved={connection.tally.received},sent={connection.output.sent}"
+def _peer(connection: ZooKeeperConnection) -> str:
+    counts = f"queued={connection.outstanding},recved={connection.stats.received},sent={connection.output.sent}"
     return f" /{connection.address}:{connection.port}[1]({counts}"
 
 
-def _brief(connection: Connection) -> str:
+def _brief(connection: ZooKeeperConnection) -> str:
     return _peer(connection) + ")"
 
 
-def _detail(connection: Connection) -> str:
+def _detail(connection: ZooKeeperConnection) -> str:
     if not connection.session:
         return _brief(connection)
-    service, tally = connection.service, connection.tally
-    average_s = tally.average_s(connection.outstanding)
-    last_ms, low_ms, average_ms = int(tally.last_s * 1000), int(tally.least_s * 1000), int(average_s * 1000)
+    service, stats = connection.service, connection.stats
+    average_s = stats.average_s(connection.outstanding)
+    last_ms, low_ms, average_ms = int(stats.last_s * 1000), int(stats.min_s * 1000), int(average_s * 1000)
     return (
-        f"{_peer(connection)},sid={hexadecimal(connection.session)},lop={operation_name(tally.last_opcode)}"
+        f"{_peer(connection)},sid={hexadecimal(connection.session)},lop={operation_name(stats.last_opcode)}"
         f",est={connection.established_ms},to={connection.timeout_ms}"
-        f",lcxid={hexadecimal(max(tally.last_xid, 0))},lzxid={hexadecimal(service.index)},lresp={service.clock.wall_ms()}"
-        f",llat={last_ms},minlat={low_ms},avglat={average_ms},maxlat={int(tally.max_s * 1000)})"
+        f",lcxid={hexadecimal(max(stats.last_xid, 0))},lzxid={hexadecimal(service.index)},lresp={service.clock.wall_ms()}"
+        f",llat={last_ms},minlat={low_ms},avglat={average_ms},maxlat={int(stats.max_s * 1000)})"
     )
 
 
-def cons(door: ZooKeeperDoor) -> str:
-    return "".join([_detail(connection) + "\n" for connection in door.connections]) + "\n"
+def cons(server: ZooKeeperServer) -> str:
+    return "".join([_detail(connection) + "\n" for connection in server.connections]) + "\n"
 
 
-def crst(door: ZooKeeperDoor) -> str:
-    for connection in door.connections:
-        last = connection.tally
-        tally = connection.tally = Tally(connection.service.clock, connection.counters)
-        tally.received, tally.last_opcode, tally.last_xid = connection.outstanding, last.last_opcode, last.last_xid
+def crst(server: ZooKeeperServer) -> str:
+    for connection in server.connections:
+        last = connection.stats
+        stats = connection.stats = ConnectionStats(connection.service.clock, connection.counters)
+        stats.received, stats.last_opcode, stats.last_xid = connection.outstanding, last.last_opcode, last.last_xid
         connection.output.sent = 0
     return "Connection stats reset.\n"
 
 
-def dump(door: ZooKeeperDoor) -> str:
+def dump(server: ZooKeeperServer) -> str:
     """Sessions and what they own. Deadlines are known to the leader only."""
-    sessions = door.service.machine.sessions
+    sessions = server.service.machine.sessions
     owners = [session for session in sessions.values() if session.ephemerals]
     lines = ["SessionTracker dump:", f"Session Sets (1)/({len(sessions)}):"]
     lines += [f"\t{hexadecimal(identity)}" for identity in sessions]
@@ -262,30 +262,30 @@ def dump(door: ZooKeeperDoor) -> str:
     for session in owners:
         lines.append(f"{hexadecimal(session.id)}:")
         lines += ["\t" + path.decode("utf-8", "replace") for path in session.ephemerals]
-    lines += ["Connections dump:", f"Connections Sets (1)/({len(door.connections)}):"]
-    lines += [_brief(connection) for connection in door.connections]
+    lines += ["Connections dump:", f"Connections Sets (1)/({len(server.connections)}):"]
+    lines += [_brief(connection) for connection in server.connections]
     return "".join([line + "\n" for line in lines])
 
 
 # --- watches -------------------------------------------------------------------------------------------------------------
 
 
-def wchs(door: ZooKeeperDoor) -> str:
-    summary = door.service.watches.summary()
+def wchs(server: ZooKeeperServer) -> str:
+    summary = server.service.watches.summary()
     return f"{summary.connections} connections watching {summary.paths} paths\nTotal watches:{summary.watches}\n"
 
 
-def wchc(door: ZooKeeperDoor) -> str:
+def wchc(server: ZooKeeperServer) -> str:
     lines = []
-    for client, paths in door.service.watches.by_watcher():
+    for client, paths in server.service.watches.by_watcher():
         lines.append(hexadecimal(client.session))
         lines += ["\t" + path.decode("utf-8", "replace") for path in paths]
     return "".join([line + "\n" for line in lines]) + "\n"
 
 
-def wchp(door: ZooKeeperDoor) -> str:
+def wchp(server: ZooKeeperServer) -> str:
     lines = []
-    for path, clients in door.service.watches.by_path():
+    for path, clients in server.service.watches.by_path():
         lines.append(path.decode("utf-8", "replace"))
         lines += ["\t" + hexadecimal(client.session) for client in clients]
     return "".join([line + "\n" for line in lines]) + "\n"

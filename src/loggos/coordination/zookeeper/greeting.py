@@ -27,40 +27,40 @@ from loggos.coordination.zookeeper.codec import (
     frame_length,
     read_connect,
 )
-from loggos.coordination.zookeeper.read_only import ReadOnly
-from loggos.coordination.zookeeper.states import ATTACHING, HELLO, NO_EVENT, REFUSED
+from loggos.coordination.zookeeper.read_only import ReadOnlySession
+from loggos.coordination.zookeeper.states import ATTACHING, CONNECTING, NO_EVENT, REFUSED
 
 if TYPE_CHECKING:
-    from loggos.coordination.zookeeper.connection import Connection
+    from loggos.coordination.zookeeper.connection import ZooKeeperConnection
 
 logger = logging.getLogger(__name__)
 
 NO_NONCE: Final = -1
 
 
-class Greeting:
+class Handshake:
     """A connection has it until its session is there, or it is closed. `nonce`: of its connect request at the service, once that
     has it."""
 
-    __slots__ = ("_connection", "_is_stranger", "_read_only", "_reader", "_service", "nonce")
+    __slots__ = ("_connection", "_has_foreign_history", "_read_only", "_reader", "_service", "nonce")
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: ZooKeeperConnection) -> None:
         self._connection, self._service = connection, connection.service
         self._read_only: bool | None = None
-        self._reader: ReadOnly | None = None
-        self._is_stranger = False  # it has seen another history
+        self._reader: ReadOnlySession | None = None
+        self._has_foreign_history = False  # it has seen another history
         self.nonce = NO_NONCE
 
-    def hello(self, data: bytes) -> int:
+    def receive(self, data: bytes) -> int:
         """The first bytes: a four-letter word, or a connect request. Gives how many were taken."""
         if self._reader is not None:
-            return self._reader.take(data)
+            return self._reader.receive(data)
         connection = self._connection
         if len(data) < 4:
             return 0
         word = data[:4]
         if four_letter.is_known(word):
-            connection.queue(four_letter.answer(connection.door, word))
+            connection.queue(four_letter.answer(connection.server, word))
             connection.close("a four-letter word was answered", event=NO_EVENT)
             return len(data)
         try:
@@ -70,17 +70,17 @@ class Greeting:
                 return 0
             self._connect(data[4:size])
         except FrameError as error:
-            connection.bad_input(str(error))
+            connection.reject_input(str(error))
             return len(data)
-        return size if self._reader is None else size + self._reader.take(data[size:])
+        return size if self._reader is None else size + self._reader.receive(data[size:])
 
     def _connect(self, payload: bytes) -> None:
         request = read_connect(payload)
         connection = self._connection
-        connection.tally.greeting()
-        if request.read_only and not self._service.serving() and not self.is_ahead(request.last_zxid_seen):
-            self._reader = ReadOnly(connection, request)
-        elif not self._service.admits():
+        connection.stats.record_connect()
+        if request.read_only and not self._service.is_serving() and not self.is_ahead(request.last_zxid_seen):
+            self._reader = ReadOnlySession(connection, request)
+        elif not self._service.accepts_sessions():
             connection.close("no leader is known: this node can take up no session", event=REFUSED)
         elif self.is_ahead(request.last_zxid_seen):
             connection.state = ATTACHING
@@ -90,18 +90,18 @@ class Greeting:
 
     def _catch_up(self, request: ConnectRequest) -> None:
         """Perhaps this node has only not heard yet of what the client has seen."""
-        door, clock = self._connection.door, self._service.clock
+        server, clock = self._connection.server, self._service.clock
         began_s = clock.monotonic()
 
-        def met(index: Index | None) -> None:
+        def on_barrier(index: Index | None) -> None:
             if index is not None:
-                door.caught_up_in(clock.monotonic() - began_s)
+                server.record_catch_up(clock.monotonic() - began_s)
             self.caught_up(request, index is not None)
 
-        self._service.sync(met)
-        door.loop_later(door.catch_up_wait_s, lambda: self.caught_up(request, False))
+        self._service.sync(on_barrier)
+        server.loop_later(server.catch_up_wait_s, lambda: self.caught_up(request, False))
 
-    def caught_up(self, request: ConnectRequest, has_all: bool) -> None:
+    def caught_up(self, request: ConnectRequest, is_current: bool) -> None:
         """`has_all`: this node has applied all that was acknowledged anywhere before the client came. Else it could not for a
         while."""
         connection = self._connection
@@ -109,13 +109,13 @@ class Greeting:
             return
         if self.is_ahead(request.last_zxid_seen):
             seen, known = f"{request.last_zxid_seen:#x}", f"{self._service.index:#x}"
-            if not has_all:
+            if not is_current:
                 connection.close(f"it has seen {seen}, this node only {known}", event=REFUSED)
                 return
-            self._is_stranger = True
-            why = f"it has seen {seen}, the whole cell only {known}: it was wiped, restored or replaced"
+            self._has_foreign_history = True
+            reason = f"it has seen {seen}, the whole cell only {known}: it was wiped, restored or replaced"
             client = f"{connection.address}:{connection.port}"
-            logger.info("client of another history", {"client": client, "session": f"{request.session:#x}", "why": why})
+            logger.info("client of another history", {"client": client, "session": f"{request.session:#x}", "why": reason})
         self._attach(request)
 
     def _attach(self, request: ConnectRequest) -> None:
@@ -128,7 +128,7 @@ class Greeting:
         except OverloadedError:
             connection.close("the log is full", event=REFUSED)
             return
-        if connection.state == HELLO:
+        if connection.state == CONNECTING:
             connection.state = ATTACHING
 
     def is_ahead(self, last_zxid_seen: int) -> bool:
@@ -137,19 +137,19 @@ class Greeting:
 
     def attached(self, answer: Attached) -> None:
         """The log's word on our connect request."""
-        connection, refusal = self._connection, encode_connect_reply(0, 0, bytes(PASSWORD_BYTES), self._refusal_flag())
+        connection, refusal = self._connection, encode_connect_reply(0, 0, bytes(PASSWORD_BYTES), self._read_only_flag())
         if not answer.session:
-            connection.door.greeted(connection)
+            connection.server.handshake_done(connection)
             connection.queue(refusal)
-            connection.hang_up("an unknown session, or a wrong password", REFUSED)
+            connection.close_after_flush("an unknown session, or a wrong password", REFUSED)
             return
         connection.session, connection.generation, connection.timeout_ms = answer.session, answer.generation, answer.timeout_ms
-        if self._is_stranger and not answer.is_new:
+        if self._has_foreign_history and not answer.is_new:
             connection.end_session(refusal)
             return
-        connection.door.greeted(connection)
-        connection.begin(encode_connect_reply(answer.timeout_ms, answer.session, answer.password, self._refusal_flag()))
+        connection.server.handshake_done(connection)
+        connection.start_session(encode_connect_reply(answer.timeout_ms, answer.session, answer.password, self._read_only_flag()))
 
-    def _refusal_flag(self) -> bool | None:
+    def _read_only_flag(self) -> bool | None:
         """The reply's readOnly byte: who has a session may write; clients too old to send it do not get it."""
         return None if self._read_only is None else False

@@ -23,15 +23,15 @@ LOG_FULL: Final = 8
 BUDGET: Final = 16  # all clients together hold too much, and this one most
 
 
-class Input:
+class InputBuffer:
     """`held` is what was kept; its first request is whole once `need` bytes are there."""
 
-    __slots__ = ("held", "is_blocked", "need", "paused", "transport")
+    __slots__ = ("held", "is_blocked", "needed_bytes", "paused", "transport")
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport = cast(asyncio.Transport, None)  # until there is one
         self.held = bytearray()
-        self.need = 0
+        self.needed_bytes = 0
         self.is_blocked = False
         self.paused = 0  # all reasons that hold
 
@@ -39,12 +39,12 @@ class Input:
         """Hold what is left of the input from `at` on."""
         assert not self.held
         self.held += data[at:]
-        self.need = 4 + INT32.unpack_from(data, at)[0] if len(data) - at >= 4 else 4
+        self.needed_bytes = 4 + INT32.unpack_from(data, at)[0] if len(data) - at >= 4 else 4
 
     def keep_more(self, data: bytes) -> bool:
         """Is the request that is held still not whole, or may it not be taken?"""
         self.held += data
-        return self.is_blocked or len(self.held) < self.need
+        return self.is_blocked or len(self.held) < self.needed_bytes
 
     def release(self) -> bytes:
         data = bytes(self.held)
@@ -67,7 +67,7 @@ class Input:
         self.transport.resume_reading()
         return True
 
-    def is_held_up(self) -> bool:
+    def is_delayed_by_server(self) -> bool:
         """Is it on our side that what is held is not a whole request yet? Not where the client has brought it about by what it
         holds."""
         return self.is_blocked or bool(self.paused & ~BUDGET)

@@ -16,10 +16,10 @@ from loggos.base.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_PAUSE_BYTE
 from loggos.coordination.figures import Counters
 
 
-class Output:
+class OutputQueue:
     """`frames` is the queue, of `size_bytes` as far as they were counted; append to it what is small and sent at once."""
 
-    __slots__ = ("_counters", "frames", "is_choked", "is_unread", "sent", "size_bytes", "transport")
+    __slots__ = ("_counters", "frames", "is_congested", "has_backlog", "sent", "size_bytes", "transport")
 
     def __init__(self, counters: Counters) -> None:
         self._counters = counters
@@ -27,8 +27,8 @@ class Output:
         self.frames: list[bytes] = []
         self.size_bytes = 0
         self.sent = 0
-        self.is_unread = False  # more than CLIENT_OUTPUT_COUNT_BYTES are
-        self.is_choked = False  # more than CLIENT_OUTPUT_PAUSE_BYTES are
+        self.has_backlog = False  # more than CLIENT_OUTPUT_COUNT_BYTES are
+        self.is_congested = False  # more than CLIENT_OUTPUT_PAUSE_BYTES are
 
     def add(self, frame: bytes) -> None:
         self.frames.append(frame)
@@ -45,7 +45,7 @@ class Output:
         self.size_bytes = 0
         self.transport.write(data)
 
-    def send_alone(self, frame: bytes) -> None:
+    def send_now(self, frame: bytes) -> None:
         """One frame, at once, where nothing is queued."""
         counters = self._counters
         self.sent += 1
@@ -54,17 +54,17 @@ class Output:
         self.transport.write(frame)
 
     def unread_bytes(self) -> int:
-        return self.transport.get_write_buffer_size() if self.is_unread else 0
+        return self.transport.get_write_buffer_size() if self.has_backlog else 0
 
-    def is_deaf(self) -> bool:
+    def update_backlog(self) -> bool:
         """More is unread than before: is it more than any client may leave?"""
-        self.is_unread = True
+        self.has_backlog = True
         size = self.unread_bytes()
-        if self.is_choked and size > CLIENT_OUTPUT_BYTES_MAX:
+        if self.is_congested and size > CLIENT_OUTPUT_BYTES_MAX:
             return True
         if size > CLIENT_OUTPUT_PAUSE_BYTES:
-            self.is_choked = True
+            self.is_congested = True
         return False
 
-    def was_read(self) -> None:
-        self.is_unread = self.is_choked = False
+    def clear_backlog(self) -> None:
+        self.has_backlog = self.is_congested = False

@@ -32,18 +32,18 @@ from loggos.coordination.zookeeper.codec import (
 from loggos.coordination.zookeeper.states import NO_EVENT, READ_ONLY
 
 if TYPE_CHECKING:
-    from loggos.coordination.zookeeper.connection import Connection
+    from loggos.coordination.zookeeper.connection import ZooKeeperConnection
 
 _REFUSED: Final = (WRITE_OPS - {OP_AUTH, OP_CLOSE_SESSION}) | {OP_SYNC, OP_RECONFIG}
 _IDS: Final = 1 << 62
 
 
-class ReadOnly:
+class ReadOnlySession:
     """A connection has it in the place of its greeting."""
 
     __slots__ = ("_connection",)
 
-    def __init__(self, connection: Connection, request: ConnectRequest) -> None:
+    def __init__(self, connection: ZooKeeperConnection, request: ConnectRequest) -> None:
         """A session that the node knows goes on being the client's; any other client gets an id that no session ever has."""
         self._connection, service = connection, connection.service
         machine, options = service.machine, service.options
@@ -55,21 +55,21 @@ class ReadOnly:
             password = service.entropy.token(PASSWORD_BYTES)
         connection.timeout_ms = min(max(request.timeout_ms, options.timeout_ms_min), options.timeout_ms_max)
         connection.state = READ_ONLY
-        connection.door.reads_only(connection)
+        connection.server.track_read_only(connection)
         connection.queue(encode_connect_reply(connection.timeout_ms, connection.session, password, True))
 
-    def take(self, data: bytes) -> int:
+    def receive(self, data: bytes) -> int:
         """Answer the whole requests in `data`, while the client reads the answers. Gives how many bytes were taken."""
         connection, at = self._connection, 0
-        while len(data) - at >= 12 and connection.state == READ_ONLY and not connection.output.is_choked:
+        while len(data) - at >= 12 and connection.state == READ_ONLY and not connection.output.is_congested:
             length, xid, opcode = REQUEST_HEAD.unpack_from(data, at)
             if not 8 <= length <= JUTE_FRAME_BYTES_MAX:
-                connection.bad_input(f"a request of {length} bytes")
+                connection.reject_input(f"a request of {length} bytes")
                 break
             end = at + 4 + length
             if end > len(data):
                 break
-            connection.tally.received += 1
+            connection.stats.received += 1
             connection.counters.packets_received += 1
             connection.queue(self._answer(opcode, xid, data[at:end]))
             if connection.output.size_bytes > CLIENT_OUTPUT_PAUSE_BYTES:
@@ -84,10 +84,10 @@ class ReadOnly:
         if opcode in _REFUSED:
             return encode_reply(xid, index, NOT_READ_ONLY)
         if opcode == OP_CLOSE_SESSION:
-            connection.hang_up("the client is through", NO_EVENT)
+            connection.close_after_flush("the client is through", NO_EVENT)
         if opcode in (OP_CLOSE_SESSION, OP_AUTH):
             return encode_reply(xid, index, 0)
         if opcode == OP_GET_ALL_CHILDREN_NUMBER:  # what would be counted bit by bit is not
-            counted = requests.answer_or_later(connection, xid, frame, lambda _: None, lambda: False)
+            counted = requests.answer_count(connection, xid, frame, lambda _: None, lambda: False)
             return counted or encode_reply(xid, index, REQUEST_TIMEOUT)
         return requests.answer(connection, opcode, xid, frame)

@@ -24,7 +24,7 @@ from loggos.base.ids import SessionId
 from loggos.base.limits import MULTI_READ_BYTES_MAX, MULTI_READS_MAX
 from loggos.coordination.acl import DIGEST, OPEN_ACL, Identities, permits
 from loggos.coordination.paths import CONFIG, QUOTA, QUOTA_STATS, ROOT
-from loggos.coordination.service import Client, CoordinationService
+from loggos.coordination.service import ClientConnection, CoordinationService
 from loggos.coordination.tree import Znode, encode_stat, listing_of_children
 from loggos.coordination.watches import (
     CHILD,
@@ -90,7 +90,7 @@ class ReadError(ClientError):
         self.code = code
 
 
-class ReadingClient(Client, Protocol):
+class ReadingClient(ClientConnection, Protocol):
     """What a read needs of its connection."""
 
     service: CoordinationService
@@ -120,7 +120,7 @@ def _path_and_watch(frame: bytes) -> tuple[bytes, bool]:
     return frame[BODY_AT + 4 : end], frame[end] != 0
 
 
-def _readable(client: ReadingClient, path: bytes) -> Znode:
+def _readable_node(client: ReadingClient, path: bytes) -> Znode:
     """The node at `path`, if this client may read it."""
     node = client.service.machine.tree.nodes.get(path)
     if node is None:
@@ -134,13 +134,13 @@ def _may_read(client: ReadingClient, node: Znode) -> bool:
     return node.acl is OPEN_ACL or permits(node.acl, PERM_READ, identities_of(client))
 
 
-def _shown(client: ReadingClient, path: bytes, node: Znode) -> Znode:
+def _client_view(client: ReadingClient, path: bytes, node: Znode) -> Znode:
     """The node as clients see it: /zookeeper/config says who the members are, unless somebody has written there, and below
     /zookeeper/quota is what a path holds now."""
     if path == CONFIG and not node.data:
         data = client.service.options.members()
     elif path.startswith(QUOTA) and path.endswith(QUOTA_STATS):
-        held = client.service.census.known(path[len(QUOTA) : -len(QUOTA_STATS)] or ROOT)
+        held = client.service.subtree_counter.estimate(path[len(QUOTA) : -len(QUOTA_STATS)] or ROOT)
         data = b"%s%d,bytes=%d" % (_COUNT, held.nodes, held.data_bytes)
     else:
         return node
@@ -154,8 +154,8 @@ def _watch(client: ReadingClient, path: bytes, mode: int) -> None:
     service = client.service
     watches_max = service.options.watches_per_connection_max
     if service.watches.count_of(client) >= watches_max:
-        why = f"a connection has at most {watches_max:,} watches: watch a subtree with one (addWatch), or use several connections"
-        logger.warning("limit reached", {"session": f"{client.session:#x}", "why": why})
+        reason = f"a connection has at most {watches_max:,} watches: watch a subtree with one (addWatch), or use several connections"
+        logger.warning("limit reached", {"session": f"{client.session:#x}", "why": reason})
         raise ReadError(QUOTA_EXCEEDED)
     service.watches.add(client, path, mode)
 
@@ -175,18 +175,18 @@ def exists(client: ReadingClient, xid: int, frame: bytes) -> bytes:
     if node is None:
         raise ReadError(NO_NODE)
     if not node.data or node.data.startswith(_COUNT):  # no others are shown as anything else
-        node = _shown(client, path, node)
+        node = _client_view(client, path, node)
     return REPLY_HEAD.pack(REPLY_HEAD_BYTES + _STAT_BYTES, xid, client.service.index, 0) + encode_stat(node)
 
 
 def get_data(client: ReadingClient, xid: int, frame: bytes) -> bytes:
     path, watch = _path_and_watch(frame)
-    node = _readable(client, path)
+    node = _readable_node(client, path)
     if watch:
         _watch(client, path, DATA)
     data = node.data
     if not data or data.startswith(_COUNT):  # no others are shown as anything else
-        node = _shown(client, path, node)
+        node = _client_view(client, path, node)
         data = node.data
         if data is None:
             return encode_reply(xid, client.service.index, 0, _NULL + encode_stat(node))
@@ -195,20 +195,20 @@ def get_data(client: ReadingClient, xid: int, frame: bytes) -> bytes:
     return head + data + encode_stat(node) if size < _COPIED_BYTES else b"".join((head, data, encode_stat(node)))
 
 
-def _listed(client: ReadingClient, frame: bytes) -> Znode:
+def _node_to_list(client: ReadingClient, frame: bytes) -> Znode:
     path, watch = _path_and_watch(frame)
-    node = _readable(client, path)
+    node = _readable_node(client, path)
     if watch:
         _watch(client, path, CHILD)
     return node
 
 
 def get_children(client: ReadingClient, xid: int, frame: bytes) -> bytes:
-    return _reply_of_parts(xid, client.service.index, listing_of_children(_listed(client, frame)))
+    return _reply_of_parts(xid, client.service.index, listing_of_children(_node_to_list(client, frame)))
 
 
 def get_children2(client: ReadingClient, xid: int, frame: bytes) -> bytes:
-    node = _listed(client, frame)
+    node = _node_to_list(client, frame)
     return _reply_of_parts(xid, client.service.index, [*listing_of_children(node), encode_stat(node)])
 
 
@@ -260,10 +260,10 @@ def multi_read(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 
 
 def _read_one(client: ReadingClient, opcode: int, path: bytes) -> bytes:
-    node = _readable(client, path)
+    node = _readable_node(client, path)
     head = MULTI_HEADER.pack(opcode, False, 0)
     if opcode == OP_GET_DATA:
-        node = _shown(client, path, node)
+        node = _client_view(client, path, node)
         return head + (_NULL if node.data is None else encode_buffer(node.data)) + encode_stat(node)
     return b"".join((head, *listing_of_children(node)))
 
@@ -279,11 +279,11 @@ def get_ephemerals(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 
 
 def get_all_children_number(
-    client: ReadingClient, xid: int, frame: bytes, later: Callable[[bytes], None], is_wanted: Callable[[], bool]
+    client: ReadingClient, xid: int, frame: bytes, on_done: Callable[[bytes], None], is_wanted: Callable[[], bool]
 ) -> bytes | None:
     """All descendants of a node. If they are many they are counted bit by bit: None, and `later` gets the reply."""
     path = Reader(frame, BODY_AT).buffer()
-    _readable(client, path)
+    _readable_node(client, path)
     service = client.service
 
     def reply(nodes: int) -> bytes:
@@ -292,7 +292,7 @@ def get_all_children_number(
     if path == ROOT:
         return reply(len(service.machine.tree.nodes))
     try:
-        total = service.census.ask(path, lambda total: later(reply(total.nodes)), is_wanted)
+        total = service.subtree_counter.count(path, lambda total: on_done(reply(total.nodes)), is_wanted)
     except OverloadedError:
         raise ReadError(REQUEST_TIMEOUT) from None
     return None if total is None else reply(total.nodes)
@@ -373,19 +373,19 @@ def _set_watches(client: ReadingClient, xid: int, frame: bytes, *, with_persiste
         if node is not None and node.mzxid <= seen:
             _watch(client, path, DATA)
         else:
-            _tell(client, path, node, EVENT_CHANGED)
+            _notify_missed(client, path, node, EVENT_CHANGED)
     for path in exist:
         node = nodes.get(path)
         if node is None:
             _watch(client, path, DATA)
         else:
-            _tell(client, path, node, EVENT_CREATED)
+            _notify_missed(client, path, node, EVENT_CREATED)
     for path in child:
         node = nodes.get(path)
         if node is not None and node.pzxid <= seen:
             _watch(client, path, CHILD)
         else:
-            _tell(client, path, node, EVENT_CHILDREN)
+            _notify_missed(client, path, node, EVENT_CHILDREN)
     for path in persistent:
         _watch(client, path, PERSISTENT)
     for path in recursive:
@@ -393,7 +393,7 @@ def _set_watches(client: ReadingClient, xid: int, frame: bytes, *, with_persiste
     return encode_reply(xid, client.service.index, 0)
 
 
-def _tell(client: ReadingClient, path: bytes, node: Znode | None, event: int) -> None:
+def _notify_missed(client: ReadingClient, path: bytes, node: Znode | None, event: int) -> None:
     """That this happened to a node while its client was away, or that it is gone."""
     if node is None:
         client.notify(EVENT_DELETED, path, NO_ZXID)
@@ -416,5 +416,5 @@ HANDLERS: Final[dict[int, Handler]] = {
     OP_SET_WATCHES: set_watches,
     OP_SET_WATCHES2: set_watches2,
 }
-OF_ONE_NODE: Final = frozenset((OP_EXISTS, OP_GET_DATA, OP_GET_ACL, OP_GET_CHILDREN, OP_GET_CHILDREN2))
+SINGLE_NODE_READS: Final = frozenset((OP_EXISTS, OP_GET_DATA, OP_GET_ACL, OP_GET_CHILDREN, OP_GET_CHILDREN2))
 WATCH_OPS: Final = (OP_CHECK_WATCHES, OP_REMOVE_WATCHES, OP_ADD_WATCH, OP_SET_WATCHES, OP_SET_WATCHES2)

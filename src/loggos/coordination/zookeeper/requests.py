@@ -25,7 +25,7 @@ from loggos.coordination.zookeeper.codec import (
     OP_SASL,
     OP_SYNC,
     OPERATION_TIMEOUT,
-    PLAIN_WRITES,
+    BATCHED_WRITES,
     RECONFIG_DISABLED,
     UNIMPLEMENTED,
     XID_PING,
@@ -40,7 +40,7 @@ from loggos.coordination.zookeeper.states import AUTHENTICATION_FAILED
 class RequestingClient(reads.ReadingClient, Protocol):
     """What a request needs of its connection."""
 
-    def hang_up(self, why: str, event: str = ...) -> None:
+    def close_after_flush(self, reason: str, event: str = ...) -> None:
         """Close once everything queued, this request's reply included, is sent."""
         ...
 
@@ -53,20 +53,20 @@ def answer(client: RequestingClient, opcode: int, xid: int, frame: bytes) -> byt
     try:
         return HANDLERS.get(opcode, unimplemented)(client, xid, frame)
     except (reads.ReadError, FrameError) as error:
-        return _refusal(client, xid, error)
+        return _error_reply(client, xid, error)
 
 
-def answer_or_later(
-    client: RequestingClient, xid: int, frame: bytes, later: Callable[[bytes], None], is_wanted: Callable[[], bool]
+def answer_count(
+    client: RequestingClient, xid: int, frame: bytes, on_done: Callable[[bytes], None], is_wanted: Callable[[], bool]
 ) -> bytes | None:
     """The reply to getAllChildrenNumber, now; or None, and `later` gets it, if it `is_wanted` then."""
     try:
-        return reads.get_all_children_number(client, xid, frame, later, is_wanted)
+        return reads.get_all_children_number(client, xid, frame, on_done, is_wanted)
     except (reads.ReadError, FrameError) as error:
-        return _refusal(client, xid, error)
+        return _error_reply(client, xid, error)
 
 
-def _refusal(client: RequestingClient, xid: int, error: reads.ReadError | FrameError) -> bytes:
+def _error_reply(client: RequestingClient, xid: int, error: reads.ReadError | FrameError) -> bytes:
     code = error.code if isinstance(error, reads.ReadError) else MARSHALLING_ERROR
     return encode_reply(xid, client.service.index, code)
 
@@ -104,9 +104,9 @@ def auth_failed(client: RequestingClient, xid: int, frame: bytes) -> bytes:
     return encode_reply(xid, 0, AUTH_FAILED)
 
 
-def _refuse_authentication(client: RequestingClient, why: str) -> None:
+def _refuse_authentication(client: RequestingClient, reason: str) -> None:
     client.service.counters.authentications_failed += 1
-    client.hang_up(why, AUTHENTICATION_FAILED)
+    client.close_after_flush(reason, AUTHENTICATION_FAILED)
 
 
 def unimplemented(client: RequestingClient, xid: int, frame: bytes) -> bytes:
@@ -118,7 +118,7 @@ def digest_id(secret: bytes) -> bytes:
     return secret.partition(b":")[0] + b":" + base64.b64encode(hashlib.sha1(secret, usedforsecurity=False).digest())
 
 
-def proved_ids(frame: bytes, address: str, super_digest: bytes | None) -> list[tuple[bytes, bytes]]:
+def authenticated_ids(frame: bytes, address: str, super_digest: bytes | None) -> list[tuple[bytes, bytes]]:
     """The (scheme, id) pairs that an auth request proves; none: refuse it. FrameError: it is no auth request."""
     reader = Reader(frame, reads.BODY_AT)
     reader.int32()
@@ -133,17 +133,17 @@ def proved_ids(frame: bytes, address: str, super_digest: bytes | None) -> list[t
     return [(DIGEST, identity)]
 
 
-def proofs(xid: int, frame: bytes, address: str, super_digest: bytes | None) -> list[bytes]:
+def rewrite_auth(xid: int, frame: bytes, address: str, super_digest: bytes | None) -> list[bytes]:
     """An auth request as the log may hold it: a request for each id that it proves, none of them with the secret. Empty: refuse
     it."""
     try:
-        return [encode_auth(xid, *proved) for proved in proved_ids(frame, address, super_digest)]
+        return [encode_auth(xid, *proved) for proved in authenticated_ids(frame, address, super_digest)]
     except FrameError:
         return []
 
 
 HANDLERS: Final[dict[int, Handler]] = {
-    **dict.fromkeys(PLAIN_WRITES, refuse_write),  # others go through the log
+    **dict.fromkeys(BATCHED_WRITES, refuse_write),  # others go through the log
     **reads.HANDLERS,
     OP_PING: ping,
     OP_SYNC: synced,

@@ -11,13 +11,13 @@ from typing import Final
 
 from loggos.base.ids import SessionId
 from loggos.base.limits import COMMAND_BYTES_MAX, JUTE_FRAME_BYTES_MAX, REQUESTS_PER_COMMAND_MAX
-from loggos.coordination.commands import REQUESTS_HEADER, encode_run
+from loggos.coordination.commands import REQUESTS_HEADER, encode_request_chunks
 
 RUN_BYTES_MAX: Final = COMMAND_BYTES_MAX - REQUESTS_HEADER.size
 assert RUN_BYTES_MAX >= 4 + JUTE_FRAME_BYTES_MAX, "every legal frame fits a command"
 
 
-class Runs:
+class WriteBatcher:
     """`sealed`: commands that the log has not taken, each with its last sequence and when it came. `in_flight`: of those that it
     has, the last sequence, the size and when they came."""
 
@@ -30,13 +30,13 @@ class Runs:
         self.sealed: deque[tuple[bytes, int, float]] = deque()
         self.in_flight: deque[tuple[int, int, float]] = deque()
 
-    def has_room(self, chunk: bytes, count: int) -> bool:
+    def fits(self, chunk: bytes, count: int) -> bool:
         """Do these writes fit into the run that is being gathered?"""
         return not self.count or (
             self._size_bytes + len(chunk) <= RUN_BYTES_MAX and self.count + count <= REQUESTS_PER_COMMAND_MAX
         )
 
-    def gather(self, chunk: bytes, count: int) -> None:
+    def add(self, chunk: bytes, count: int) -> None:
         self._chunks.append(chunk)
         self._size_bytes += len(chunk)
         self.count += count
@@ -44,13 +44,13 @@ class Runs:
     def seal(self, session: SessionId, generation: int, last: int, now_s: float) -> int:
         """Close the run that was gathered, whose last write has the sequence `last`: one command, of so many bytes."""
         count = self.count
-        command = encode_run(session, generation, last - count + 1, count, self._chunks)
+        command = encode_request_chunks(session, generation, last - count + 1, count, self._chunks)
         self.sealed.append((command, last, now_s))
         self._chunks = []
         self._size_bytes = self.count = 0
         return len(command)
 
-    def hand_over(self, propose: Callable[[bytes], bool]) -> bool:
+    def propose_sealed(self, propose: Callable[[bytes], bool]) -> bool:
         """Give the log what is sealed. False: it takes no more."""
         while self.sealed:
             command, last, when_s = first = self.sealed.popleft()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-class Waiting:
+class QueuedRead:
     """It is answered after the session's write of sequence `after`."""
 
     __slots__ = ("after", "arrived_s", "done", "failed", "frame", "opcode", "reply", "xid")

@@ -11,11 +11,11 @@ SIZE: Final = _EXTENT.size
 Extent = tuple[int, int, int]
 
 
-def one(block: int, offset: int, length: int) -> bytes:
+def pack(block: int, offset: int, length: int) -> bytes:
     return _EXTENT.pack(block, offset, length)
 
 
-def each(extents: bytes) -> Iterator[Extent]:
+def unpack(extents: bytes) -> Iterator[Extent]:
     return _EXTENT.iter_unpack(extents)
 
 
@@ -24,17 +24,17 @@ def count(extents: bytes) -> int:
 
 
 def length(extents: bytes) -> int:
-    return sum([size for _, _, size in each(extents)])
+    return sum([size for _, _, size in unpack(extents)])
 
 
-def between(extents: bytes, start: int, end: int) -> bytes:
+def subrange(extents: bytes, start: int, end: int) -> bytes:
     """What holds this range of the content."""
     found, at = [], 0
-    for block, offset, size in each(extents):
+    for block, offset, size in unpack(extents):
         if at >= end:
             break
         first, last = max(start, at), min(end, at + size)
         if first < last:
-            found.append(one(block, offset + first - at, last - first))
+            found.append(pack(block, offset + first - at, last - first))
         at += size
     return b"".join(found)

@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
 
-from loggos.files.blocks.records import Block, Mode, Store, Stores
+from loggos.files.blocks.records import Block, AdminState, DataNode, DataNodes
 
 
 def _rank(seed: int, node: int) -> bytes:
     return blake2b(b"%d %d" % (seed, node), digest_size=4).digest()
 
 
-def choose(
-    candidates: Iterable[Store], count: int, seed: int, racks: Sequence[str] = (), preferred: Collection[int] = ()
+def choose_nodes(
+    candidates: Iterable[DataNode], count: int, seed: int, racks: Sequence[str] = (), preferred: Collection[int] = ()
 ) -> list[int]:
     """Up to `count` nodes for further replicas. `racks`: of those that there are."""
     left, taken, chosen = list(candidates), list(racks), list[int]()
@@ -28,72 +28,72 @@ def choose(
     return chosen
 
 
-def readable(block: Block, stores: Stores) -> list[int]:
+def live_holders(block: Block, stores: DataNodes) -> list[int]:
     return [node for node in block.holders if stores[node].is_live]
 
 
-def serving(block: Block, stores: Stores) -> list[int]:
-    return [node for node in block.holders if stores[node].serves]
+def in_service_holders(block: Block, stores: DataNodes) -> list[int]:
+    return [node for node in block.holders if stores[node].is_in_service]
 
 
-def is_moving(block: Block, stores: Stores) -> bool:
-    if block.move is None or not stores[block.move[1]].takes or block.move[0] not in serving(block, stores):
+def is_moving(block: Block, stores: DataNodes) -> bool:
+    if block.move is None or not stores[block.move[1]].accepts_replicas or block.move[0] not in in_service_holders(block, stores):
         return False
-    return block.move[1] not in block.holders or bool(surplus(block, stores))
+    return block.move[1] not in block.holders or bool(excess_replicas(block, stores))
 
 
-def target(block: Block, stores: Stores, gone: Collection[int]) -> int | None:
+def replication_target(block: Block, stores: DataNodes, gone: Collection[int]) -> int | None:
     """The node that should fetch a replica next. `gone`: nodes that are down for too long to be waited for."""
-    candidates = [store for store in stores if store.takes and store.node not in block.holders]
+    candidates = [store for store in stores if store.accepts_replicas and store.node not in block.holders]
     if not candidates or not any(stores[node].is_live for node in (*block.holders, *block.damaged)):
         return None
     holders = [stores[node] for node in block.holders]
-    one_leaves = any(store.mode is Mode.DECOMMISSION for store in holders)  # which it may only when enough others serve
-    racks = [store.rack for store in holders if _counts(store, gone) and (store.mode is Mode.SERVICE or not one_leaves)]
-    if len(racks) >= block.wanted and any(store.serves for store in holders):
+    one_leaves = any(store.mode is AdminState.DECOMMISSION for store in holders)  # which it may only when enough others serve
+    racks = [store.rack for store in holders if _counts_as_replica(store, gone) and (store.mode is AdminState.SERVICE or not one_leaves)]
+    if len(racks) >= block.target_replication and any(store.is_in_service for store in holders):
         if block.move is not None and is_moving(block, stores) and block.move[1] not in block.holders:
             return block.move[1]
-        is_in_one_rack = block.wanted > 1 and racks.count(racks[0]) == len(racks)
+        is_in_one_rack = block.target_replication > 1 and racks.count(racks[0]) == len(racks)
         candidates = [store for store in candidates if is_in_one_rack and store.rack != racks[0]]
-    return next(iter(choose(candidates, 1, block.id, racks, block.damaged)), None)
+    return next(iter(choose_nodes(candidates, 1, block.id, racks, block.damaged)), None)
 
 
-def _counts(store: Store, gone: Collection[int]) -> bool:
-    return store.mode is Mode.MAINTENANCE or (store.mode is Mode.SERVICE and store.node not in gone)
+def _counts_as_replica(store: DataNode, gone: Collection[int]) -> bool:
+    return store.mode is AdminState.MAINTENANCE or (store.mode is AdminState.SERVICE and store.node not in gone)
 
 
-def surplus(block: Block, stores: Stores) -> list[int]:
+def excess_replicas(block: Block, stores: DataNodes) -> list[int]:
     """The nodes whose replicas can go: none, unless enough others serve."""
-    good = serving(block, stores)
-    if len(good) < block.wanted:
+    good = in_service_holders(block, stores)
+    if len(good) < block.target_replication:
         return []
-    found = [*block.damaged, *(node for node in block.holders if stores[node].mode is Mode.DECOMMISSION)]
-    if len(good) > block.wanted:
+    found = [*block.damaged, *(node for node in block.holders if stores[node].mode is AdminState.DECOMMISSION)]
+    if len(good) > block.target_replication:
         if block.move is not None and all(node in good for node in block.move):
             return [*found, block.move[0]]
-        kept = choose([stores[node] for node in good], block.wanted, block.id)
+        kept = choose_nodes([stores[node] for node in good], block.target_replication, block.id)
         found += [node for node in good if node not in kept]
     return found
 
 
-class Balance:
+class BalancerPlan:
     """Moves that bring every node's share of its capacity to within `threshold` of the cluster's. `used`, `capacity`: bytes, of
     the nodes that serve."""
 
-    def __init__(self, stores: Stores, used: Mapping[int, int], capacity: Mapping[int, int], threshold: float) -> None:
+    def __init__(self, stores: DataNodes, used: Mapping[int, int], capacity: Mapping[int, int], threshold: float) -> None:
         self._stores, self._used, self._capacity, self._threshold = stores, dict(used), capacity, threshold
         self._mean = sum(used.values()) / max(sum(capacity.values()), 1)
 
     def _excess(self, node: int, more: int = 0) -> float:
         return (self._used[node] + more) / self._capacity[node] - self._mean
 
-    def move(self, block: Block) -> tuple[int, int] | None:
+    def plan_move(self, block: Block) -> tuple[int, int] | None:
         """Source and target, if moving this block helps and costs it no rack; it counts as done."""
         stores, size = self._stores, block.length
         racks = len({stores[node].rack for node in block.holders})
         nodes = sorted(self._used, key=self._excess)
         for source in [node for node in reversed(nodes) if node in block.holders]:
-            for to in [node for node in nodes if node not in block.holders and stores[node].takes]:
+            for to in [node for node in nodes if node not in block.holders and stores[node].accepts_replicas]:
                 is_needed = self._excess(source) > self._threshold or self._excess(to) < -self._threshold
                 racks_after = len({stores[to if node == source else node].rack for node in block.holders})
                 if is_needed and self._excess(to, size) <= self._excess(source, -size) and racks_after >= racks:

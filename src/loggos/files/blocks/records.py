@@ -11,13 +11,13 @@ from enum import IntEnum
 from loggos.base.table import Record, Table
 
 
-class Mode(IntEnum):
+class AdminState(IntEnum):
     SERVICE = 0
     MAINTENANCE = 1  # it gets nothing, and what it holds is not replaced while it is away
     DECOMMISSION = 2  # it gives up all that it holds
 
 
-class Store(Record, frozen=True):
+class DataNode(Record, frozen=True):
     """`epoch`: of the data process that joined last."""
 
     node: int
@@ -25,15 +25,15 @@ class Store(Record, frozen=True):
     rack: str = ""
     is_live: bool = False
     is_full: bool = False
-    mode: Mode = Mode.SERVICE
+    mode: AdminState = AdminState.SERVICE
 
     @property
-    def serves(self) -> bool:
-        return self.is_live and self.mode is Mode.SERVICE
+    def is_in_service(self) -> bool:
+        return self.is_live and self.mode is AdminState.SERVICE
 
     @property
-    def takes(self) -> bool:
-        return self.serves and not self.is_full
+    def accepts_replicas(self) -> bool:
+        return self.is_in_service and not self.is_full
 
 
 class Block(Record, frozen=True):
@@ -51,12 +51,12 @@ class Block(Record, frozen=True):
     move: tuple[int, int] | None = None  # the balancer's wish: source, target
 
     @property
-    def wanted(self) -> int:
+    def target_replication(self) -> int:
         return self.uses[-1][0] if self.uses else self.asked
 
     @property
-    def used(self) -> int:
+    def used_bytes(self) -> int:
         return sum([size for _, size in self.uses])
 
 
-Stores = Table[int, Store]
+DataNodes = Table[int, DataNode]

@@ -10,52 +10,52 @@ from collections.abc import Iterable
 from typing import Final
 
 from loggos.files.commands import AclEdit, Caller
-from loggos.files.errors import Kind, Refusal
+from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import ACL_ENTRIES_MAX
-from loggos.files.namespace.records import STICKY, Folder, Node
+from loggos.files.namespace.records import STICKY, Directory, Inode
 
-Whom = tuple[str, str]  # kind, name
-Entries = dict[Whom, int]
-Stored = tuple[int, tuple[str, ...]]  # mode, acl
+Principal = tuple[str, str]  # kind, name
+AclEntries = dict[Principal, int]
+StoredAcl = tuple[int, tuple[str, ...]]  # mode, acl
 
 OWNER, GROUP, MASK, OTHER = ("user", ""), ("group", ""), ("mask", ""), ("other", "")
-LETTERS: Final = ("---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx")
+PERMISSION_STRINGS: Final = ("---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx")
 _BASE: Final = (OWNER, GROUP, OTHER)
 _ORDER: Final = ("user", "group", "mask", "other")
 _DEFAULT: Final = "default:"
 
 
-def _parsed(texts: Iterable[str]) -> tuple[Entries, Entries]:
+def _parse(texts: Iterable[str]) -> tuple[AclEntries, AclEntries]:
     """For access, and the defaults."""
-    found: tuple[Entries, Entries] = {}, {}
+    found: tuple[AclEntries, AclEntries] = {}, {}
     for text in texts:
         kind, name, letters = text.removeprefix(_DEFAULT).split(":")
-        found[text.startswith(_DEFAULT)][kind, name] = LETTERS.index(letters or "---")
+        found[text.startswith(_DEFAULT)][kind, name] = PERMISSION_STRINGS.index(letters or "---")
     return found
 
 
-def _texts(entries: Entries, scope: str = "") -> list[str]:
-    ordered = sorted(entries, key=lambda whom: (_ORDER.index(whom[0]), whom[1]))
-    return [f"{scope}{kind}:{name}:{LETTERS[entries[kind, name]]}" for kind, name in ordered]
+def _format(entries: AclEntries, scope: str = "") -> list[str]:
+    ordered = sorted(entries, key=lambda principal: (_ORDER.index(principal[0]), principal[1]))
+    return [f"{scope}{kind}:{name}:{PERMISSION_STRINGS[entries[kind, name]]}" for kind, name in ordered]
 
 
-def _whole(node: Node) -> tuple[Entries, Entries]:
-    access, default = _parsed(node.acl)
+def _full_acl(node: Inode) -> tuple[AclEntries, AclEntries]:
+    access, default = _parse(node.acl)
     return access | {OWNER: node.mode >> 6 & 7, MASK if access else GROUP: node.mode >> 3 & 7, OTHER: node.mode & 7}, default
 
 
-def _stored(access: Entries, default: Entries, sticky: int) -> Stored:
+def _to_stored(access: AclEntries, default: AclEntries, sticky: int) -> StoredAcl:
     in_mode = OWNER, MASK if MASK in access else GROUP, OTHER
     mode = sticky | access[OWNER] << 6 | access[in_mode[1]] << 3 | access[OTHER]
-    return mode, (*_texts({whom: bits for whom, bits in access.items() if whom not in in_mode}), *_texts(default, _DEFAULT))
+    return mode, (*_format({principal: bits for principal, bits in access.items() if principal not in in_mode}), *_format(default, _DEFAULT))
 
 
-def allows(node: Node, by: Caller, wanted: int) -> bool:
+def allows(node: Inode, by: Caller, wanted: int) -> bool:
     if by.user == node.owner:
         return node.mode >> 6 & wanted == wanted
     if not node.acl:
         return node.mode >> (3 if node.group in by.groups else 0) & wanted == wanted
-    access = _whole(node)[0]
+    access = _full_acl(node)[0]
     groups = [bits for (kind, name), bits in access.items() if kind == "group" and (name or node.group) in by.groups]
     matching = [access["user", by.user]] if ("user", by.user) in access else groups
     if not matching:
@@ -63,58 +63,58 @@ def allows(node: Node, by: Caller, wanted: int) -> bool:
     return any(bits & access.get(MASK, 7) & wanted == wanted for bits in matching)
 
 
-def inherited(parent: Folder, mode: int, unmasked: int | None, is_folder: bool) -> Stored:
+def inherit(parent: Directory, mode: int, unmasked: int | None, is_directory: bool) -> StoredAcl:
     """Of what is made in a folder: its defaults, as far as the mode that was asked for allows."""
-    default = _parsed(parent.acl)[1] if parent.acl else None
+    default = _parse(parent.acl)[1] if parent.acl else None
     if not default:
-        return mode if is_folder else mode & ~STICKY, ()  # as in HDFS
+        return mode if is_directory else mode & ~STICKY, ()  # as in HDFS
     mode, access = mode if unmasked is None else unmasked, dict(default)
-    for whom, shift in ((OWNER, 6), (MASK if MASK in access else GROUP, 3), (OTHER, 0)):
-        access[whom] &= mode >> shift
-    return _stored(access, default if is_folder else {}, mode & STICKY)
+    for principal, shift in ((OWNER, 6), (MASK if MASK in access else GROUP, 3), (OTHER, 0)):
+        access[principal] &= mode >> shift
+    return _to_stored(access, default if is_directory else {}, mode & STICKY)
 
 
-def edited(node: Node, path: str, edit: AclEdit, texts: tuple[str, ...]) -> Stored:
+def apply_edit(node: Inode, path: str, edit: AclEdit, texts: tuple[str, ...]) -> StoredAcl:
     """Refusal: that would be no valid list."""
-    (access, default), given = _whole(node), _parsed(texts)
+    (access, default), given = _full_acl(node), _parse(texts)
     if len(given[0]) + len(given[1]) < len(texts):
         raise _invalid("multiple entries with same scope, type and name.", path)
     if edit is AclEdit.REMOVE_ALL:
-        access = {whom: access[whom] for whom in _BASE}
+        access = {principal: access[principal] for principal in _BASE}
     if edit in (AclEdit.REMOVE_ALL, AclEdit.REMOVE_DEFAULT):
         default = {}
-    access = _scope_edited(access, edit, given[0], {}, path)
-    if not all(whom in access for whom in _BASE):
+    access = _edit_scope(access, edit, given[0], {}, path)
+    if not all(principal in access for principal in _BASE):
         raise _invalid("the user, group and other entries are required.", path)
-    default = _scope_edited(default, edit, given[1], {whom: access[whom] for whom in _BASE}, path)
-    if default and not isinstance(node, Folder):
+    default = _edit_scope(default, edit, given[1], {principal: access[principal] for principal in _BASE}, path)
+    if default and not isinstance(node, Directory):
         raise _invalid(f"only directories may have a default ACL. Path: {path}", path)
-    return _stored(access, default, node.mode & STICKY)
+    return _to_stored(access, default, node.mode & STICKY)
 
 
-def _scope_edited(old: Entries, edit: AclEdit, given: Entries, base: Entries, path: str) -> Entries:
+def _edit_scope(old: AclEntries, edit: AclEdit, given: AclEntries, base: AclEntries, path: str) -> AclEntries:
     """`base`: fills in what is missing. A mask that is not given lets through all that groups and named users are granted."""
     removes = edit is AclEdit.REMOVE
-    if not given or (removes and not any(whom in old for whom in given)):
+    if not given or (removes and not any(principal in old for principal in given)):
         return old
     if removes:
-        entries = {whom: bits for whom, bits in old.items() if whom not in given}
+        entries = {principal: bits for principal, bits in old.items() if principal not in given}
     else:
         entries = given if edit is AclEdit.SET else old | given
     entries = base | entries if entries else {}
-    named = [whom for whom in entries if whom[1]]
+    named = [principal for principal in entries if principal[1]]
     if any(kind in ("mask", "other") for kind, _ in named):
         raise _invalid("this entry type must not have a name.", path)
     if removes and named and MASK in given:
         raise _invalid("mask is required and cannot be deleted.", path)
     if MASK not in given and (named or MASK in entries):
         entries[MASK] = entries.get(GROUP, 0)
-        for whom in named:
-            entries[MASK] |= entries[whom]
+        for principal in named:
+            entries[MASK] |= entries[principal]
     if len(entries) > ACL_ENTRIES_MAX:
         raise _invalid(f"ACL has {len(entries)} entries, which exceeds maximum of {ACL_ENTRIES_MAX}.", path)
     return entries
 
 
-def _invalid(why: str, path: str) -> Refusal:
-    return Refusal(Kind.ACL, f"Invalid ACL: {why} Path: {path}")
+def _invalid(reason: str, path: str) -> FilesError:
+    return FilesError(ErrorKind.ACL, f"Invalid ACL: {reason} Path: {path}")

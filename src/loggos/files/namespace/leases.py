@@ -13,16 +13,16 @@ from msgspec.structs import replace
 
 from loggos.base.table import Record, Table
 from loggos.files.blocks.records import Block
-from loggos.files.blocks.rules import Blocks
-from loggos.files.commands import Allocate, Moment, Release, Reserve, Rules
-from loggos.files.errors import Kind, Refusal
-from loggos.files.ids import Ids
+from loggos.files.blocks.rules import BlockManager
+from loggos.files.commands import AllocateBlock, ChangeOrigin, ReleaseLease, AcquireLease, ChangeHandlers
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.ids import IdAllocator
 from loggos.files.namespace import paths
 from loggos.files.namespace.records import File
-from loggos.files.namespace.tree import Tree
+from loggos.files.namespace.tree import InodeTree
 
 
-class Lease(Record, frozen=True):
+class WriteLease(Record, frozen=True):
     """`file`, `path`: none for a lease on blocks alone. `made_file`: there was none before."""
 
     id: int
@@ -34,45 +34,45 @@ class Lease(Record, frozen=True):
     blocks: tuple[int, ...] = ()
 
 
-class Leases:
-    def __init__(self, ids: Ids, blocks: Blocks, tree: Tree) -> None:
+class LeaseManager:
+    def __init__(self, ids: IdAllocator, blocks: BlockManager, tree: InodeTree) -> None:
         self._ids, self._blocks, self._tree = ids, blocks, tree
-        self.all: Table[int, Lease] = Table(Lease, lambda lease: lease.id)
+        self.all: Table[int, WriteLease] = Table(WriteLease, lambda lease: lease.id)
         self._by_file = self.all.group(lambda lease: lease.file)
-        self.rules: Rules = {Reserve: self.reserve, Release: self.release, Allocate: self.allocate}
+        self.handlers: ChangeHandlers = {AcquireLease: self.reserve, ReleaseLease: self.release, AllocateBlock: self.allocate}
 
-    def on(self, file: File) -> Lease | None:
+    def lease_on(self, file: File) -> WriteLease | None:
         return next((self.all[number] for number in self._by_file.of(file.id)), None)
 
-    def refuse_held(self, file: File, path: str, action: str) -> None:
-        if (lease := self.on(file)) is not None:
-            why = f"this file lease is currently owned by an upload through node {lease.node}: wait for its end"
-            raise Refusal(Kind.BEING_WRITTEN, f"Failed to {action} {path} because {why}")
+    def check_not_leased(self, file: File, path: str, action: str) -> None:
+        if (lease := self.lease_on(file)) is not None:
+            reason = f"this file lease is currently owned by an upload through node {lease.node}: wait for its end"
+            raise FilesError(ErrorKind.BEING_WRITTEN, f"Failed to {action} {path} because {reason}")
 
-    def held(self, number: int) -> Lease:
+    def require(self, number: int) -> WriteLease:
         if number not in self.all:
-            raise Refusal(Kind.RETRY, "The upload has lost its lease, and nothing of it is kept: write again")
+            raise FilesError(ErrorKind.RETRY, "The upload has lost its lease, and nothing of it is kept: write again")
         return self.all[number]
 
     def grant(self, node: int, file: int = 0, path: str = "", made_file: bool = False, token: int = 0) -> int:
         number = self._ids.next()
-        self.all.put(Lease(number, node, file, path, made_file, token))
+        self.all.put(WriteLease(number, node, file, path, made_file, token))
         return number
 
-    def end(self, lease: Lease) -> None:
+    def end(self, lease: WriteLease) -> None:
         for block in self.all.drop(lease.id).blocks:
             self._blocks.unpin(block)
 
-    def abandon(self, lease: Lease, now_ms: int) -> None:
+    def abandon(self, lease: WriteLease, now_ms: int) -> None:
         self.end(lease)
         if lease.made_file:
-            self._tree.put(self._tree.walk(paths.split(lease.path)), None, now_ms)
+            self._tree.put(self._tree.resolve(paths.split(lease.path)), None, now_ms)
 
-    def abandon_all(self, which: Callable[[Lease], bool], now_ms: int) -> None:
+    def abandon_all(self, which: Callable[[WriteLease], bool], now_ms: int) -> None:
         for lease in list(filter(which, self.all)):
             self.abandon(lease, now_ms)
 
-    def moved(self, old: str, new: str | None) -> None:
+    def path_changed(self, old: str, new: str | None) -> None:
         """A file or folder has another path, or none."""
         for lease in [lease for lease in self.all if paths.is_within(lease.path, old)]:
             if new is None:
@@ -82,16 +82,16 @@ class Leases:
 
     # --- rules -----------------------------------------------------------------------------------------------------------------
 
-    def reserve(self, change: Reserve, moment: Moment) -> int:
-        return self.grant(moment.node)
+    def reserve(self, change: AcquireLease, origin: ChangeOrigin) -> int:
+        return self.grant(origin.node)
 
-    def release(self, change: Release, moment: Moment) -> int:
+    def release(self, change: ReleaseLease, origin: ChangeOrigin) -> int:
         if change.lease in self.all:
-            self.abandon(self.all[change.lease], moment.now_ms)
+            self.abandon(self.all[change.lease], origin.now_ms)
         return 0
 
-    def allocate(self, change: Allocate, moment: Moment) -> int:
-        lease = self.held(change.lease)
+    def allocate(self, change: AllocateBlock, origin: ChangeOrigin) -> int:
+        lease = self.require(change.lease)
         block = Block(self._ids.next(), change.piece, change.replication, change.holders, lease=lease.id)
         self._blocks.all.put(block)
         self.all.put(replace(lease, blocks=(*lease.blocks, block.id)))

@@ -4,142 +4,142 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from loggos.files.commands import Caller, Delete, MakeFolders, Moment, Onto, Rename, Rules
-from loggos.files.errors import Kind, Refusal
-from loggos.files.ids import Ids
+from loggos.files.commands import Caller, Delete, MakeDirectories, ChangeOrigin, RenameMode, Rename, ChangeHandlers
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.ids import IdAllocator
 from loggos.files.namespace import acls, checks, paths
-from loggos.files.namespace.leases import Leases
-from loggos.files.namespace.records import STICKY, Folder, Node, usage
-from loggos.files.namespace.snapshots import Snapshots
-from loggos.files.namespace.tree import Trail, Tree
+from loggos.files.namespace.leases import LeaseManager
+from loggos.files.namespace.records import STICKY, Directory, Inode, usage
+from loggos.files.namespace.snapshots import SnapshotManager
+from loggos.files.namespace.tree import ResolvedPath, InodeTree
 
-_OWNER_ENTERS = 0o300
+_OWNER_WRITE_EXECUTE = 0o300
 
 
-class Names:
-    def __init__(self, ids: Ids, tree: Tree, leases: Leases, snapshots: Snapshots) -> None:
+class DirectoryOps:
+    def __init__(self, ids: IdAllocator, tree: InodeTree, leases: LeaseManager, snapshots: SnapshotManager) -> None:
         self._ids, self._tree, self._leases, self._snapshots = ids, tree, leases, snapshots
         self.rename_listeners: list[Callable[[str, str], None]] = []  # local to this process; not part of the state
-        self.rules: Rules = {MakeFolders: self.make_folders, Rename: self.rename, Delete: self.delete}
+        self.handlers: ChangeHandlers = {MakeDirectories: self.make_directories, Rename: self.rename, Delete: self.delete}
 
-    def make_folders(self, change: MakeFolders, moment: Moment) -> int:
-        trail = checks.reach(self._tree, change.by, change.path)
-        if isinstance(trail.node, Folder):
+    def make_directories(self, change: MakeDirectories, origin: ChangeOrigin) -> int:
+        resolved = checks.resolve_for_write(self._tree, change.by, change.path)
+        if isinstance(resolved.node, Directory):
             return 1
-        if trail.node is not None:
-            raise Refusal(Kind.EXISTS, f"Path is not a directory: {change.path}")
-        self.check_new(change.by, trail, 0)
-        trail = self.make_parents(change.by, trail, change.mode, change.unmasked, moment.now_ms)
-        self._make(change.by, trail, change.mode, change.unmasked, moment.now_ms)
+        if resolved.node is not None:
+            raise FilesError(ErrorKind.EXISTS, f"Path is not a directory: {change.path}")
+        self.check_new(change.by, resolved, 0)
+        resolved = self.make_parents(change.by, resolved, change.mode, change.unmasked, origin.now_ms)
+        self._make(change.by, resolved, change.mode, change.unmasked, origin.now_ms)
         return 1
 
-    def check_new(self, by: Caller, trail: Trail, space: int) -> None:
+    def check_new(self, by: Caller, resolved: ResolvedPath, space: int) -> None:
         """May something be made there, with the parents that are missing?"""
-        checks.below_file(trail)
-        checks.entry_change(by, trail)
-        checks.new_names(trail)
-        checks.one_more_child(trail)
-        checks.quotas(trail, trail.parents_missing + 1, space)
+        checks.check_parent_is_directory(resolved)
+        checks.check_parent_write(by, resolved)
+        checks.check_new_names(resolved)
+        checks.check_child_limit(resolved)
+        checks.check_quotas(resolved, resolved.parents_missing + 1, space)
 
-    def make_parents(self, by: Caller, trail: Trail, mode: int, unmasked: int | None, now_ms: int) -> Trail:
-        if not trail.parents_missing:
-            return trail
-        unmasked = None if unmasked is None else unmasked & ~STICKY | _OWNER_ENTERS
-        for depth in range(len(trail.folders), len(trail.names)):
-            self._make(by, self._tree.walk(trail.names[:depth]), mode & ~STICKY | _OWNER_ENTERS, unmasked, now_ms)
-        return self._tree.walk(trail.names)
+    def make_parents(self, by: Caller, resolved: ResolvedPath, mode: int, unmasked: int | None, now_ms: int) -> ResolvedPath:
+        if not resolved.parents_missing:
+            return resolved
+        unmasked = None if unmasked is None else unmasked & ~STICKY | _OWNER_WRITE_EXECUTE
+        for depth in range(len(resolved.directories), len(resolved.names)):
+            self._make(by, self._tree.resolve(resolved.names[:depth]), mode & ~STICKY | _OWNER_WRITE_EXECUTE, unmasked, now_ms)
+        return self._tree.resolve(resolved.names)
 
-    def _make(self, by: Caller, trail: Trail, mode: int, unmasked: int | None, now_ms: int) -> None:
-        parent, number = trail.folders[-1], self._ids.next()
-        mode, acl = acls.inherited(parent, mode, unmasked, is_folder=True)
-        folder = Folder(number, number, by.user, parent.group, mode, now_ms, acl=acl)
-        self._tree.folders.put(folder)
-        self._tree.put(trail, folder, now_ms)
+    def _make(self, by: Caller, resolved: ResolvedPath, mode: int, unmasked: int | None, now_ms: int) -> None:
+        parent, number = resolved.directories[-1], self._ids.next()
+        mode, acl = acls.inherit(parent, mode, unmasked, is_directory=True)
+        directory = Directory(number, number, by.user, parent.group, mode, now_ms, acl=acl)
+        self._tree.directories.put(directory)
+        self._tree.put(resolved, directory, now_ms)
 
-    def delete(self, change: Delete, moment: Moment) -> int:
+    def delete(self, change: Delete, origin: ChangeOrigin) -> int:
         """Permissions deeper in the tree are the door's to check: that takes as long as the tree is large."""
-        trail = checks.reach(self._tree, change.by, change.path)
-        if trail.node is None or not trail.names:
+        resolved = checks.resolve_for_write(self._tree, change.by, change.path)
+        if resolved.node is None or not resolved.names:
             return 0
-        checks.entry_change(change.by, trail)
-        if isinstance(trail.node, Folder):
-            if trail.node.children and not change.recursive:
-                raise Refusal(Kind.NOT_EMPTY, f"`{change.path} is non empty': Directory is not empty")
-            if trail.node.children:
-                checks.access(change.by, trail.node, change.path, checks.READ | checks.WRITE | checks.EXECUTE)
-            self._snapshots.refuse_loss(change.path)
-        self.remove(trail, moment.now_ms)
+        checks.check_parent_write(change.by, resolved)
+        if isinstance(resolved.node, Directory):
+            if resolved.node.children and not change.recursive:
+                raise FilesError(ErrorKind.NOT_EMPTY, f"`{change.path} is non empty': Directory is not empty")
+            if resolved.node.children:
+                checks.check_access(change.by, resolved.node, change.path, checks.READ | checks.WRITE | checks.EXECUTE)
+            self._snapshots.check_no_snapshots(change.path)
+        self.remove(resolved, origin.now_ms)
         return 1
 
-    def remove(self, trail: Trail, now_ms: int) -> None:
-        node = checks.existing(trail)
-        self._tree.put(trail, None, now_ms)
+    def remove(self, resolved: ResolvedPath, now_ms: int) -> None:
+        node = checks.require_inode(resolved)
+        self._tree.put(resolved, None, now_ms)
         self._tree.release(node)
-        self._moved(node, trail.path, None)
+        self._path_changed(node, resolved.path, None)
 
-    def _moved(self, node: Node, old: str, new: str | None) -> None:
-        if isinstance(node, Folder):
-            self._snapshots.moved(old, new)
-        if isinstance(node, Folder) or self._leases.on(node) is not None:
-            self._leases.moved(old, new)
+    def _path_changed(self, node: Inode, old: str, new: str | None) -> None:
+        if isinstance(node, Directory):
+            self._snapshots.path_changed(old, new)
+        if isinstance(node, Directory) or self._leases.lease_on(node) is not None:
+            self._leases.path_changed(old, new)
 
-    def rename(self, change: Rename, moment: Moment) -> int:
-        tree, by, is_lenient = self._tree, change.by, change.onto is Onto.MOVE_INTO
-        source, target = checks.reach(tree, by, change.path), checks.reach(tree, by, change.target)
-        if is_lenient and isinstance(target.node, Folder) and source.names:
-            target = checks.reach(tree, by, paths.child(change.target, source.names[-1]))
+    def rename(self, change: Rename, origin: ChangeOrigin) -> int:
+        tree, by, is_lenient = self._tree, change.by, change.onto is RenameMode.MOVE_INTO
+        source, target = checks.resolve_for_write(tree, by, change.path), checks.resolve_for_write(tree, by, change.target)
+        if is_lenient and isinstance(target.node, Directory) and source.names:
+            target = checks.resolve_for_write(tree, by, paths.child(change.target, source.names[-1]))
         if is_lenient and source.node is not None and source.names and source.names == target.names:
-            checks.entry_change(by, source)
+            checks.check_parent_write(by, source)
             return 1
-        if (obstacle := _obstacle(source, target, change.onto is Onto.OVERWRITE)) is not None:
+        if (obstacle := _rename_error(source, target, change.onto is RenameMode.OVERWRITE)) is not None:
             if is_lenient:
                 return 0
             raise obstacle
-        node = checks.existing(source)
+        node = checks.require_inode(source)
         self._check_move(by, source, target)
         if target.node is not None:
-            self.remove(target, moment.now_ms)
-        tree.put(tree.walk(source.names), None, moment.now_ms)
-        tree.put(tree.walk(target.names), node, moment.now_ms)
-        self._moved(node, source.path, target.path)
+            self.remove(target, origin.now_ms)
+        tree.put(tree.resolve(source.names), None, origin.now_ms)
+        tree.put(tree.resolve(target.names), node, origin.now_ms)
+        self._path_changed(node, source.path, target.path)
         for listener in self.rename_listeners:
             listener(source.path, target.path)
         return 1
 
-    def _check_move(self, by: Caller, source: Trail, target: Trail) -> None:
-        for trail in (source, target):
-            checks.entry_change(by, trail)
-            if isinstance(trail.node, Folder):
-                self._snapshots.refuse_loss(trail.path)  # as in HDFS: so they never get into the trash, which could not expire
-        checks.new_names(target)
-        if target.node is None and source.folders[-1] is not target.folders[-1]:
-            checks.one_more_child(target)
-        common = sum([one is other for one, other in zip(source.folders, target.folders, strict=False)])
+    def _check_move(self, by: Caller, source: ResolvedPath, target: ResolvedPath) -> None:
+        for resolved in (source, target):
+            checks.check_parent_write(by, resolved)
+            if isinstance(resolved.node, Directory):
+                self._snapshots.check_no_snapshots(resolved.path)  # as in HDFS: so they never get into the trash, which could not expire
+        checks.check_new_names(target)
+        if target.node is None and source.directories[-1] is not target.directories[-1]:
+            checks.check_child_limit(target)
+        common = sum([one is other for one, other in zip(source.directories, target.directories, strict=False)])
         comes, goes = usage(source.node), usage(target.node)
-        checks.quotas(target, comes.names - goes.names, comes.space - goes.space, common)
+        checks.check_quotas(target, comes.names - goes.names, comes.space - goes.space, common)
 
 
-def _obstacle(source: Trail, target: Trail, overwrites: bool) -> Refusal | None:
+def _rename_error(source: ResolvedPath, target: ResolvedPath, overwrites: bool) -> FilesError | None:
     """Why one cannot become the other, whoever asks."""
     old, new = source.path, target.path
     if source.node is None:
-        return Refusal(Kind.NOT_FOUND, f"rename source {old} is not found.")
+        return FilesError(ErrorKind.NOT_FOUND, f"rename source {old} is not found.")
     if not source.names or not target.names:
-        return Refusal(Kind.IO, f"rename {'destination' if source.names else 'source'} cannot be the root")
+        return FilesError(ErrorKind.IO, f"rename {'destination' if source.names else 'source'} cannot be the root")
     if old == new:
-        return Refusal(Kind.EXISTS, f"The source {old} and destination {new} are the same")
+        return FilesError(ErrorKind.EXISTS, f"The source {old} and destination {new} are the same")
     if paths.is_within(new, old):
-        return Refusal(Kind.IO, f"Rename destination {new} is a directory or file under source {old}")
+        return FilesError(ErrorKind.IO, f"Rename destination {new} is a directory or file under source {old}")
     if target.is_blocked:
-        return Refusal(Kind.BELOW_FILE, f"rename destination parent {paths.parent(new)} is a file.")
+        return FilesError(ErrorKind.PARENT_NOT_DIRECTORY, f"rename destination parent {paths.parent(new)} is a file.")
     if target.parents_missing:
-        return Refusal(Kind.NOT_FOUND, f"rename destination parent {paths.parent(new)} not found.")
+        return FilesError(ErrorKind.NOT_FOUND, f"rename destination parent {paths.parent(new)} not found.")
     if target.node is None:
         return None
     if type(target.node) is not type(source.node):
-        return Refusal(Kind.IO, f"Source {old} and destination {new} must both be directories")
+        return FilesError(ErrorKind.IO, f"Source {old} and destination {new} must both be directories")
     if not overwrites:
-        return Refusal(Kind.EXISTS, f"rename destination {new} already exists")
-    if isinstance(target.node, Folder) and target.node.children:
-        return Refusal(Kind.IO, f"rename destination directory is not empty: {new}")
+        return FilesError(ErrorKind.EXISTS, f"rename destination {new} already exists")
+    if isinstance(target.node, Directory) and target.node.children:
+        return FilesError(ErrorKind.IO, f"rename destination directory is not empty: {new}")
     return None

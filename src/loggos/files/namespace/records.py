@@ -32,10 +32,10 @@ class File(msgspec.Struct, frozen=True, gc=False, array_like=True):
     extents: bytes = b""
     acl: tuple[str, ...] = ()
     xattrs: Xattrs = ()
-    cuts: int = 0
+    truncations: int = 0
 
 
-class Folder(Record, frozen=True):
+class Directory(Record, frozen=True):
     """`key`: of this row. `id`: of the folder, the same in all snapshots."""
 
     key: int
@@ -65,10 +65,10 @@ class Leaf(Record, frozen=True):
     shares: int = 0
 
 
-Node = File | Folder
+Inode = File | Directory
 
 
-class Usage(NamedTuple):
+class QuotaUsage(NamedTuple):
     """`space`: with all replicas."""
 
     files: int = 0
@@ -81,16 +81,16 @@ class Usage(NamedTuple):
         return self.files + self.folders
 
 
-_NOTHING: Final = Usage()
+_NOTHING: Final = QuotaUsage()
 
 
-def usage(node: Node | None) -> Usage:
+def usage(node: Inode | None) -> QuotaUsage:
     """Itself included."""
     if node is None:
         return _NOTHING
     if isinstance(node, File):
-        return Usage(1, 0, node.length, node.length * node.replication)
-    return Usage(node.files, node.folders + 1, node.length, node.space)
+        return QuotaUsage(1, 0, node.length, node.length * node.replication)
+    return QuotaUsage(node.files, node.folders + 1, node.length, node.space)
 
 
 _BY_SIGN: Final = bytes([0, *range(0x80, 0x100), *range(1, 0x80)])
@@ -99,13 +99,13 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _DECODER: Final[msgspec.msgpack.Decoder[File | int]] = msgspec.msgpack.Decoder(File | int)
 
 
-def prefix(name: str) -> bytes:
+def name_prefix(name: str) -> bytes:
     """What the entry of this name begins with."""
     return name.encode().translate(_TO_ORDER) + b"\0"
 
 
-def entry(begin: bytes, node: Node) -> bytes:
-    return begin + _encode(node if isinstance(node, File) else node.key)
+def encode_entry(prefix: bytes, node: Inode) -> bytes:
+    return prefix + _encode(node if isinstance(node, File) else node.key)
 
 
 def prefix_of(entry: bytes) -> bytes:

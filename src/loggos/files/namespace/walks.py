@@ -6,25 +6,25 @@ from collections.abc import Iterator
 
 from loggos.files.limits import SLICE_ITEMS
 from loggos.files.namespace import paths
-from loggos.files.namespace.records import Folder, Node
-from loggos.files.namespace.tree import Tree
+from loggos.files.namespace.records import Directory, Inode
+from loggos.files.namespace.tree import InodeTree
 
 
-def children(tree: Tree, folder: Folder) -> Iterator[tuple[str, Node]]:
+def children(tree: InodeTree, directory: Directory) -> Iterator[tuple[str, Inode]]:
     after = ""
-    while (now := tree.folders.get(folder.key)) is not None and (page := tree.page(now, after, SLICE_ITEMS)):
+    while (now := tree.directories.get(directory.key)) is not None and (page := tree.page(now, after, SLICE_ITEMS)):
         yield from page
         after = page[-1][0]
 
 
-def below(tree: Tree, path: str, top: Node, *, for_folders: bool = False) -> Iterator[tuple[str, Node]]:
-    """`top` and all in it. `for_folders`: those that hold only files are not looked into."""
+def descendants(tree: InodeTree, path: str, top: Inode, *, directories_only: bool = False) -> Iterator[tuple[str, Inode]]:
+    """`top` and all in it. `directories_only`: those that hold only files are not looked into."""
     yield path, top
     waiting = [(path, top)]
     while waiting:
-        path, folder = waiting.pop()
-        if isinstance(folder, Folder) and (folder.folders or not for_folders):
-            for name, node in children(tree, folder):
+        path, directory = waiting.pop()
+        if isinstance(directory, Directory) and (directory.folders or not directories_only):
+            for name, node in children(tree, directory):
                 yield (found := (paths.child(path, name), node))
-                if isinstance(node, Folder):
+                if isinstance(node, Directory):
                     waiting.append(found)

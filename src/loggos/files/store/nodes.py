@@ -11,118 +11,118 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import OutOfSpaceError, StorageError
-from loggos.files.limits import PEER_CONNECTIONS_MAX, REPLICA_ANSWER_MS, RETRY_MS, SHUNNED_MS
-from loggos.files.machine import PART
-from loggos.files.site import BLOCKS, Site, address_of, settle
-from loggos.files.store.shelf import Shelf
-from loggos.files.store.wire import FULL, Answer, Answering, Call, Failure, Link, Status, Type, hello
+from loggos.files.limits import PEER_CONNECTIONS_MAX, REPLICA_TIMEOUT_MS, RETRY_MS, EXCLUSION_MS
+from loggos.files.machine import REGISTRATION
+from loggos.files.site import BLOCKS, FilesContext, address_of, resolve_future
+from loggos.files.store.shelf import BlockStore
+from loggos.files.store.wire import DISK_FULL, BlockResponse, PeerHandler, BlockRequest, BlockRequestError, PeerClient, DataNodeStatus, FrameType, hello
 from loggos.node.config import parse_address
 
 
-class Nodes:
-    """`status`: this node's, for others to count in. `scrub_asked`: somebody wants a pass. `failures`: each node's last."""
+class BlockPeers:
+    """`status`: this node's, for others to count in. `scrub_requested`: somebody wants a pass. `failures`: each node's last."""
 
-    def __init__(self, site: Site, shelf: Shelf) -> None:
-        self._site, self._shelf, self._loop, self.own = site, shelf, site.world.loop, site.config.id
-        self.status, self.scrub_asked = Status(), asyncio.Event()
-        self.place = site.world.disk.place  # for what is to be written
+    def __init__(self, context: FilesContext, block_store: BlockStore) -> None:
+        self._context, self._block_store, self._loop, self.own_id = context, block_store, context.env.loop, context.config.id
+        self.status, self.scrub_requested = DataNodeStatus(), asyncio.Event()
+        self.allocate_buffer = context.env.disk.allocate_buffer  # for what is to be written
         self.failures: dict[int, str] = {}
-        self._shunned_until_s: dict[int, float] = {}
-        self._links: dict[int, Link] = {}
-        self._answering: dict[Answering, bool] = {}
-        self._out: dict[int, tuple[int, float, Callable[[Answer], None]]] = {}  # node, since when, and who is told
+        self._excluded_until_s: dict[int, float] = {}
+        self._links: dict[int, PeerClient] = {}
+        self._incoming: dict[PeerHandler, bool] = {}
+        self._in_flight: dict[int, tuple[int, float, Callable[[BlockResponse], None]]] = {}  # node, since when, and who is told
         self._count = 0
         self._timer: asyncio.TimerHandle | None = None
 
-    def is_shunned(self, node: int) -> bool:
-        return node in self._shunned_until_s and self._loop.time() < self._shunned_until_s[node]
+    def is_excluded(self, node: int) -> bool:
+        return node in self._excluded_until_s and self._loop.time() < self._excluded_until_s[node]
 
-    def ask(self, node: int, call: Call) -> asyncio.Future[Answer]:
-        future: asyncio.Future[Answer] = self._loop.create_future()
-        self.call(node, call, lambda answer: settle(future, answer))
+    def request(self, node: int, call: BlockRequest) -> asyncio.Future[BlockResponse]:
+        future: asyncio.Future[BlockResponse] = self._loop.create_future()
+        self.call(node, call, lambda answer: resolve_future(future, answer))
         return future
 
-    def call(self, node: int, call: Call, then: Callable[[Answer], None]) -> None:
+    def call(self, node: int, call: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
         """`then` is called once."""
         self._count += 1
-        self._out[self._count] = node, self._loop.time(), then
-        answered = partial(self._answered, self._count)  # in no cycle, which would keep the answer's bytes
+        self._in_flight[self._count] = node, self._loop.time(), callback
+        answered = partial(self._complete, self._count)  # in no cycle, which would keep the answer's bytes
         self._timer = self._timer or self._loop.call_later(RETRY_MS / 1000, self._tick)
-        if node == self.own:
-            self._site.world.spawner.spawn(self._call_self(call, answered), "blocks-call")
+        if node == self.own_id:
+            self._context.env.spawner.spawn(self._call_self(call, answered), "blocks-call")
         elif (link := self._link(node)) is not None:
             link.call(call, answered)
         else:
-            answered(Failure("it is down"))
+            answered(BlockRequestError("it is down"))
 
-    def _answered(self, number: int, answer: Answer) -> None:
-        if (out := self._out.pop(number, None)) is None:
+    def _complete(self, number: int, answer: BlockResponse) -> None:
+        if (out := self._in_flight.pop(number, None)) is None:
             return
-        node, since_s, then = out
-        if isinstance(answer, Failure):
+        node, since_s, callback = out
+        if isinstance(answer, BlockRequestError):
             now_s = self._loop.time()
-            self.failures[node], self._shunned_until_s[node] = str(answer), now_s + SHUNNED_MS / 1000 + 2 * (now_s - since_s)
-        then(answer)
+            self.failures[node], self._excluded_until_s[node] = str(answer), now_s + EXCLUSION_MS / 1000 + 2 * (now_s - since_s)
+        callback(answer)
 
-    async def _call_self(self, call: Call, answered: Callable[[Answer], None]) -> None:
-        answered(await self._answer(call, is_own=True))
+    async def _call_self(self, call: BlockRequest, answered: Callable[[BlockResponse], None]) -> None:
+        answered(await self._handle(call, is_own=True))
 
     def _is_down(self, node: int) -> bool:
-        part = self._site.members.parts.get((node, PART))
+        part = self._context.members.registrations.get((node, REGISTRATION))
         return part is None or part.is_fenced
 
-    def _link(self, node: int) -> Link | None:
+    def _link(self, node: int) -> PeerClient | None:
         link = self._links.get(node)
         if link is None or link.has_ended:
-            if self._is_down(node) or not (address := address_of(self._site, node, BLOCKS)):
+            if self._is_down(node) or not (address := address_of(self._context, node, BLOCKS)):
                 return None
-            link = self._links[node] = Link(self._site.world, parse_address(address), hello(self._site.config.cell, node))
+            link = self._links[node] = PeerClient(self._context.env, parse_address(address), hello(self._context.config.cell, node))
         return link
 
     def _tick(self) -> None:
         """While calls are out."""
-        late_s = self._loop.time() - REPLICA_ANSWER_MS / 1000
-        for number, (node, since_s, _) in list(self._out.items()):
-            if node == self.own and since_s < late_s:
-                self._answered(number, Failure("its disk does not answer"))
-            elif node != self.own and number in self._out and (since_s < late_s or self._is_down(node)):
+        late_s = self._loop.time() - REPLICA_TIMEOUT_MS / 1000
+        for number, (node, since_s, _) in list(self._in_flight.items()):
+            if node == self.own_id and since_s < late_s:
+                self._complete(number, BlockRequestError("its disk does not answer"))
+            elif node != self.own_id and number in self._in_flight and (since_s < late_s or self._is_down(node)):
                 self._links[node].end("it does not answer")
-        self._timer = self._loop.call_later(RETRY_MS / 1000, self._tick) if self._out else None
+        self._timer = self._loop.call_later(RETRY_MS / 1000, self._tick) if self._in_flight else None
 
     # --- being called ----------------------------------------------------------------------------------------------------------
 
-    def connection(self) -> Answering:
+    def accept(self) -> PeerHandler:
         """Where there are too many, the oldest that has not said hello makes way."""
-        if len(self._answering) >= PEER_CONNECTIONS_MAX:
-            oldest = min(self._answering, key=self._answering.__getitem__)
-            del self._answering[oldest]
+        if len(self._incoming) >= PEER_CONNECTIONS_MAX:
+            oldest = min(self._incoming, key=self._incoming.__getitem__)
+            del self._incoming[oldest]
             oldest.abort()
-        return Answering(self._site.world, hello(self._site.config.cell, self.own), self._answer, self._answering)
+        return PeerHandler(self._context.env, hello(self._context.config.cell, self.own_id), self._handle, self._incoming)
 
-    async def _answer(self, call: Call, is_own: bool = False) -> Answer:
+    async def _handle(self, call: BlockRequest, is_own: bool = False) -> BlockResponse:
         """Memory keeps what is written only where it came in: that is where it is likely to be asked for."""
         try:
             match call.kind:
-                case Type.WRITE:
-                    await self._shelf.write(call.block, call.offset, call.chunks, is_own and not call.is_once, call.uses_reserve)
-                case Type.READ:
-                    return await self._shelf.read(call.block, call.offset, call.size, call.is_once)
-                case Type.CREATE:
-                    await self._shelf.create(call.block, call.uses_reserve)
-                case Type.STATUS:
-                    status = replace(self.status, capacity=self._shelf.capacity, free=self._shelf.free)
-                    return msgspec.msgpack.encode(replace(status, compaction_free=self._shelf.compaction_free))
-                case Type.SCRUB:
-                    self.scrub_asked.set()
+                case FrameType.WRITE:
+                    await self._block_store.write(call.block, call.offset, call.chunks, is_own and not call.bypasses_cache, call.uses_reserve)
+                case FrameType.READ:
+                    return await self._block_store.read(call.block, call.offset, call.size, call.bypasses_cache)
+                case FrameType.CREATE:
+                    await self._block_store.create(call.block, call.uses_reserve)
+                case FrameType.STATUS:
+                    status = replace(self.status, capacity=self._block_store.capacity, free=self._block_store.free)
+                    return msgspec.msgpack.encode(replace(status, compaction_free=self._block_store.compaction_free))
+                case FrameType.SCRUB:
+                    self.scrub_requested.set()
         except OutOfSpaceError:
-            return Failure(FULL)
+            return BlockRequestError(DISK_FULL)
         except (StorageError, FileNotFoundError) as error:
-            return Failure(str(error))
+            return BlockRequestError(str(error))
         return b""
 
-    async def statuses(self) -> dict[int, Status]:
+    async def statuses(self) -> dict[int, DataNodeStatus]:
         """Of the live stores that answer."""
-        stores = self._site.machine.blocks.stores
-        asked = {store.node: self.ask(store.node, Call(Type.STATUS)) for store in stores if store.is_live}
+        stores = self._context.machine.blocks.stores
+        asked = {store.node: self.request(store.node, BlockRequest(FrameType.STATUS)) for store in stores if store.is_live}
         answers = {node: await answer for node, answer in asked.items()}
-        return {node: msgspec.msgpack.decode(got, type=Status) for node, got in answers.items() if not isinstance(got, Failure)}
+        return {node: msgspec.msgpack.decode(got, type=DataNodeStatus) for node, got in answers.items() if not isinstance(got, BlockRequestError)}

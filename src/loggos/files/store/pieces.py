@@ -21,14 +21,14 @@ _SPREAD: Final = 0x9E3779B1  # odd, so that no two of four billion blocks begin 
 _U32: Final = 0xFFFFFFFF
 
 
-class Sizes(NamedTuple):
+class IoSizes(NamedTuple):
     """Bytes on disk. Blocks record their piece, so other sizes read what these wrote; the simulator's are small."""
 
     piece: int = 64 << 10  # of a block of one file: sums of this size cost next to nothing
     pack_piece: int = 4 << 10  # of a pack: what a small file that comes alone takes
     packet: int = 1 << 20  # written, sent, acknowledged or read at once; an upload that is shorter goes into a pack
     stride: int = 4 << 20  # read at once, of a long range
-    long: int = 16 << 20  # what an upload has beyond this, and a range that is longer, go past the page cache
+    streaming_threshold: int = 16 << 20  # what an upload has beyond this, and a range that is longer, go past the page cache
     pack: int = 64 << 20
     waste: int = 256 << 10  # less than this, unused in a block, is not worth moving files for
 
@@ -42,25 +42,25 @@ def count(length: int, piece: int) -> int:
     return -(-length // (piece - SUM_BYTES))
 
 
-def framed(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocate: Callable[[int], memoryview]) -> memoryview:
+def encode(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocate: Callable[[int], memoryview]) -> memoryview:
     """These bytes as pieces from number `first` on: their one copy, which sockets and disk share."""
     payload = piece - SUM_BYTES
     out = allocate(count(sum(map(len, chunks)), piece) * piece)
-    at, room = 0, payload
+    at, remaining = 0, payload
     for chunk in chunks:
         view = memoryview(chunk)
-        while len(view) >= room:
-            out[at : at + room], view = view[:room], view[room:]
-            at, room = at + room + SUM_BYTES, payload
+        while len(view) >= remaining:
+            out[at : at + remaining], view = view[:remaining], view[remaining:]
+            at, remaining = at + remaining + SUM_BYTES, payload
         out[at : at + len(view)] = view
-        at, room = at + len(view), room - len(view)
+        at, remaining = at + len(view), remaining - len(view)
     out[at:] = bytes(len(out) - at)
     for seed, end in enumerate(range(payload, len(out), piece), block * _SPREAD + first):
         _SUM.pack_into(out, end, crc32c(out[end - payload : end], seed & _U32))
     return out
 
 
-def verified(block: int, piece: int, first: int, wanted: int, stored: Buffer) -> list[memoryview | None]:
+def verify(block: int, piece: int, first: int, wanted: int, stored: Buffer) -> list[memoryview | None]:
     """The payloads of so many pieces; None for each that is damaged or not there."""
     view, size = memoryview(stored), piece - SUM_BYTES
     found = [

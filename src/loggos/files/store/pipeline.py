@@ -14,142 +14,142 @@ from typing import ClassVar
 
 from loggos.base.ports import Buffer
 from loggos.files.blocks import placement
-from loggos.files.blocks.records import Mode
-from loggos.files.commands import Allocate, Commit
-from loggos.files.errors import Kind, Refusal
-from loggos.files.limits import DURABLE_COPIES, JOINING_MS, PACKETS_MAX, PIPELINE_PACKETS, PLACING_MS, RETRY_MS
-from loggos.files.sender import Sender
-from loggos.files.site import BLOCKS, Site, address_of
+from loggos.files.blocks.records import AdminState
+from loggos.files.commands import AllocateBlock, CommitBlock
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.limits import MIN_REPLICATION, JOIN_WAIT_MS, PACKETS_MAX, PIPELINE_PACKETS, PLACEMENT_TIMEOUT_MS, RETRY_MS
+from loggos.files.sender import ChangeSender
+from loggos.files.site import BLOCKS, FilesContext, address_of
 from loggos.files.store import pieces
-from loggos.files.store.nodes import Nodes
-from loggos.files.store.wire import FULL, Answer, Call, Failure, Type
+from loggos.files.store.nodes import BlockPeers
+from loggos.files.store.wire import DISK_FULL, BlockResponse, BlockRequest, BlockRequestError, FrameType
 
 
-class Pipeline:
+class WritePipeline:
     """`holders`: those that have failed in nothing. `room`: for packets, shared by the process."""
 
-    def __init__(self, nodes: Nodes, room: asyncio.Semaphore, block: int, piece: int, holders: Sequence[int]) -> None:
-        self._nodes, self._room, self.block, self._piece = nodes, room, block, piece
-        self.holders, self.is_whole = list(holders), True
+    def __init__(self, peers: BlockPeers, packet_slots: asyncio.Semaphore, block: int, piece: int, holders: Sequence[int]) -> None:
+        self._peers, self._packet_slots, self.block, self._piece = peers, packet_slots, block, piece
+        self.holders, self.is_intact = list(holders), True
         self.length = 0
         self.uses_reserve = False
-        self._out = 0  # calls that not all holders have answered
-        self._moved = asyncio.Event()
+        self._in_flight = 0  # calls that not all holders have answered
+        self._progress = asyncio.Event()
 
-    async def write(self, chunks: Sequence[Buffer], size: int, is_once: bool = False) -> int:
+    async def write(self, chunks: Sequence[Buffer], size: int, bypasses_cache: bool = False) -> int:
         """From the next piece on. Gives where they begin; they are durable after `flush`."""
         await self.flush(PIPELINE_PACKETS - 1)
         first = pieces.count(self.length, self._piece)
         start = first * (self._piece - pieces.SUM_BYTES)
         self.length = start + size
-        framed = pieces.framed(self.block, self._piece, first, chunks, self._nodes.place)
-        await self.call(Call(Type.WRITE, self.block, first * self._piece, 0, (framed,), is_once, self.uses_reserve))
+        framed = pieces.encode(self.block, self._piece, first, chunks, self._peers.allocate_buffer)
+        await self.call(BlockRequest(FrameType.WRITE, self.block, first * self._piece, 0, (framed,), bypasses_cache, self.uses_reserve))
         return start
 
-    async def call(self, call: Call) -> None:
-        await self._room.acquire()
+    async def call(self, call: BlockRequest) -> None:
+        await self._packet_slots.acquire()
         if not (waiting := list(self.holders)):
-            self._room.release()
+            self._packet_slots.release()
             return
-        self._out += 1
+        self._in_flight += 1
         for node in tuple(waiting):
-            self._nodes.call(node, call, partial(self._answered, waiting, node))
+            self._peers.call(node, call, partial(self._answered, waiting, node))
 
-    def _answered(self, waiting: list[int], node: int, answer: Answer) -> None:
-        if isinstance(answer, Failure) and node in self.holders:
-            self.lose(node)
+    def _answered(self, waiting: list[int], node: int, answer: BlockResponse) -> None:
+        if isinstance(answer, BlockRequestError) and node in self.holders:
+            self.drop_holder(node)
         waiting.remove(node)
         if not waiting:
-            self._out -= 1
-            self._room.release()
-            self._moved.set()
+            self._in_flight -= 1
+            self._packet_slots.release()
+            self._progress.set()
 
-    def lose(self, node: int) -> None:
+    def drop_holder(self, node: int) -> None:
         self.holders.remove(node)
-        self.is_whole = False
+        self.is_intact = False
 
-    async def flush(self, but: int = 0) -> None:
-        while self._out > but:
-            self._moved.clear()
-            await self._moved.wait()
+    async def flush(self, in_flight_max: int = 0) -> None:
+        while self._in_flight > in_flight_max:
+            self._progress.clear()
+            await self._progress.wait()
 
-    def commit(self, is_last: bool) -> Commit:
+    def commit(self, is_last: bool) -> CommitBlock:
         """After `flush`."""
-        return Commit(self.block, self.length, tuple(self.holders), is_last)
+        return CommitBlock(self.block, self.length, tuple(self.holders), is_last)
 
 
-class Pipelines:
+class PipelineFactory:
     """Finds nodes for blocks."""
 
-    PIPELINE: ClassVar[type[Pipeline]] = Pipeline
+    PIPELINE: ClassVar[type[WritePipeline]] = WritePipeline
 
-    def __init__(self, site: Site, sender: Sender, nodes: Nodes) -> None:
-        self._site, self._sender, self._nodes, self._stores = site, sender, nodes, site.machine.blocks.stores
-        self._room = asyncio.Semaphore(PACKETS_MAX)
-        self._first_asked_s = 0.0
+    def __init__(self, context: FilesContext, sender: ChangeSender, peers: BlockPeers) -> None:
+        self._context, self._sender, self._peers, self._stores = context, sender, peers, context.machine.blocks.stores
+        self._packet_slots = asyncio.Semaphore(PACKETS_MAX)
+        self._first_write_s = 0.0
 
-    def needed(self, replication: int) -> int:
+    def min_replicas(self, replication: int) -> int:
         """How many copies make a write safe. Nodes that are down count as the cluster's, until somebody says otherwise."""
-        nodes = sum([store.mode is Mode.SERVICE for store in self._stores])
-        nodes += sum([node not in self._stores for node in self._joining()])
-        return max(min(DURABLE_COPIES, replication, nodes), 1)
+        node_count = sum([store.mode is AdminState.SERVICE for store in self._stores])
+        node_count += sum([node not in self._stores for node in self._joining()])
+        return max(min(MIN_REPLICATION, replication, node_count), 1)
 
     def _joining(self) -> list[int]:
         """Nodes that are about to store. For the first writes that may be any voter of which nothing is known."""
-        site, stores = self._site, self._stores
-        parts = [part for part in site.members.parts if not part.is_fenced and address_of(site, part.node, BLOCKS)]
+        context, stores = self._context, self._stores
+        parts = [part for part in context.members.registrations if not part.is_fenced and address_of(context, part.node, BLOCKS)]
         found = [part.node for part in parts if part.node not in stores or stores[part.node].epoch != part.epoch]
-        now_s = site.world.loop.time()
-        self._first_asked_s = self._first_asked_s or now_s
-        if now_s - self._first_asked_s < JOINING_MS / 1000:
-            found += [node for node in site.config.voter_ids if node not in stores and node not in found]
+        now_s = context.env.loop.time()
+        self._first_write_s = self._first_write_s or now_s
+        if now_s - self._first_write_s < JOIN_WAIT_MS / 1000:
+            found += [node for node in context.config.voter_ids if node not in stores and node not in found]
         return found
 
-    async def begin(self, lease: int, piece: int, replication: int) -> Pipeline:
+    async def begin(self, lease: int, piece: int, replication: int) -> WritePipeline:
         """A block whose holders have all made its file. Refusal."""
-        loop = self._site.world.loop
+        loop = self._context.env.loop
         began_s = loop.time()
         while True:
             waited_ms = (loop.time() - began_s) * 1000
-            able = [store for store in self._stores if store.takes and not self._nodes.is_shunned(store.node)]
-            is_early = len(able) < replication and waited_ms < JOINING_MS and self._joining()
-            if len(able) >= self.needed(replication) and not is_early and waited_ms < 4 * PLACING_MS:
-                holders = placement.choose(able, replication, self._site.machine.ids.last, preferred=(self._nodes.own,))
-                block = await self._sender.prepare(Allocate(lease, piece, replication, tuple(holders)))
-                pipeline = self.PIPELINE(self._nodes, self._room, block, piece, holders)
-                await pipeline.call(Call(Type.CREATE, block))
+            able = [store for store in self._stores if store.accepts_replicas and not self._peers.is_excluded(store.node)]
+            is_early = len(able) < replication and waited_ms < JOIN_WAIT_MS and self._joining()
+            if len(able) >= self.min_replicas(replication) and not is_early and waited_ms < 4 * PLACEMENT_TIMEOUT_MS:
+                holders = placement.choose_nodes(able, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,))
+                block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
+                pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
+                await pipeline.call(BlockRequest(FrameType.CREATE, block))
                 await pipeline.flush()
-                if pipeline.is_whole:
+                if pipeline.is_intact:
                     return pipeline
-            elif waited_ms >= PLACING_MS or self._is_out_of_space(replication):
-                raise self.too_few(replication)
+            elif waited_ms >= PLACEMENT_TIMEOUT_MS or self._is_out_of_space(replication):
+                raise self.not_enough_nodes(replication)
             else:
                 await asyncio.sleep(RETRY_MS / 1000)
 
-    async def begin_in_reserve(self, lease: int, piece: int, replication: int, holders: Sequence[int]) -> Pipeline:
+    async def begin_in_reserve(self, lease: int, piece: int, replication: int, holders: Sequence[int]) -> WritePipeline:
         """Begins a block on exactly these nodes, even if they are full. The caller checks `is_whole`. Raises Refusal."""
-        block = await self._sender.prepare(Allocate(lease, piece, replication, tuple(holders)))
-        pipeline = self.PIPELINE(self._nodes, self._room, block, piece, holders)
+        block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
+        pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
         pipeline.uses_reserve = True
-        await pipeline.call(Call(Type.CREATE, block, uses_reserve=True))
+        await pipeline.call(BlockRequest(FrameType.CREATE, block, uses_reserve=True))
         await pipeline.flush()
         return pipeline
 
     def _is_out_of_space(self, replication: int) -> bool:
-        why = self._hindrances()
-        full = [why.get(store.node) == FULL for store in self._stores if store.mode is Mode.SERVICE]
-        return True in full and full.count(False) < self.needed(replication)
+        reason = self._unavailable_reasons()
+        full = [reason.get(store.node) == DISK_FULL for store in self._stores if store.mode is AdminState.SERVICE]
+        return True in full and full.count(False) < self.min_replicas(replication)
 
-    def _hindrances(self) -> dict[int, str]:
-        why = {node: failure for node, failure in self._nodes.failures.items() if self._nodes.is_shunned(node)}
-        why |= {store.node: FULL for store in self._stores if store.is_full}
-        why |= {store.node: "it is down" for store in self._stores if not store.is_live}
-        why |= {store.node: f"it is in {store.mode.name.lower()}" for store in self._stores if store.mode is not Mode.SERVICE}
-        return why
+    def _unavailable_reasons(self) -> dict[int, str]:
+        reason = {node: failure for node, failure in self._peers.failures.items() if self._peers.is_excluded(node)}
+        reason |= {store.node: DISK_FULL for store in self._stores if store.is_full}
+        reason |= {store.node: "it is down" for store in self._stores if not store.is_live}
+        reason |= {store.node: f"it is in {store.mode.name.lower()}" for store in self._stores if store.mode is not AdminState.SERVICE}
+        return reason
 
-    def too_few(self, replication: int) -> Refusal:
-        nodes = "".join([f"; node {node}: {why}" for node, why in sorted(self._hindrances().items())])
-        what = f"The file could not be written to {self.needed(replication)} node(s), and nothing of it is kept{nodes}"
+    def not_enough_nodes(self, replication: int) -> FilesError:
+        details = "".join([f"; node {node}: {reason}" for node, reason in sorted(self._unavailable_reasons().items())])
+        what = f"The file could not be written to {self.min_replicas(replication)} node(s), and nothing of it is kept{details}"
         if self._is_out_of_space(replication):
-            return Refusal(Kind.IO, f"{what}. No space left: delete files, or add disks")
-        return Refusal(Kind.RETRY, f"{what}. Write again when they serve")
+            return FilesError(ErrorKind.IO, f"{what}. No space left: delete files, or add disks")
+        return FilesError(ErrorKind.RETRY, f"{what}. Write again when they serve")

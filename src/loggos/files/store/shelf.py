@@ -11,16 +11,16 @@ from contextlib import suppress
 from typing import Final
 
 from loggos.base.errors import OutOfSpaceError, StorageError
-from loggos.base.limits import BULK_RESERVE_BYTES, BULK_RESERVE_PART, DISK_RESERVE_BYTES, RESERVE_VOLUME_SHARE
+from loggos.base.limits import BULK_RESERVE_BYTES, BULK_RESERVE_DIVISOR, DISK_RESERVE_BYTES, RESERVE_VOLUME_SHARE
 from loggos.base.ports import Buffer, Disk, File
 from loggos.files.limits import HANDLES_MAX
 
-FOLDER: Final = "blocks"
+DIRECTORY: Final = "blocks"
 _PART: Final = ".part"
 
 
 def path_of(block: int) -> str:
-    return f"{FOLDER}/{block}"
+    return f"{DIRECTORY}/{block}"
 
 
 class _Handle:
@@ -29,13 +29,13 @@ class _Handle:
     def __init__(self, file: File) -> None:
         self.file, self.users = file, 1
 
-    async def let_go(self) -> None:
+    async def release(self) -> None:
         self.users -= 1
         if not self.users:
             await self.file.close()
 
 
-class Shelf:
+class BlockStore:
     """`held`: the blocks that have a file. `arrived`: those that got one since the keeper last took them out."""
 
     def __init__(self, disk: Disk) -> None:
@@ -49,23 +49,23 @@ class Shelf:
         self._handles: dict[int, _Handle] = {}  # the one used last at the end
         self._changes = 0  # of which file a name means
 
-    async def _make_folder(self) -> None:
-        await self._disk.make_directory(FOLDER)
+    async def _make_directory(self) -> None:
+        await self._disk.make_directory(DIRECTORY)
         await self._disk.sync_dir("")
 
     async def open(self) -> None:
-        await self._make_folder()
-        for name in await self._disk.list(FOLDER):
+        await self._make_directory()
+        for name in await self._disk.list(DIRECTORY):
             if name.isdecimal():
                 self.held[int(name)] = None
             elif name.endswith(_PART):
-                await self._disk.remove(f"{FOLDER}/{name}")
-        await self.measure()
+                await self._disk.remove(f"{DIRECTORY}/{name}")
+        await self.measure_space()
 
-    async def measure(self) -> None:
+    async def measure_space(self) -> None:
         """Once it was full, it takes a little more room to count as having some."""
         volume = await self._disk.volume_bytes()
-        reserve = min(BULK_RESERVE_BYTES, volume // BULK_RESERVE_PART)
+        reserve = min(BULK_RESERVE_BYTES, volume // BULK_RESERVE_DIVISOR)
         log_reserve = min(DISK_RESERVE_BYTES, volume // RESERVE_VOLUME_SHARE)  # below it, the log takes no writes
         unreserved = await self._disk.free_bytes() - reserve
         self.capacity, self.free = volume - reserve, max(unreserved, 0)
@@ -73,7 +73,7 @@ class Shelf:
         self.compaction_free = max(unreserved + self.compaction_reserve, 0)
         self.is_full = self.free <= (reserve // 8 if self.is_full else 0)
 
-    def _take_room(self, size: int, uses_reserve: bool = False) -> None:
+    def _reserve_space(self, size: int, uses_reserve: bool = False) -> None:
         fits = size <= self.compaction_free if uses_reserve else not self.is_full and size <= self.free
         if not fits:
             self.is_full = True
@@ -83,22 +83,22 @@ class Shelf:
 
     async def create(self, block: int, uses_reserve: bool = False) -> None:
         """One that is there stays: this may come late, after a copy."""
-        self._take_room(0, uses_reserve)
+        self._reserve_space(0, uses_reserve)
         if block not in self.held:
             await (await self._disk.open(path_of(block), create=True)).close()
             self.held[block] = self.arrived[block] = None
-        await self._disk.sync_dir(FOLDER)
+        await self._disk.sync_dir(DIRECTORY)
 
     async def write(self, block: int, offset: int, chunks: Sequence[Buffer], is_read: bool, uses_reserve: bool = False) -> None:
-        self._take_room(sum(map(len, chunks)), uses_reserve)
+        self._reserve_space(sum(map(len, chunks)), uses_reserve)
         handle = await self._handle(block)
         try:
-            handle.file.is_read = is_read
-            await self.durably(handle.file, offset, chunks)
+            handle.file.keep_cached = is_read
+            await self.write_durably(handle.file, offset, chunks)
         finally:
-            await handle.let_go()
+            await handle.release()
 
-    async def durably(self, file: File, offset: int, chunks: Sequence[Buffer]) -> None:
+    async def write_durably(self, file: File, offset: int, chunks: Sequence[Buffer]) -> None:
         await file.write_sync(offset, chunks)
 
     def read_cached(self, block: int, offset: int, size: int) -> Buffer | None:
@@ -106,37 +106,37 @@ class Shelf:
         handle = self._handles.get(block)
         return None if handle is None else handle.file.read_cached(offset, size)
 
-    async def read(self, block: int, offset: int, size: int, is_once: bool) -> Buffer:
+    async def read(self, block: int, offset: int, size: int, bypasses_cache: bool) -> Buffer:
         """Less, or nothing, of what is not there or cannot be read: the reader finds that damaged."""
         try:
             handle = await self._handle(block)
         except FileNotFoundError:
             return b""
         try:
-            if is_once:
-                return await handle.file.read_once(offset, size)
+            if bypasses_cache:
+                return await handle.file.read_uncached(offset, size)
             return handle.file.read_cached(offset, size) or await handle.file.read(offset, size)
         except StorageError:
             return b""
         finally:
-            await handle.let_go()
+            await handle.release()
 
     async def receive(self, block: int, packets: AsyncIterator[Sequence[Buffer]]) -> None:
         """A whole replica, in the place of the one that may be here."""
         self._changes += 1
         part, offset = f"{path_of(block)}.{self._changes}{_PART}", 0
-        await self._make_folder()  # somebody may have deleted it
+        await self._make_directory()  # somebody may have deleted it
         file = await self._disk.open(part, create=True)
-        file.is_read = False
+        file.keep_cached = False
         try:
             async for chunks in packets:
-                self._take_room(size := sum(map(len, chunks)))
-                await self.durably(file, offset, chunks)
+                self._reserve_space(size := sum(map(len, chunks)))
+                await self.write_durably(file, offset, chunks)
                 offset += size
             await self._disk.rename(part, path_of(block))
             self.held[block] = self.arrived[block] = None
-            await self.forget(block)
-            await self._disk.sync_dir(FOLDER)
+            await self.close_handle(block)
+            await self._disk.sync_dir(DIRECTORY)
         finally:
             await file.close()
             with suppress(FileNotFoundError):
@@ -146,13 +146,13 @@ class Shelf:
         with suppress(FileNotFoundError):
             await self._disk.remove(path_of(block))
         self.held.pop(block, None)
-        await self.forget(block)
+        await self.close_handle(block)
 
-    async def forget(self, block: int) -> None:
+    async def close_handle(self, block: int) -> None:
         """It is opened by its name when it is next used."""
         self._changes += 1
         if (handle := self._handles.pop(block, None)) is not None:
-            await handle.let_go()
+            await handle.release()
 
     async def _handle(self, block: int) -> _Handle:
         """For the caller to let go of."""
@@ -165,5 +165,5 @@ class Shelf:
         self._handles[block] = handle
         handle.users += 1
         if len(self._handles) > HANDLES_MAX:
-            await self._handles.pop(next(iter(self._handles))).let_go()
+            await self._handles.pop(next(iter(self._handles))).release()
         return handle

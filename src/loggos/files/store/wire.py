@@ -24,18 +24,18 @@ import msgspec
 
 from loggos.base.errors import LoggosError, PeerError
 from loggos.base.limits import PEER_FRAME_BYTES_MAX
-from loggos.base.ports import Buffer, World
+from loggos.base.ports import Buffer, Environment
 from loggos.files.limits import PEER_CALLS_MAX, REPLICA_CONNECT_MS
-from loggos.node.frames import Frames
+from loggos.node.frames import BulkFrameReader
 from loggos.node.wire import frame
 
 _CALL: Final = struct.Struct(">QQQIB")
-_ONCE: Final = 1  # flags. A node that does not know _RESERVE reads it as _ONCE, and refuses the write if it is full
+_BYPASS_CACHE: Final = 1  # flags. A node that does not know _RESERVE reads it as _ONCE, and refuses the write if it is full
 _RESERVE: Final = 2
 _NUMBER: Final = struct.Struct(">Q")
 
 
-class Type(IntEnum):
+class FrameType(IntEnum):
     HELLO = 1
     CREATE = 2
     WRITE = 3
@@ -46,17 +46,17 @@ class Type(IntEnum):
     FAILED = 8
 
 
-class Call(NamedTuple):
-    kind: Type
+class BlockRequest(NamedTuple):
+    kind: FrameType
     block: int = 0
     offset: int = 0
     size: int = 0
     chunks: Sequence[Buffer] = ()
-    is_once: bool = False  # memory need not keep it: a read is from the disk itself
+    bypasses_cache: bool = False  # memory need not keep it: a read is from the disk itself
     uses_reserve: bool = False  # a write that frees space, which a full disk still accepts
 
 
-class Status(msgspec.Struct, rename="camel"):
+class DataNodeStatus(msgspec.Struct, rename="camel"):
     """What only a node itself knows. The counts are since its data process started."""
 
     capacity: int = 0
@@ -68,32 +68,32 @@ class Status(msgspec.Struct, rename="camel"):
     compaction_free: int = 0
 
 
-class Failure(LoggosError):
+class BlockRequestError(LoggosError):
     """A node did not do what it was called for, or did not say so."""
 
 
-Answer = Buffer | Failure
-FULL: Final = "its disk is full"  # as a reason, word for word: trying again will not help
+BlockResponse = Buffer | BlockRequestError
+DISK_FULL: Final = "its disk is full"  # as a reason, word for word: trying again will not help
 
 
-def hello(cell: str, node: int) -> bytes:
-    return f"blocks 1 {node} {cell}".encode()
+def hello(cluster: str, node: int) -> bytes:
+    return f"blocks 1 {node} {cluster}".encode()
 
 
-class _End(asyncio.BufferedProtocol):
-    def __init__(self, world: World, received: Callable[[Type, memoryview], None]) -> None:
-        self._frames = Frames(received, Type, world.disk.place)
+class _Endpoint(asyncio.BufferedProtocol):
+    def __init__(self, env: Environment, received: Callable[[FrameType, memoryview], None]) -> None:
+        self._frames = BulkFrameReader(received, FrameType, env.disk.allocate_buffer)
         self.transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._frames.place()
+        return self._frames.get_buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
         try:
-            self._frames.filled(nbytes)
+            self._frames.buffer_updated(nbytes)
         except (PeerError, struct.error):
             self.abort()
 
@@ -106,21 +106,21 @@ class _End(asyncio.BufferedProtocol):
             self.transport.writelines(buffers)
 
 
-class Link(_End):
+class PeerClient(_Endpoint):
     """One connection to another node. It takes calls before it is made; once it has ended, all have their answers."""
 
-    def __init__(self, world: World, address: tuple[str, int], greeting: bytes) -> None:
-        super().__init__(world, self._received)
+    def __init__(self, env: Environment, address: tuple[str, int], greeting: bytes) -> None:
+        super().__init__(env, self._received)
         self.has_ended = False
-        self._early = frame(Type.HELLO, greeting)
-        self._calls: dict[int, Callable[[Answer], None]] = {}
+        self._early = frame(FrameType.HELLO, greeting)
+        self._calls: dict[int, Callable[[BlockResponse], None]] = {}
         self._count = 0
-        world.spawner.spawn(self._connect(world, address), "blocks-link")
+        env.spawner.spawn(self._connect(env, address), "blocks-link")
 
-    async def _connect(self, world: World, address: tuple[str, int]) -> None:
+    async def _connect(self, env: Environment, address: tuple[str, int]) -> None:
         try:
             async with asyncio.timeout(REPLICA_CONNECT_MS / 1000):
-                await world.network.connect(*address, lambda: self)
+                await env.network.connect(*address, lambda: self)
         except OSError:
             self.end("it cannot be reached")
         if self.has_ended:
@@ -128,74 +128,74 @@ class Link(_End):
         early, self._early = self._early, []
         self.write(early)
 
-    def call(self, call: Call, answered: Callable[[Answer], None]) -> None:
+    def call(self, call: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
         self._count += 1
-        self._calls[self._count] = answered
-        flags = _ONCE * call.is_once | _RESERVE * call.uses_reserve
+        self._calls[self._count] = callback
+        flags = _BYPASS_CACHE * call.bypasses_cache | _RESERVE * call.uses_reserve
         buffers = frame(call.kind, _CALL.pack(self._count, call.block, call.offset, call.size, flags), *call.chunks)
         if self._early:
             self._early += buffers
         else:
             self.write(buffers)
 
-    def _received(self, kind: Type, body: memoryview) -> None:
-        answered, rest = self._calls.pop(_NUMBER.unpack_from(body)[0], None), body[_NUMBER.size :]
-        if answered is None:
+    def _received(self, kind: FrameType, body: memoryview) -> None:
+        callback, rest = self._calls.pop(_NUMBER.unpack_from(body)[0], None), body[_NUMBER.size :]
+        if callback is None:
             raise PeerError("an answer to no call")
-        answered(rest if kind is Type.DONE else Failure(str(rest, "utf-8", "replace")))
+        callback(rest if kind is FrameType.DONE else BlockRequestError(str(rest, "utf-8", "replace")))
 
     def connection_lost(self, error: Exception | None) -> None:
         self.end("the connection broke")
 
-    def end(self, why: str) -> None:
+    def end(self, reason: str) -> None:
         self.has_ended = True
         self.abort()
         calls, self._calls = self._calls, {}
-        for answered in calls.values():
-            answered(Failure(why))
+        for callback in calls.values():
+            callback(BlockRequestError(reason))
 
 
-class Answering(_End):
+class PeerHandler(_Endpoint):
     """The other end. It reads no further calls while many are being answered, or answers are not taken. `all`: those that are
     open, and whether each has said hello."""
 
     def __init__(
-        self, world: World, greeting: bytes, answer: Callable[[Call], Awaitable[Answer]], all: dict[Answering, bool]
+        self, env: Environment, greeting: bytes, answer: Callable[[BlockRequest], Awaitable[BlockResponse]], all: dict[PeerHandler, bool]
     ) -> None:
-        super().__init__(world, self._received)
-        self._world, self._greeting, self._answer, self._all = world, greeting, answer, all
+        super().__init__(env, self._received)
+        self._env, self._greeting, self._answer, self._all = env, greeting, answer, all
         self._load = 0
         all[self] = False
 
     def connection_lost(self, error: Exception | None) -> None:
         self._all.pop(self, None)
 
-    def _received(self, kind: Type, body: memoryview) -> None:
+    def _received(self, kind: FrameType, body: memoryview) -> None:
         if not self._all.get(self):
-            if kind is not Type.HELLO or body != self._greeting:
+            if kind is not FrameType.HELLO or body != self._greeting:
                 raise PeerError("this is not the node that was looked for")
             self._all[self] = True
             return
         number, block, offset, size, flags = _CALL.unpack_from(body)
-        if not Type.CREATE <= kind <= Type.SCRUB or size > PEER_FRAME_BYTES_MAX // 2 or offset >> 32:
+        if not FrameType.CREATE <= kind <= FrameType.SCRUB or size > PEER_FRAME_BYTES_MAX // 2 or offset >> 32:
             raise PeerError("this is no call")
-        self._burden(1)
-        call = Call(kind, block, offset, size, (body[_CALL.size :],), bool(flags & _ONCE), bool(flags & _RESERVE))
-        self._world.spawner.spawn(self._reply(number, call), "blocks-call")
+        self._add_load(1)
+        call = BlockRequest(kind, block, offset, size, (body[_CALL.size :],), bool(flags & _BYPASS_CACHE), bool(flags & _RESERVE))
+        self._env.spawner.spawn(self._reply(number, call), "blocks-call")
 
-    async def _reply(self, number: int, call: Call) -> None:
+    async def _reply(self, number: int, call: BlockRequest) -> None:
         answer = await self._answer(call)
-        kind, body = (Type.FAILED, str(answer).encode()) if isinstance(answer, Failure) else (Type.DONE, answer)
+        kind, body = (FrameType.FAILED, str(answer).encode()) if isinstance(answer, BlockRequestError) else (FrameType.DONE, answer)
         self.write(frame(kind, _NUMBER.pack(number), body))
-        self._burden(-1)
+        self._add_load(-1)
 
     def pause_writing(self) -> None:
-        self._burden(PEER_CALLS_MAX)
+        self._add_load(PEER_CALLS_MAX)
 
     def resume_writing(self) -> None:
-        self._burden(-PEER_CALLS_MAX)
+        self._add_load(-PEER_CALLS_MAX)
 
-    def _burden(self, more: int) -> None:
+    def _add_load(self, more: int) -> None:
         was_busy = self._load >= PEER_CALLS_MAX
         self._load += more
         if was_busy != (self._load >= PEER_CALLS_MAX) and self.transport is not None and not self.transport.is_closing():

@@ -9,10 +9,10 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
-from loggos.files.commands import Asked, Caller, Delete, Rename
+from loggos.files.commands import UserChange, Caller, Delete, Rename
 from loggos.files.namespace import walks
-from loggos.files.namespace.records import Folder
-from loggos.files.namespace.tree import Tree
+from loggos.files.namespace.records import Directory
+from loggos.files.namespace.tree import InodeTree
 from loggos.files.service import FileService
 from loggos.files.site import paced
 
@@ -28,19 +28,19 @@ def root(user: str) -> str:
     return f"{home(user)}/.Trash"
 
 
-def users(tree: Tree) -> Iterator[str]:
-    if isinstance(homes := tree.walk(["user"]).node, Folder):
+def users(tree: InodeTree) -> Iterator[str]:
+    if isinstance(homes := tree.resolve(["user"]).node, Directory):
         yield from (user for user, _ in walks.children(tree, homes))
 
 
-def roots(tree: Tree, of: Iterable[str]) -> Iterator[tuple[str, Folder]]:
+def roots(tree: InodeTree, of: Iterable[str]) -> Iterator[tuple[str, Directory]]:
     """Of those of these users that have one."""
     for user in of:
-        if isinstance(trash := tree.walk(["user", user, ".Trash"]).node, Folder):
+        if isinstance(trash := tree.resolve(["user", user, ".Trash"]).node, Directory):
             yield root(user), trash
 
 
-def due(tree: Tree, by: Caller, now_ms: int, minutes: int) -> Iterator[Asked]:
+def due_changes(tree: InodeTree, by: Caller, now_ms: int, minutes: int) -> Iterator[UserChange]:
     now = datetime.fromtimestamp(now_ms // 1000, UTC)
     for path, trash in roots(tree, users(tree)):
         for name, _ in walks.children(tree, trash):
@@ -53,10 +53,10 @@ def due(tree: Tree, by: Caller, now_ms: int, minutes: int) -> Iterator[Asked]:
                     yield Delete(by, f"{path}/{name}", recursive=True)
 
 
-async def empty(files: FileService) -> None:
+async def run_emptier(files: FileService) -> None:
     """For ever, where there is a trash."""
-    while minutes := files.site.section.trash_minutes:
+    while minutes := files.context.section.trash_minutes:
         await asyncio.sleep(60 * min(minutes, _CHECKPOINT_MINUTES))
-        if files.has_joined.is_set() and files.is_first:
-            async for change in paced(due(files.machine.tree, files.superuser, files.world.clock.wall_ms(), minutes)):
+        if files.has_joined.is_set() and files.is_first_live_node:
+            async for change in paced(due_changes(files.machine.tree, files.superuser, files.env.clock.wall_ms(), minutes)):
                 await files.sender.send(change)

@@ -10,14 +10,14 @@ from typing import Final
 
 import msgspec
 
-from loggos.files.commands import AclEdit, Asked, EditAcl, RemoveXattr, SetOwner, SetPermission, SetQuota, SetTimes, SetXattr
-from loggos.files.errors import Kind, Refusal
+from loggos.files.commands import AclEdit, UserChange, EditAcl, RemoveXattr, SetOwner, SetPermission, SetQuota, SetTimes, SetXattr
+from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import NAME_BYTES_MAX, XATTR_BYTES_MAX
 from loggos.files.namespace import checks
-from loggos.files.namespace.attributes import check_xattr, is_open_to
+from loggos.files.namespace.attributes import check_xattr, may_access_xattr
 from loggos.files.namespace.records import STICKY
-from loggos.files.webhdfs.call import EMPTY, LONG_MAX, Call, Operations, invalid, json, outside
-from loggos.files.webhdfs.http import Reply
+from loggos.files.webhdfs.call import EMPTY, LONG_MAX, WebHdfsCall, Operations, invalid_parameter, json, outside_domain
+from loggos.files.webhdfs.http import HttpResponse
 
 _ACL_ENTRY: Final = re.compile(r"(default:)?(user|group|mask|other):[A-Za-z0-9._-]{0,255}:([r-][w-][x-])?")
 _ACL_DOMAIN: Final = "(default:)?(user|group|mask|other):[[A-Za-z_][A-Za-z0-9._-]]*:([rwx-]{3})?"  # as Hadoop's message has it
@@ -29,50 +29,50 @@ _ENCODINGS: Final[dict[str, Callable[[bytes], str]]] = {
 }
 
 
-async def _change(make: Callable[[Call], Asked], call: Call) -> Reply:
-    await call.files.sender.do(make(call))
+async def _change(make: Callable[[WebHdfsCall], UserChange], call: WebHdfsCall) -> HttpResponse:
+    await call.files.sender.submit(make(call))
     return EMPTY
 
 
-def _permission(call: Call) -> Asked:
+def _permission(call: WebHdfsCall) -> UserChange:
     return SetPermission(call.by, call.path, call.mode("permission", 0o755))
 
 
-def _owner(call: Call) -> Asked:
+def _owner(call: WebHdfsCall) -> UserChange:
     if not call.text("owner") and not call.text("group"):
-        raise Refusal(Kind.ARGUMENT, "Both owner and group are empty.")
+        raise FilesError(ErrorKind.ARGUMENT, "Both owner and group are empty.")
     for name in ("owner", "group"):
         if len(call.text(name).encode()) > NAME_BYTES_MAX or not call.text(name).isprintable():
-            raise invalid(name, f"A name has at most {NAME_BYTES_MAX} bytes, and no control characters.")
+            raise invalid_parameter(name, f"A name has at most {NAME_BYTES_MAX} bytes, and no control characters.")
     return SetOwner(call.by, call.path, call.text("owner"), call.text("group"))
 
 
-def _times(call: Call) -> Asked:
+def _times(call: WebHdfsCall) -> UserChange:
     return SetTimes(call.by, call.path, call.number("modificationtime", -1, -1), call.number("accesstime", -1, -1))
 
 
-def _quota(call: Call) -> Asked:
+def _quota(call: WebHdfsCall) -> UserChange:
     """The largest long leaves one as it is."""
     names, space = (call.number(name, LONG_MAX, -1) for name in ("namespacequota", "storagespacequota"))
     if not names:
-        raise invalid("namespacequota", "A directory counts itself: give 1 or more, or -1 for no quota.")
+        raise invalid_parameter("namespacequota", "A directory counts itself: give 1 or more, or -1 for no quota.")
     return SetQuota(call.by, call.path, None if names == LONG_MAX else names, None if space == LONG_MAX else space)
 
 
-def _acl(edit: AclEdit, call: Call) -> Asked:
+def _acl(edit: AclEdit, call: WebHdfsCall) -> UserChange:
     if edit in (AclEdit.REMOVE_ALL, AclEdit.REMOVE_DEFAULT):
         return EditAcl(call.by, call.path, edit)
     spec = call.required("aclspec")
     for entry in (entries := tuple(spec.split(","))):
         if not _ACL_ENTRY.fullmatch(entry):
-            raise outside("aclspec", spec, f"^{_ACL_DOMAIN}(,{_ACL_DOMAIN})*$")
+            raise outside_domain("aclspec", spec, f"^{_ACL_DOMAIN}(,{_ACL_DOMAIN})*$")
         if entry.endswith(":") != (edit is AclEdit.REMOVE):
-            raise Refusal(Kind.ILLEGAL, f"Invalid <aclSpec> : {entry}: entries that are removed have no permission, others have")
+            raise FilesError(ErrorKind.HADOOP_ARGUMENT, f"Invalid <aclSpec> : {entry}: entries that are removed have no permission, others have")
     return EditAcl(call.by, call.path, edit, entries)
 
 
-async def acl_status(call: Call) -> Reply:
-    node = await call.node()
+async def acl_status(call: WebHdfsCall) -> HttpResponse:
+    node = await call.require_inode()
     shape = {"entries": node.acl, "group": node.group, "owner": node.owner, "permission": f"{node.mode:o}"}
     return json({"AclStatus": shape | {"stickyBit": bool(node.mode & STICKY)}})
 
@@ -80,9 +80,9 @@ async def acl_status(call: Call) -> Reply:
 def _xattr_name(text: str) -> str:
     space, dot, name = text.partition(".")
     if not dot or space.lower() not in _SPACES:
-        raise Refusal(Kind.ILLEGAL, f"An XAttr name must be prefixed with {'/'.join(_SPACES)}, followed by a '.'")
+        raise FilesError(ErrorKind.HADOOP_ARGUMENT, f"An XAttr name must be prefixed with {'/'.join(_SPACES)}, followed by a '.'")
     if not name:
-        raise Refusal(Kind.ILLEGAL, "XAttr name cannot be empty.")
+        raise FilesError(ErrorKind.HADOOP_ARGUMENT, "XAttr name cannot be empty.")
     return f"{space.lower()}.{name}"
 
 
@@ -93,44 +93,44 @@ def _xattr_value(text: str) -> bytes:
         if text[:2].lower() == "0s":
             return base64.b64decode(text[2:].replace(" ", "+") + "==", "-_")
     except ValueError:
-        raise invalid("xattr.value", f"What follows {text[:2]} cannot be decoded: put text into quotation marks.") from None
+        raise invalid_parameter("xattr.value", f"What follows {text[:2]} cannot be decoded: put text into quotation marks.") from None
     return (text[1:-1] if len(text) > 1 and text[0] == text[-1] == '"' else text).encode()
 
 
-def _set_xattr(call: Call) -> Asked:
+def _set_xattr(call: WebHdfsCall) -> UserChange:
     name, value = _xattr_name(call.required("xattr.name")), _xattr_value(call.text("xattr.value"))
     if (size := len(name.partition(".")[2].encode()) + len(value)) > XATTR_BYTES_MAX:
         limit = f"The maximum combined size of the name and value is {XATTR_BYTES_MAX}, but the total size is {size}"
-        raise Refusal(Kind.ILLEGAL, f"The XAttr is too big. {limit}")
+        raise FilesError(ErrorKind.HADOOP_ARGUMENT, f"The XAttr is too big. {limit}")
     flags = call.words("flag", ("CREATE", "REPLACE")) or ["CREATE", "REPLACE"]
     return SetXattr(call.by, call.path, name, value, "CREATE" in flags, "REPLACE" in flags)
 
 
-def _remove_xattr(call: Call) -> Asked:
+def _remove_xattr(call: WebHdfsCall) -> UserChange:
     return RemoveXattr(call.by, call.path, _xattr_name(call.required("xattr.name")))
 
 
-async def _xattrs(call: Call) -> dict[str, bytes]:
-    checks.access(call.by, node := await call.node(), call.path, checks.READ)
-    return {name: value for name, value in node.xattrs if is_open_to(call.by, name)}
+async def _xattrs(call: WebHdfsCall) -> dict[str, bytes]:
+    checks.check_access(call.by, node := await call.require_inode(), call.path, checks.READ)
+    return {name: value for name, value in node.xattrs if may_access_xattr(call.by, name)}
 
 
-async def get_xattrs(call: Call) -> Reply:
+async def get_xattrs(call: WebHdfsCall) -> HttpResponse:
     if (encode := _ENCODINGS.get(call.required("encoding").upper())) is None:
-        raise outside("encoding", call.text("encoding"), "|".join(_ENCODINGS))
-    names, xattrs = list(dict.fromkeys(map(_xattr_name, call.every("xattr.name")))), await _xattrs(call)
+        raise outside_domain("encoding", call.text("encoding"), "|".join(_ENCODINGS))
+    names, xattrs = list(dict.fromkeys(map(_xattr_name, call.all_values("xattr.name")))), await _xattrs(call)
     for name in names:
         check_xattr(call.by, name)
         if name not in xattrs:
-            raise Refusal(Kind.NO_XATTR, "At least one of the attributes provided was not found.")
+            raise FilesError(ErrorKind.NO_XATTR, "At least one of the attributes provided was not found.")
     return json({"XAttrs": [{"name": name, "value": encode(xattrs[name]) if xattrs[name] else None} for name in names or xattrs]})
 
 
-async def list_xattrs(call: Call) -> Reply:
+async def list_xattrs(call: WebHdfsCall) -> HttpResponse:
     return json({"XAttrNames": msgspec.json.encode(list(await _xattrs(call))).decode()})
 
 
-_SETTERS: Final[dict[str, Callable[[Call], Asked]]] = {
+_SETTERS: Final[dict[str, Callable[[WebHdfsCall], UserChange]]] = {
     "SETPERMISSION": _permission,
     "SETOWNER": _owner,
     "SETTIMES": _times,

@@ -9,42 +9,42 @@ from functools import lru_cache
 from typing import Final
 
 from loggos.files.commands import Caller
-from loggos.files.errors import Kind, Refusal
+from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import NAME_BYTES_MAX
 from loggos.files.namespace.records import SUPERGROUP
-from loggos.files.site import Section
-from loggos.files.webhdfs.call import outside
-from loggos.node.config import ip_of
+from loggos.files.site import FilesConfig
+from loggos.files.webhdfs.call import outside_domain
+from loggos.node.config import parse_ip
 
-NOBODY: Final = "dr.who"
+ANONYMOUS_USER: Final = "dr.who"
 _NAME: Final = re.compile(r"^[A-Za-z_][A-Za-z0-9._-]*[$]?$")
 
 
-class Callers:
-    def __init__(self, section: Section, superuser: str) -> None:
+class Authenticator:
+    def __init__(self, section: FilesConfig, superuser: str) -> None:
         self._groups, self._superuser = section.groups, superuser
         self._trusted = [ipaddress.ip_network(network, strict=False) for network in section.trusted]
-        self.of = lru_cache(1024)(self._of)
+        self.authenticate = lru_cache(1024)(self._authenticate)
 
-    def _of(self, peer: str, user: str, acts_for: str) -> Caller:
+    def _authenticate(self, peer: str, user: str, doas: str) -> Caller:
         """Refusal."""
-        for parameter, name in (("user.name", user), ("doas", acts_for)):
+        for parameter, name in (("user.name", user), ("doas", doas)):
             if name and name != self._superuser and (len(name) > NAME_BYTES_MAX or not _NAME.fullmatch(name)):
-                raise outside(parameter, name, _NAME.pattern)
-        if user not in ("", NOBODY) and not self._is_believed(peer):
-            advice = f"leave it out to be {NOBODY}, or add the client's network to `trusted` under [files]"
-            raise Refusal(Kind.SECURITY, f"user.name is believed on loopback only, and this request is from {peer}: {advice}")
-        caller = self._named(user or NOBODY, peer)
-        if acts_for not in ("", caller.user) and not caller.is_super:
-            raise Refusal(Kind.IMPERSONATION, f"User: {caller.user} is not allowed to impersonate {acts_for}")
-        return self._named(acts_for, peer) if acts_for else caller
+                raise outside_domain(parameter, name, _NAME.pattern)
+        if user not in ("", ANONYMOUS_USER) and not self._is_trusted(peer):
+            advice = f"leave it out to be {ANONYMOUS_USER}, or add the client's network to `trusted` under [files]"
+            raise FilesError(ErrorKind.SECURITY, f"user.name is believed on loopback only, and this request is from {peer}: {advice}")
+        caller = self._caller(user or ANONYMOUS_USER, peer)
+        if doas not in ("", caller.user) and not caller.is_super:
+            raise FilesError(ErrorKind.IMPERSONATION, f"User: {caller.user} is not allowed to impersonate {doas}")
+        return self._caller(doas, peer) if doas else caller
 
-    def _named(self, user: str, peer: str) -> Caller:
+    def _caller(self, user: str, peer: str) -> Caller:
         groups = tuple([group for group, members in self._groups.items() if user in members])
         return Caller(user, groups, user == self._superuser or SUPERGROUP in groups, address=peer)
 
-    def _is_believed(self, peer: str) -> bool:
-        if (address := ip_of(peer)) is None:
+    def _is_trusted(self, peer: str) -> bool:
+        if (address := parse_ip(peer)) is None:
             return False
         plain = getattr(address, "ipv4_mapped", None) or address
         return plain.is_loopback or any(plain in network for network in self._trusted)

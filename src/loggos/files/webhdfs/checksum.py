@@ -12,7 +12,7 @@ from crc32c import crc32c
 CHUNK_BYTES: Final = 512
 
 
-class Checksum:
+class FileChecksum:
     def __init__(self, block_size: int) -> None:
         self._per_block = block_size // CHUNK_BYTES
         self._blocks: list[hashlib._Hash] = []
@@ -27,14 +27,14 @@ class Checksum:
 
     def _take(self, sums: list[int]) -> None:
         while sums:
-            room = self._per_block - self._chunks % self._per_block
-            if room == self._per_block:
+            remaining = self._per_block - self._chunks % self._per_block
+            if remaining == self._per_block:
                 self._blocks.append(hashlib.md5(usedforsecurity=False))
-            taken, sums = sums[:room], sums[room:]
+            taken, sums = sums[:remaining], sums[remaining:]
             self._blocks[-1].update(struct.pack(f">{len(taken)}I", *taken))
             self._chunks += len(taken)
 
-    def shape(self) -> dict[str, object]:
+    def to_json(self) -> dict[str, object]:
         """At the end. Java sums and sends whole buffers, which hold 32 bytes and double: hence the zeros."""
         self._take([crc32c(self._rest)] if self._rest else [])
         digests = b"".join([block.digest() for block in self._blocks])

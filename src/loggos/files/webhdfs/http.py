@@ -16,9 +16,9 @@ from http import HTTPStatus
 from typing import Final, NamedTuple, cast
 
 from loggos.base.errors import ClientError, FrameError
-from loggos.base.ports import Buffer, World
-from loggos.files.limits import HTTP_AHEAD_BYTES, HTTP_CHUNKS_MAX, HTTP_FORMS_KEPT, HTTP_HEAD_BYTES_MAX
-from loggos.files.site import settle
+from loggos.base.ports import Buffer, Environment
+from loggos.files.limits import HTTP_READ_AHEAD_BYTES, HTTP_CHUNKS_MAX, HTTP_PARSE_CACHE_SIZE, HTTP_HEAD_BYTES_MAX
+from loggos.files.site import resolve_future
 
 OCTETS: Final = "application/octet-stream"
 _LINE: Final = re.compile(r"(?:\r\n)?([A-Z]+) ([^\x00-\x20\x7f]+) HTTP/1\.([01])")
@@ -26,15 +26,15 @@ _HEADERS: Final = re.compile(r"(?:\r\n[!#-'*+.0-9A-Z^-z|~-]+:[^\r\n\x00]*)*")
 _CHUNK: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[^\r\n]*)?")
 _LENGTH: Final = re.compile(r"[0-9]{1,18}")
 _NEXT: Final = re.compile(rb"[\r\n]*(?:[A-Z]{0,7}\Z|[A-Z]{3,7} )")  # what may follow a body: nothing, or a request
-_ALWAYS: Final = "Server: Loggos\r\nCache-Control: no-cache\r\nX-Content-Type-Options: nosniff\r\n"
-_BEGINNINGS: Final = {int(status): f"HTTP/1.1 {status.value} {status.phrase}\r\n{_ALWAYS}" for status in HTTPStatus}
+_COMMON_HEADERS: Final = "Server: Loggos\r\nCache-Control: no-cache\r\nX-Content-Type-Options: nosniff\r\n"
+_STATUS_LINES: Final = {int(status): f"HTTP/1.1 {status.value} {status.phrase}\r\n{_COMMON_HEADERS}" for status in HTTPStatus}
 
 
-class Gone(ClientError):
+class ClientDisconnected(ClientError):
     """The client is, or has stopped in the middle of a request."""
 
 
-class Reply(NamedTuple):
+class HttpResponse(NamedTuple):
     """`rest`: follows `body`, and makes it `size` long, if that is known; a ClientError from it breaks the connection."""
 
     status: int = 200
@@ -45,34 +45,34 @@ class Reply(NamedTuple):
     size: int | None = None
 
 
-class Request:
+class HttpRequest:
     """Its head, and its body as uploads.Source. `headers`: by names in small letters. FrameError: it is no HTTP."""
 
     __slots__ = (
         "_held", "_held_bytes", "_left", "announced", "awaits_continue", "closes", "connection", "has_ended", "headers",
-        "is_old", "method", "target", "_is_behind_chunk", "_is_in_trailer",
+        "is_http_10", "method", "target", "_is_after_chunk", "_is_in_trailer",
     )  # fmt: skip
 
-    def __init__(self, connection: Connection, head: bytes) -> None:
+    def __init__(self, connection: HttpConnection, head: bytes) -> None:
         if (match := _LINE.match(text := head.decode("latin-1"))) is None:
             raise FrameError("This is no request of HTTP/1.1: check its first line")
-        self.connection, self.method, self.target, self.is_old = connection, match[1], match[2], match[3] == "0"
-        self.headers, self.announced, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_old)
+        self.connection, self.method, self.target, self.is_http_10 = connection, match[1], match[2], match[3] == "0"
+        self.headers, self.announced, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_http_10)
         self.has_ended = self.announced == 0
         self._left = self.announced or 0  # of the body, or of its chunk
-        self._is_behind_chunk = self._is_in_trailer = False
+        self._is_after_chunk = self._is_in_trailer = False
         self._held: list[Buffer] = []
         self._held_bytes = 0
 
     def has_arrived(self, size: int) -> bool:
         return (self.announced is not None and self.announced >= size) or self._gather(size)
 
-    async def ends_within(self, size: int, patience_s: float) -> bool:
+    async def ends_within(self, size: int, timeout_s: float) -> bool:
         if self.announced is not None and self.announced >= size:
             return False
         if not self._gather(size):
             with suppress(TimeoutError):
-                async with asyncio.timeout(patience_s):
+                async with asyncio.timeout(timeout_s):
                     await self._fill(size)
         return self.has_ended
 
@@ -89,13 +89,13 @@ class Request:
         try:
             while not self.has_ended:
                 self._held, self._held_bytes = [], 0
-                await self._fill(HTTP_AHEAD_BYTES)
+                await self._fill(HTTP_READ_AHEAD_BYTES)
         except FrameError:
-            raise Gone from None
+            raise ClientDisconnected from None
 
     async def _fill(self, size: int) -> None:
         while not self._gather(size):
-            await self.connection.more()
+            await self.connection.wait_for_data()
 
     def _gather(self, size: int) -> bool:
         """From what has come. Is so much held, or all?"""
@@ -104,10 +104,10 @@ class Request:
             self.connection.write([b"HTTP/1.1 100 Continue\r\n\r\n"])
         while self._held_bytes < size and not self.has_ended:
             if not self._left:
-                if (line := self.connection.until(b"\r\n")) is None:
+                if (line := self.connection.read_until(b"\r\n")) is None:
                     return False
                 self._between_chunks(line)
-            elif part := self.connection.some(min(self._left, size - self._held_bytes)):
+            elif part := self.connection.read_some(min(self._left, size - self._held_bytes)):
                 self._held.append(part)
                 self._held_bytes += len(part)
                 self._left -= len(part)
@@ -121,17 +121,17 @@ class Request:
     def _between_chunks(self, line: bytes) -> None:
         if self._is_in_trailer:
             self.has_ended = not line
-        elif self._is_behind_chunk and not line:
-            self._is_behind_chunk = False
-        elif not self._is_behind_chunk and (match := _CHUNK.fullmatch(line)):
+        elif self._is_after_chunk and not line:
+            self._is_after_chunk = False
+        elif not self._is_after_chunk and (match := _CHUNK.fullmatch(line)):
             self._left = int(match[1], 16)
-            self._is_behind_chunk, self._is_in_trailer = True, not self._left
+            self._is_after_chunk, self._is_in_trailer = True, not self._left
         else:
             raise FrameError("A chunk of the body is not as long as it says, or has no size; nothing of the upload is kept")
 
 
-@lru_cache(HTTP_FORMS_KEPT)
-def _headers(text: str, is_old: bool) -> tuple[Mapping[str, str], int | None, bool, bool]:
+@lru_cache(HTTP_PARSE_CACHE_SIZE)
+def _headers(text: str, is_http_10: bool) -> tuple[Mapping[str, str], int | None, bool, bool]:
     """And the body's size, whether the connection is to end, and whether the client waits for 100 Continue."""
     if not _HEADERS.fullmatch(text):
         raise FrameError("A header is folded, has no name, or has a blank before its colon: correct the request")
@@ -140,8 +140,8 @@ def _headers(text: str, is_old: bool) -> tuple[Mapping[str, str], int | None, bo
         name, _, value = line.partition(":")
         name, value = name.lower(), value.strip(" \t")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
-    closes = is_old or "close" in headers.get("connection", "").lower()
-    return headers, _announced(headers), closes, not is_old and headers.get("expect", "").lower() == "100-continue"
+    closes = is_http_10 or "close" in headers.get("connection", "").lower()
+    return headers, _announced(headers), closes, not is_http_10 and headers.get("expect", "").lower() == "100-continue"
 
 
 def _announced(headers: dict[str, str]) -> int | None:
@@ -153,24 +153,24 @@ def _announced(headers: dict[str, str]) -> int | None:
     raise FrameError("A body needs either one Content-Length, a number that is not negative, or Transfer-Encoding: chunked")
 
 
-class Connection(asyncio.Protocol):
+class HttpConnection(asyncio.Protocol):
     """`answer` is called for each request, `refuse` for what is none. `all`: those that are open. `waits_since_s`: for the
     client; None while the server works. `is_idle`: between two requests."""
 
     def __init__(
         self,
-        world: World,
-        answer: Callable[[Request], Awaitable[Reply]],
-        refuse: Callable[[str], Reply],
-        all: dict[Connection, None],
+        env: Environment,
+        answer: Callable[[HttpRequest], Awaitable[HttpResponse]],
+        reject: Callable[[str], HttpResponse],
+        all: dict[HttpConnection, None],
     ) -> None:
-        self._world, self._loop, self._answer, self._refuse, self._all = world, world.loop, answer, refuse, all
+        self._env, self._loop, self._handle, self._reject, self._all = env, env.loop, answer, reject, all
         self.waits_since_s: float | None = None
         self.is_idle = True
-        self._came: deque[bytes] = deque()
-        self._at = self._came_bytes = 0  # how much of the first is used; of all, unused
+        self._received: deque[bytes] = deque()
+        self._at = self._received_bytes = 0  # how much of the first is used; of all, unused
         self._waiter: asyncio.Future[None] | None = None
-        self._has_eof = self._is_paused = self._is_jammed = False
+        self._has_eof = self._is_paused = self._is_write_paused = False
 
     # --- the transport ---------------------------------------------------------------------------------------------------------
 
@@ -178,12 +178,12 @@ class Connection(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         self.peer: str = (transport.get_extra_info("peername") or ("",))[0]
         self._all[self] = None
-        self._world.spawner.spawn(self._serve(), "webhdfs")
+        self._env.spawner.spawn(self._serve(), "webhdfs")
 
     def data_received(self, data: bytes) -> None:
-        self._came.append(data)
-        self._came_bytes += len(data)
-        if (self._came_bytes > HTTP_AHEAD_BYTES or len(self._came) > HTTP_CHUNKS_MAX) and not self._is_paused:
+        self._received.append(data)
+        self._received_bytes += len(data)
+        if (self._received_bytes > HTTP_READ_AHEAD_BYTES or len(self._received) > HTTP_CHUNKS_MAX) and not self._is_paused:
             self._is_paused = True
             self.transport.pause_reading()
         self._wake()
@@ -194,20 +194,20 @@ class Connection(asyncio.Protocol):
         return True  # it may still wait for its reply
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._has_eof, self._is_jammed = True, False
+        self._has_eof, self._is_write_paused = True, False
         self._all.pop(self, None)
         self._wake()
 
     def pause_writing(self) -> None:
-        self._is_jammed = True
+        self._is_write_paused = True
 
     def resume_writing(self) -> None:
-        self._is_jammed = False
+        self._is_write_paused = False
         self._wake()
 
     def _wake(self) -> None:
         if self._waiter is not None:
-            settle(self._waiter, None)
+            resolve_future(self._waiter, None)
 
     async def _wait(self) -> None:
         self._waiter, self.waits_since_s = self._loop.create_future(), self._loop.time()
@@ -218,50 +218,50 @@ class Connection(asyncio.Protocol):
 
     # --- bytes -----------------------------------------------------------------------------------------------------------------
 
-    async def more(self) -> None:
+    async def wait_for_data(self) -> None:
         if self._has_eof or self.transport.is_closing():
-            raise Gone
+            raise ClientDisconnected
         if self._is_paused:
             self._is_paused = False
             self.transport.resume_reading()
         await self._wait()
 
-    def some(self, size: int) -> Buffer:
+    def read_some(self, size: int) -> Buffer:
         """At most so much of what has come."""
-        if not self._came:
+        if not self._received:
             return b""
-        part = memoryview(self._came[0])[self._at : self._at + size]
-        self._use(len(part))
+        part = memoryview(self._received[0])[self._at : self._at + size]
+        self._consume(len(part))
         return part
 
     def peek(self, size: int) -> bytes:
-        return self._came[0][self._at : self._at + size] if self._came else b""
+        return self._received[0][self._at : self._at + size] if self._received else b""
 
-    def until(self, end: bytes) -> bytes | None:
+    def read_until(self, end: bytes) -> bytes | None:
         """What stands before it, once that has come."""
-        while self._came:
-            first, at = self._came[0], self._at
+        while self._received:
+            first, at = self._received[0], self._at
             if (found := first.find(end, at, at + HTTP_HEAD_BYTES_MAX)) >= 0:
-                self._use(found + len(end) - at)
+                self._consume(found + len(end) - at)
                 return first[at:found]
             if len(first) - at >= HTTP_HEAD_BYTES_MAX:
                 raise FrameError(f"The head of a request or of a chunk is longer than {HTTP_HEAD_BYTES_MAX} bytes: shorten it")
-            if len(self._came) == 1:
+            if len(self._received) == 1:
                 break
-            self._came.popleft()
-            self._came[0], self._at = first[at:] + self._came[0], 0
+            self._received.popleft()
+            self._received[0], self._at = first[at:] + self._received[0], 0
         return None
 
-    def _use(self, size: int) -> None:
+    def _consume(self, size: int) -> None:
         self._at += size
-        self._came_bytes -= size
-        if self._at == len(self._came[0]):
-            self._came.popleft()
+        self._received_bytes -= size
+        if self._at == len(self._received[0]):
+            self._received.popleft()
             self._at = 0
 
     def write(self, buffers: Sequence[Buffer]) -> None:
         if self.transport.is_closing():
-            raise Gone
+            raise ClientDisconnected
         self.transport.writelines(buffers)
 
     # --- requests --------------------------------------------------------------------------------------------------------------
@@ -269,13 +269,13 @@ class Connection(asyncio.Protocol):
     async def _serve(self) -> None:
         try:
             while await self._exchange():
-                if self._came:
+                if self._received:
                     await asyncio.sleep(0)  # who sends requests ahead does not keep the loop
         except FrameError as error:
-            with suppress(Gone):
-                reply = self._refuse(str(error))
+            with suppress(ClientDisconnected):
+                reply = self._reject(str(error))
                 self.write([_head(reply, closes=True), *reply.body])
-        except Gone:
+        except ClientDisconnected:
             pass
         except ClientError:
             self.transport.abort()
@@ -286,33 +286,33 @@ class Connection(asyncio.Protocol):
         """Gives whether another may follow. A body that was not wanted is read and dropped: most clients look for the reply only
         when they have sent all."""
         self.is_idle = True
-        while (head := self.until(b"\r\n\r\n")) is None:
+        while (head := self.read_until(b"\r\n\r\n")) is None:
             if self.peek(1) == b"\x16":
                 raise FrameError("This port speaks plain HTTP, and not TLS: use http:// or webhdfs://")
-            await self.more()
+            await self.wait_for_data()
         self.is_idle = False
-        request = Request(self, head)
-        reply = await self._answer(request)
+        request = HttpRequest(self, head)
+        reply = await self._handle(request)
         holds_back = request.awaits_continue and not request.has_ended
         await self._send(request, reply, request.closes or holds_back)
         if not request.has_ended and not holds_back:
             await request.skip()
         return not (request.closes or holds_back)
 
-    async def _send(self, request: Request, reply: Reply, closes: bool) -> None:
-        is_chunked = reply.rest is not None and reply.size is None and not request.is_old
+    async def _send(self, request: HttpRequest, reply: HttpResponse, closes: bool) -> None:
+        is_chunked = reply.rest is not None and reply.size is None and not request.is_http_10
         wrapped = _chunk if is_chunked else list
         has_body = request.method != "HEAD"
         self.write([_head(reply, closes, is_chunked), *wrapped(reply.body if has_body else ())])
         if reply.rest is not None and has_body:
             async for buffers in reply.rest:
                 await asyncio.sleep(0)
-                while self._is_jammed:
+                while self._is_write_paused:
                     await self._wait()
                 self.write(wrapped(buffers))
             if is_chunked:
                 self.write([b"0\r\n\r\n"])
-        while self._is_jammed:
+        while self._is_write_paused:
             await self._wait()
 
 
@@ -321,8 +321,8 @@ def _chunk(buffers: Sequence[Buffer]) -> list[Buffer]:
     return [b"%x\r\n" % size, *buffers, b"\r\n"] if size else []
 
 
-def _head(reply: Reply, closes: bool, is_chunked: bool = False) -> bytes:
+def _head(reply: HttpResponse, closes: bool, is_chunked: bool = False) -> bytes:
     size = sum(map(len, reply.body)) if reply.rest is None else reply.size
     framing = "Transfer-Encoding: chunked\r\n" if is_chunked else "" if size is None else f"Content-Length: {size}\r\n"
     ending = "Connection: close\r\n\r\n" if closes else "\r\n"
-    return f"{_BEGINNINGS[reply.status]}{reply.headers}Content-Type: {reply.content_type}\r\n{framing}{ending}".encode("latin-1")
+    return f"{_STATUS_LINES[reply.status]}{reply.headers}Content-Type: {reply.content_type}\r\n{framing}{ending}".encode("latin-1")

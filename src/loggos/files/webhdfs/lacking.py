@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from loggos.files.errors import Kind, Refusal
-from loggos.files.webhdfs.call import Call, Operations, json
-from loggos.files.webhdfs.http import Reply
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.webhdfs.call import WebHdfsCall, Operations, json
+from loggos.files.webhdfs.http import HttpResponse
 
 _HOT: Final = {
     "copyOnCreateFile": False, "creationFallbacks": [], "id": 7, "name": "HOT", "replicationFallbacks": ["ARCHIVE"],
@@ -27,22 +27,22 @@ _UNSUPPORTED: Final = {
 }  # fmt: skip
 
 
-async def _unsupported(why: str, call: Call) -> Reply:
-    raise Refusal(Kind.UNSUPPORTED, why)
+async def _unsupported(reason: str, call: WebHdfsCall) -> HttpResponse:
+    raise FilesError(ErrorKind.UNSUPPORTED, reason)
 
 
-async def _of_any_path(value: object, call: Call) -> Reply:
-    await call.node()
+async def _of_any_path(value: object, call: WebHdfsCall) -> HttpResponse:
+    await call.require_inode()
     return json(value)
 
 
-async def _link_target(call: Call) -> Reply:
-    await call.node()
-    raise Refusal(Kind.IO, f"Path {call.path} is not a symbolic link")
+async def _link_target(call: WebHdfsCall) -> HttpResponse:
+    await call.require_inode()
+    raise FilesError(ErrorKind.IO, f"Path {call.path} is not a symbolic link")
 
 
 OPERATIONS: Operations = {
-    **{(each.split()[0], each.split()[1]): partial(_unsupported, why) for why, those in _UNSUPPORTED.items() for each in those},
+    **{(each.split()[0], each.split()[1]): partial(_unsupported, reason) for reason, those in _UNSUPPORTED.items() for each in those},
     ("GET", "GETSTORAGEPOLICY"): partial(_of_any_path, {"BlockStoragePolicy": _HOT}),
     ("GET", "GETALLSTORAGEPOLICY"): partial(_of_any_path, {"BlockStoragePolicies": {"BlockStoragePolicy": [_HOT]}}),
     ("GET", "GETECPOLICY"): partial(_of_any_path, None),

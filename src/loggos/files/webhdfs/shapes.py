@@ -8,21 +8,21 @@ from typing import Any
 from loggos.files.blocks import extents, placement
 from loggos.files.blocks.records import Block
 from loggos.files.ids import ROOT
-from loggos.files.namespace.records import File, Folder, Node
+from loggos.files.namespace.records import File, Directory, Inode
 from loggos.files.service import FileService
 from loggos.files.site import BLOCKS, WEBHDFS, address_of
 from loggos.node.config import parse_address
 
-Shape = dict[str, Any]
+JsonObject = dict[str, Any]
 
 
-def status(node: Node, name: str = "", has_snapshots: bool = False) -> Shape:
+def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObject:
     file = node if isinstance(node, File) else None
     shape = {
         "accessTime": node.accessed_ms,
         "aclBit": True,
         "blockSize": file.block_size if file else 0,
-        "childrenNum": node.children if isinstance(node, Folder) else 0,
+        "childrenNum": node.children if isinstance(node, Directory) else 0,
         "fileId": node.id,
         "group": node.group,
         "length": file.length if file else 0,
@@ -45,24 +45,24 @@ def status(node: Node, name: str = "", has_snapshots: bool = False) -> Shape:
 def blocks_of(files: FileService, file: File, start: int, end: int) -> Iterator[tuple[Block, int, int]]:
     """Those that touch the range, each with the offset and length of what it holds of the file."""
     offset = 0
-    for number, _, size in extents.each(file.extents):
+    for number, _, size in extents.unpack(file.extents):
         if offset + size > start and offset < max(end, start + 1):
             yield files.machine.blocks.all[number], offset, size
         offset += size
 
 
-def _datanodes(files: FileService, block: Block) -> list[Shape]:
+def _datanodes(files: FileService, block: Block) -> list[JsonObject]:
     stores, found = files.machine.blocks.stores, []
-    for node in placement.readable(block, stores):
-        name = address_of(files.site, node, BLOCKS)
-        (host, port), web = parse_address(name), parse_address(address_of(files.site, node, WEBHDFS))[1]
+    for node in placement.live_holders(block, stores):
+        name = address_of(files.context, node, BLOCKS)
+        (host, port), web = parse_address(name), parse_address(address_of(files.context, node, WEBHDFS))[1]
         where = {"hostName": host, "ipAddr": host, "name": name, "networkLocation": f"/{stores[node].rack or 'default-rack'}"}
         ports = {"infoPort": web, "infoSecurePort": 0, "ipcPort": port, "xferPort": port}
         found.append({"adminState": "NORMAL", "storageID": f"node-{node}", **where, **ports})
     return found
 
 
-def location(files: FileService, block: Block, offset: int, size: int) -> Shape:
+def location(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
     nodes = _datanodes(files, block)
     return {
         "topologyPaths": [f"{node['networkLocation']}/{node['name']}" for node in nodes],
@@ -76,11 +76,11 @@ def location(files: FileService, block: Block, offset: int, size: int) -> Shape:
     }
 
 
-def located_block(files: FileService, block: Block, offset: int, size: int) -> Shape:
+def located_block(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
     """The private form, which Java's clients before 3.4 ask for."""
     nodes = _datanodes(files, block)
     return {
-        "block": {"blockId": block.id, "blockPoolId": files.site.config.cell, "generationStamp": 1, "numBytes": size},
+        "block": {"blockId": block.id, "blockPoolId": files.context.config.cell, "generationStamp": 1, "numBytes": size},
         "blockToken": {"urlString": "AAAAAA"},  # an empty one
         "cachedLocations": [],
         "isCorrupt": not block.holders,

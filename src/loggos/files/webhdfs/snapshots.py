@@ -5,61 +5,61 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from loggos.files.commands import AllowSnapshots, DropSnapshot, RenameSnapshot, TakeSnapshot
-from loggos.files.errors import Kind, Refusal
+from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import LISTING_ENTRIES, NAME_BYTES_MAX, SNAPSHOTS_MAX
 from loggos.files.namespace import checks, paths, walks
-from loggos.files.namespace.diff import Diff
-from loggos.files.namespace.records import Folder
+from loggos.files.namespace.diff import SnapshotDiff
+from loggos.files.namespace.records import Directory
 from loggos.files.site import paced
 from loggos.files.webhdfs import shapes
-from loggos.files.webhdfs.call import EMPTY, Call, Operations, json
-from loggos.files.webhdfs.http import Reply
+from loggos.files.webhdfs.call import EMPTY, WebHdfsCall, Operations, json
+from loggos.files.webhdfs.http import HttpResponse
 
 
-def _path(call: Call, name: str) -> str:
+def _path(call: WebHdfsCall, name: str) -> str:
     """Refusal: no snapshot can be called so."""
     if "/" in name or name == paths.SNAPSHOTS or len(name.encode()) > NAME_BYTES_MAX:
-        why = f'contain "/", be "{paths.SNAPSHOTS}", or have more than {NAME_BYTES_MAX} bytes'
-        raise Refusal(Kind.ILLEGAL, f"Snapshot name cannot {why}: {name}")
-    return paths.checked(paths.child(call.path, f"{paths.SNAPSHOTS}/{name}"))
+        reason = f'contain "/", be "{paths.SNAPSHOTS}", or have more than {NAME_BYTES_MAX} bytes'
+        raise FilesError(ErrorKind.HADOOP_ARGUMENT, f"Snapshot name cannot {reason}: {name}")
+    return paths.validate(paths.child(call.path, f"{paths.SNAPSHOTS}/{name}"))
 
 
-async def allow(call: Call) -> Reply:
-    await call.files.sender.do(AllowSnapshots(call.by, call.path, call.op == "ALLOWSNAPSHOT"))
+async def allow(call: WebHdfsCall) -> HttpResponse:
+    await call.files.sender.submit(AllowSnapshots(call.by, call.path, call.op == "ALLOWSNAPSHOT"))
     return EMPTY
 
 
-async def take(call: Call) -> Reply:
-    seconds, ms = divmod(call.files.world.clock.wall_ms(), 1000)
+async def take(call: WebHdfsCall) -> HttpResponse:
+    seconds, ms = divmod(call.files.env.clock.wall_ms(), 1000)
     name = call.text("snapshotname") or f"s{datetime.fromtimestamp(seconds, UTC):%Y%m%d-%H%M%S}.{ms:03}"
     path = _path(call, name)
-    await call.files.sender.do(TakeSnapshot(call.by, call.path, name))
+    await call.files.sender.submit(TakeSnapshot(call.by, call.path, name))
     return json({"Path": path})
 
 
-async def rename(call: Call) -> Reply:
+async def rename(call: WebHdfsCall) -> HttpResponse:
     _path(call, name := call.required("snapshotname"))
-    await call.files.sender.do(RenameSnapshot(call.by, call.path, call.required("oldsnapshotname"), name))
+    await call.files.sender.submit(RenameSnapshot(call.by, call.path, call.required("oldsnapshotname"), name))
     return EMPTY
 
 
-async def drop(call: Call) -> Reply:
-    await call.files.sender.do(DropSnapshot(call.by, call.path, call.required("snapshotname")))
+async def drop(call: WebHdfsCall) -> HttpResponse:
+    await call.files.sender.submit(DropSnapshot(call.by, call.path, call.required("snapshotname")))
     return EMPTY
 
 
-async def _folder(call: Call) -> Folder:
-    folder = await call.node()
-    checks.access(call.by, folder, call.path, checks.READ)
-    call.machine.snapshots.refuse_plain(folder, call.path)
-    assert isinstance(folder, Folder)
-    return folder
+async def _snapshottable_directory(call: WebHdfsCall) -> Directory:
+    directory = await call.require_inode()
+    checks.check_access(call.by, directory, call.path, checks.READ)
+    call.machine.snapshots.check_snapshottable(directory, call.path)
+    assert isinstance(directory, Directory)
+    return directory
 
 
-async def listed(call: Call) -> Reply:
+async def list_snapshots(call: WebHdfsCall) -> HttpResponse:
     """Page by page, each behind a barrier of its own."""
-    found, after = list[shapes.Shape](), ""
-    while page := call.machine.snapshots.page(await _folder(call), after, LISTING_ENTRIES):
+    found, after = list[shapes.JsonObject](), ""
+    while page := call.machine.snapshots.page(await _snapshottable_directory(call), after, LISTING_ENTRIES):
         found += [
             {"deletionStatus": "ACTIVE", "dirStatus": shapes.status(each, name), "fullPath": _path(call, name)}
             | {"snapshotID": each.key % (1 << 31)}  # an int for Java
@@ -69,40 +69,40 @@ async def listed(call: Call) -> Reply:
     return json({"SnapshotList": found})
 
 
-async def folders(call: Call) -> Reply:
+async def list_snapshottable(call: WebHdfsCall) -> HttpResponse:
     """Those of the caller."""
-    await call.files.current()
+    await call.files.read_barrier()
     snapshots, found = call.machine.snapshots, []
-    for path in sorted(allowed.path for allowed in snapshots.allowed):
-        folder = checks.folder(call.machine.tree.walk(paths.split(path)))
-        if call.by.is_super or folder.owner == call.by.user:
-            shape = {"dirStatus": shapes.status(folder, path.rpartition("/")[2]), "parentFullPath": paths.parent(path)}
-            found.append({**shape, "snapshotNumber": snapshots.by_folder.count(folder.id), "snapshotQuota": SNAPSHOTS_MAX})
+    for path in sorted(allowed.path for allowed in snapshots.snapshottable):
+        directory = checks.require_directory(call.machine.tree.resolve(paths.split(path)))
+        if call.by.is_super or directory.owner == call.by.user:
+            shape = {"dirStatus": shapes.status(directory, path.rpartition("/")[2]), "parentFullPath": paths.parent(path)}
+            found.append({**shape, "snapshotNumber": snapshots.by_directory.count(directory.id), "snapshotQuota": SNAPSHOTS_MAX})
     return json({"SnapshottableDirectoryList": found})
 
 
-def _state(call: Call, name: str) -> Folder:
+def _state(call: WebHdfsCall, name: str) -> Directory:
     """Without a name, the present one."""
     state = call.machine.snapshots.find(call.by, _path(call, name) if name not in ("", ".") else call.path)
-    if not isinstance(state, Folder):
-        raise Refusal(Kind.SNAPSHOT, f"Cannot find the snapshot of directory {call.path} with name {name}")
+    if not isinstance(state, Directory):
+        raise FilesError(ErrorKind.SNAPSHOT, f"Cannot find the snapshot of directory {call.path} with name {name}")
     return state
 
 
-async def differences(call: Call) -> Reply:
+async def snapshot_diff(call: WebHdfsCall) -> HttpResponse:
     """It names what lies anywhere below, so the caller must be allowed to read every folder."""
-    await _folder(call)
+    await _snapshottable_directory(call)
     tree, names = call.machine.tree, (call.text("oldsnapshotname"), call.text("snapshotname"))
     states = [_state(call, name) for name in names]
     for state in () if call.by.is_super else states:
-        async for path, node in paced(walks.below(tree, call.path, state, for_folders=True)):
-            if isinstance(node, Folder):
-                checks.access(call.by, node, path, checks.READ)
-    diff = Diff(tree, *states)
+        async for path, node in paced(walks.descendants(tree, call.path, state, directories_only=True)):
+            if isinstance(node, Directory):
+                checks.check_access(call.by, node, path, checks.READ)
+    diff = SnapshotDiff(tree, *states)
     async for _ in paced(diff.compare()):
         pass
     if any(_state(call, name).key != state.key for name, state in zip(names, states, strict=True)):
-        raise Refusal(Kind.RETRY, f"A snapshot of {call.path} was replaced while it was being compared: ask again")
+        raise FilesError(ErrorKind.RETRY, f"A snapshot of {call.path} was replaced while it was being compared: ask again")
     found = [
         {"sourcePath": each.path, **({"targetPath": each.target} if each.target else {}), "type": each.kind}
         async for each in paced(diff.report())
@@ -118,7 +118,7 @@ OPERATIONS: Operations = {
     ("PUT", "CREATESNAPSHOT"): take,
     ("PUT", "RENAMESNAPSHOT"): rename,
     ("DELETE", "DELETESNAPSHOT"): drop,
-    ("GET", "GETSNAPSHOTLIST"): listed,
-    ("GET", "GETSNAPSHOTTABLEDIRECTORYLIST"): folders,
-    ("GET", "GETSNAPSHOTDIFF"): differences,
+    ("GET", "GETSNAPSHOTLIST"): list_snapshots,
+    ("GET", "GETSNAPSHOTTABLEDIRECTORYLIST"): list_snapshottable,
+    ("GET", "GETSNAPSHOTDIFF"): snapshot_diff,
 }

@@ -13,58 +13,58 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import NamedTuple
 
-from loggos.fleet.scheduler.bins import Bin, Devices, Free
-from loggos.fleet.scheduler.candidates import Accept
+from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
+from loggos.fleet.scheduler.candidates import NodeFilter
 from loggos.fleet.scheduler.fleet import Fleet, JobState
-from loggos.fleet.scheduler.shapes import Shape
+from loggos.fleet.scheduler.shapes import TaskShape
 
 
-class End(NamedTuple):
+class TaskEnd(NamedTuple):
     """A task that will have ended by `at_s`, and what it gives back."""
 
     at_s: float
     number: int  # of its bin
-    shape: Shape
+    shape: TaskShape
     devices: Devices
 
 
-class Promise:
+class BackfillReservation:
     """The head's reservation."""
 
-    def __init__(self, job: str, tasks: int, start_s: float, shadows: dict[int, Free]) -> None:
+    def __init__(self, job: str, tasks: int, start_s: float, shadows: dict[int, FreeResources]) -> None:
         self.job, self.tasks, self.start_s = job, tasks, start_s
         self.shadows = shadows  # number of a bin → what will be free on it at the start, beside the promised tasks
 
-    def admits(self, number: int, shape: Shape, devices: Devices, end_s: float) -> bool:
+    def admits(self, number: int, shape: TaskShape, devices: Devices, end_s: float) -> bool:
         """Whether a task that ends by `end_s` may start there now."""
         shadow = self.shadows.get(number)
-        return shadow is None or end_s <= self.start_s or shadow.holds(shape, devices)
+        return shadow is None or end_s <= self.start_s or shadow.fits(shape, devices)
 
-    def note(self, number: int, shape: Shape, devices: Devices, end_s: float) -> None:
+    def record_start(self, number: int, shape: TaskShape, devices: Devices, end_s: float) -> None:
         """Such a task has started."""
         shadow = self.shadows.get(number)
         if shadow is not None and end_s > self.start_s:
-            self.shadows[number] = shadow.less(shape, devices)
+            self.shadows[number] = shadow.minus(shape, devices)
 
 
-def ends(fleet: Fleet, now_s: float) -> list[End]:
+def expected_ends(fleet: Fleet, now_s: float) -> list[TaskEnd]:
     """What runs and has a run time, by the time of its end."""
     found = []
     for state in fleet.jobs.values():
         if state.job.runtime_s is not None:
             for running in state.running.values():
                 at_s = max(now_s, running.started_s + state.job.runtime_s)
-                found.append(End(at_s, running.bin.number, state.shape, running.devices))
+                found.append(TaskEnd(at_s, running.node_state.number, state.shape, running.devices))
     return sorted(found, key=lambda end: (end.at_s, end.number, end.devices))
 
 
-def promise(fleet: Fleet, state: JobState, ending: list[End], accept: Accept | None) -> Promise | None:
+def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFilter | None) -> BackfillReservation | None:
     """The earliest start that can be promised to the job's next tasks; None if what ends does not make room for them."""
-    wanted, shape = state.wanted(), state.shape
-    bins = [bin_ for bin_ in fleet.present() if shape.may_use(bin_.node)]
-    shadows = {bin_.number: bin_.free for bin_ in bins}
-    fits = {bin_.number: fill(bin_, bin_.free, shape, wanted, accept) for bin_ in bins}
-    room = sum(len(slots) for slots in fits.values())
+    wanted, shape = state.batch_size(), state.shape
+    bins = [node_state for node_state in fleet.nodes() if shape.may_use(node_state.node)]
+    shadows = {node_state.number: node_state.free for node_state in bins}
+    fits = {node_state.number: fitting_slots(node_state, node_state.free, shape, wanted, accept) for node_state in bins}
+    slot_count = sum(len(slots) for slots in fits.values())
     for at_s, group in groupby(ending, key=lambda end: end.at_s):
         touched: dict[int, None] = {}
         for end in group:
@@ -72,34 +72,34 @@ def promise(fleet: Fleet, state: JobState, ending: list[End], accept: Accept | N
                 shadows[end.number] = shadows[end.number].plus(end.shape, end.devices)
                 touched[end.number] = None
         for number in touched:
-            bin_ = fleet.bins[number]
-            assert bin_ is not None, "it runs something"
-            slots = fill(bin_, shadows[number], shape, wanted, accept)
-            room += len(slots) - len(fits[number])
+            node_state = fleet.node_states[number]
+            assert node_state is not None, "it runs something"
+            slots = fitting_slots(node_state, shadows[number], shape, wanted, accept)
+            slot_count += len(slots) - len(fits[number])
             fits[number] = slots
-        if room >= wanted:
-            return Promise(state.job.name, wanted, at_s, dict(_take(shadows, fits, shape, wanted)))
+        if slot_count >= wanted:
+            return BackfillReservation(state.job.name, wanted, at_s, dict(_reserved_nodes(shadows, fits, shape, wanted)))
     return None
 
 
-def fill(bin_: Bin, free: Free, shape: Shape, wanted: int, accept: Accept | None) -> list[Devices]:
+def fitting_slots(node_state: NodeState, free: FreeResources, shape: TaskShape, wanted: int, accept: NodeFilter | None) -> list[Devices]:
     """The devices of as many tasks of this shape as fit into `free`, up to `wanted`."""
     slots: list[Devices] = []
     while len(slots) < wanted:
-        devices = next((chosen for chosen in free.options(shape) if accept is None or accept(bin_, chosen)), None)
+        devices = next((chosen for chosen in free.device_options(shape) if accept is None or accept(node_state, chosen)), None)
         if devices is None:
             break
         slots.append(devices)
-        free = free.less(shape, devices)
+        free = free.minus(shape, devices)
     return slots
 
 
-def _take(shadows: dict[int, Free], fits: dict[int, list[Devices]], shape: Shape, wanted: int) -> Iterator[tuple[int, Free]]:
+def _reserved_nodes(shadows: dict[int, FreeResources], fits: dict[int, list[Devices]], shape: TaskShape, wanted: int) -> Iterator[tuple[int, FreeResources]]:
     """The bins that are promised, with what is left beside the promised tasks; those that hold most first."""
     for number in sorted(fits, key=lambda number: (-len(fits[number]), number)):
         free = shadows[number]
         for devices in fits[number][:wanted]:
-            free = free.less(shape, devices)
+            free = free.minus(shape, devices)
         if wanted and fits[number]:
             yield number, free
         wanted -= min(wanted, len(fits[number]))

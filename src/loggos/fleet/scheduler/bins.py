@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from loggos.fleet.scheduler.shapes import Shape
+from loggos.fleet.scheduler.shapes import TaskShape
 from loggos.fleet.scheduler.values import DEVICE_MILLI, Node, TaskId
 
 Amounts = tuple[int, ...]  # by index of the resource
@@ -20,13 +20,13 @@ NO_DEVICE: Final[tuple[Devices, ...]] = ((),)
 NO_OPTION: Final[tuple[Devices, ...]] = ()
 
 
-class Free(NamedTuple):
+class FreeResources(NamedTuple):
     """What is free on a node."""
 
     amounts: Amounts
     devices: Devices
 
-    def options(self, shape: Shape) -> tuple[Devices, ...]:
+    def device_options(self, shape: TaskShape) -> tuple[Devices, ...]:
         """The choices of devices with which a task of this shape fits, none of them alike, the fullest device first; () if it
         does not fit."""
         amounts, devices = self
@@ -41,26 +41,26 @@ class Free(NamedTuple):
         whole = [number for number, free in enumerate(devices) if free == DEVICE_MILLI]
         return (tuple(whole[: shape.gpus]),) if len(whole) >= shape.gpus else NO_OPTION
 
-    def less(self, shape: Shape, chosen: Devices) -> Free:
+    def minus(self, shape: TaskShape, chosen: Devices) -> FreeResources:
         """What is left when a task of this shape takes those devices."""
-        return self._moved(shape, chosen, -1)
+        return self._adjusted(shape, chosen, -1)
 
-    def plus(self, shape: Shape, chosen: Devices) -> Free:
+    def plus(self, shape: TaskShape, chosen: Devices) -> FreeResources:
         """What is free when a task of this shape gives them back."""
-        return self._moved(shape, chosen, 1)
+        return self._adjusted(shape, chosen, 1)
 
-    def _moved(self, shape: Shape, chosen: Devices, sign: int) -> Free:
+    def _adjusted(self, shape: TaskShape, chosen: Devices, sign: int) -> FreeResources:
         amounts = list(self.amounts)
         for index, amount in shape.needs:
             amounts[index] += sign * amount
         if not chosen:
-            return Free(tuple(amounts), self.devices)
+            return FreeResources(tuple(amounts), self.devices)
         devices = list(self.devices)
         for number in chosen:
             devices[number] += sign * shape.gpu_milli
-        return Free(tuple(amounts), tuple(devices))
+        return FreeResources(tuple(amounts), tuple(devices))
 
-    def holds(self, shape: Shape, chosen: Devices) -> bool:
+    def fits(self, shape: TaskShape, chosen: Devices) -> bool:
         """Whether a task of this shape fits with exactly those devices."""
         amounts, devices = self
         return all(amounts[index] >= amount for index, amount in shape.needs) and all(
@@ -68,13 +68,13 @@ class Free(NamedTuple):
         )
 
 
-class Bin:
+class NodeState:
     """A node with what is free on it and the tasks that it runs. Changed by its fleet only. Nodes of one `kind` are alike in
     all but their names and what is free on them."""
 
     __slots__ = ("capacity", "free", "kind", "node", "number", "tasks", "version")
 
-    def __init__(self, number: int, node: Node, kind: int, capacity: Free, version: int) -> None:
+    def __init__(self, number: int, node: Node, kind: int, capacity: FreeResources, version: int) -> None:
         self.number = number
         self.node = node
         self.kind = kind
@@ -83,13 +83,13 @@ class Bin:
         self.tasks: dict[TaskId, Devices] = {}
         self.version = version
 
-    def take(self, task: TaskId, shape: Shape, chosen: Devices, version: int) -> None:
-        assert task not in self.tasks and self.free.holds(shape, chosen), f"{task} does not fit {self.node.name}"
-        self.free = self.free.less(shape, chosen)
+    def add_task(self, task: TaskId, shape: TaskShape, chosen: Devices, version: int) -> None:
+        assert task not in self.tasks and self.free.fits(shape, chosen), f"{task} does not fit {self.node.name}"
+        self.free = self.free.minus(shape, chosen)
         self.tasks[task] = chosen
         self.version = version
 
-    def give(self, task: TaskId, shape: Shape, version: int) -> None:
+    def remove_task(self, task: TaskId, shape: TaskShape, version: int) -> None:
         self.free = self.free.plus(shape, self.tasks.pop(task))
         assert all(free <= whole for free, whole in zip(self.free.amounts, self.capacity.amounts, strict=True))
         self.version = version

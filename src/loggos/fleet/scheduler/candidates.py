@@ -13,15 +13,15 @@ from collections.abc import Callable
 from operator import attrgetter
 from typing import NamedTuple
 
-from loggos.fleet.scheduler.bins import Bin, Devices, Free
+from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
 from loggos.fleet.scheduler.fleet import Fleet
 from loggos.fleet.scheduler.scores.score import Score
-from loggos.fleet.scheduler.shapes import Shape
+from loggos.fleet.scheduler.shapes import TaskShape
 
-Accept = Callable[[Bin, Devices], bool]  # a test that a shape alone does not know: topology, reservations
+NodeFilter = Callable[[NodeState, Devices], bool]  # a test that a shape alone does not know: topology, reservations
 
 
-class Choice(NamedTuple):
+class NodeChoice(NamedTuple):
     """A place for a task. Smaller is better; `version` tells whether it is still true of the bin."""
 
     cost: float
@@ -33,84 +33,84 @@ class Choice(NamedTuple):
 cost_of = attrgetter("cost")  # of choices on one node: of equal ones the first, which has the fullest device
 
 
-class Candidates:
+class CandidateHeap:
     """Of one shape, under one score."""
 
-    def __init__(self, fleet: Fleet, shape: Shape, score: Score) -> None:
+    def __init__(self, fleet: Fleet, shape: TaskShape, score: Score) -> None:
         self.fleet, self.shape, self.score = fleet, shape, score
-        self._heap: list[Choice] = []
+        self._heap: list[NodeChoice] = []
         self._cursor = -1
         self._epoch = -1
 
-    def best(self, accept: Accept | None = None) -> tuple[Bin, Choice] | None:
+    def best(self, accept: NodeFilter | None = None) -> tuple[NodeState, NodeChoice] | None:
         """The cheapest place that is accepted, or None."""
         found = self.ranked(1, accept)
         return found[0] if found else None
 
-    def ranked(self, count: int, accept: Accept | None = None) -> list[tuple[Bin, Choice]]:
+    def ranked(self, count: int, accept: NodeFilter | None = None) -> list[tuple[NodeState, NodeChoice]]:
         """Up to `count` places that are accepted, on different nodes, cheapest first."""
-        self._repair()
-        heap, bins = self._heap, self.fleet.bins
-        found: list[tuple[Bin, Choice]] = []
-        looked: list[Choice] = []
+        self._refresh()
+        heap, bins = self._heap, self.fleet.node_states
+        found: list[tuple[NodeState, NodeChoice]] = []
+        popped: list[NodeChoice] = []
         while heap and len(found) < count:
             choice = heap[0]
-            bin_ = bins[choice.number]
-            if bin_ is None or bin_.version != choice.version:
+            node_state = bins[choice.number]
+            if node_state is None or node_state.version != choice.version:
                 heapq.heappop(heap)
                 continue
-            if accept is None or accept(bin_, choice.devices):
-                found.append((bin_, choice))
-            elif accept is not None and self.shape.gpus and (other := self._other(bin_, accept)):
-                found.append((bin_, other))
+            if accept is None or accept(node_state, choice.devices):
+                found.append((node_state, choice))
+            elif accept is not None and self.shape.gpus and (other := self._best_accepted(node_state, accept)):
+                found.append((node_state, other))
             if len(found) < count:
-                looked.append(heapq.heappop(heap))
-        for choice in looked:
+                popped.append(heapq.heappop(heap))
+        for choice in popped:
             heapq.heappush(heap, choice)
         found.sort(key=lambda pair: pair[1])
         return found
 
-    def _other(self, bin_: Bin, accept: Accept) -> Choice | None:
+    def _best_accepted(self, node_state: NodeState, accept: NodeFilter) -> NodeChoice | None:
         """The cheapest accepted choice of devices on a node whose cheapest one was not."""
-        options = [devices for devices in bin_.free.options(self.shape) if accept(bin_, devices)]
-        return min((self._choice(bin_, devices) for devices in options), key=cost_of, default=None)
+        options = [devices for devices in node_state.free.device_options(self.shape) if accept(node_state, devices)]
+        return min((self._choice(node_state, devices) for devices in options), key=cost_of, default=None)
 
-    def _repair(self) -> None:
+    def _refresh(self) -> None:
         fleet = self.fleet
         changed = fleet.changes_since(self._cursor) if self._epoch == fleet.epoch else None
-        if changed is None or len(changed) > len(fleet.by_name) or len(self._heap) > 4 * len(fleet.bins):
+        if changed is None or len(changed) > len(fleet.by_name) or len(self._heap) > 4 * len(fleet.node_states):
             self.score.prepare(fleet)
-            self._heap = self._look_at_all()
+            self._heap = self._score_all_nodes()
             heapq.heapify(self._heap)
         else:
             for number in dict.fromkeys(changed):
-                bin_ = fleet.bins[number]
-                choice = self._look(bin_) if bin_ is not None else None
+                node_state = fleet.node_states[number]
+                choice = self._score_node(node_state) if node_state is not None else None
                 if choice is not None:
                     heapq.heappush(self._heap, choice)
         self._cursor, self._epoch = fleet.cursor, fleet.epoch
 
-    def _look_at_all(self) -> list[Choice]:
+    def _score_all_nodes(self) -> list[NodeChoice]:
         """Every node; those that are alike, and have the same free, cost the same."""
-        alike: dict[tuple[int, Free], Choice | None] = {}
+        alike: dict[tuple[int, FreeResources], NodeChoice | None] = {}
         heap = []
-        for bin_ in self.fleet.present():
-            if bin_.node.open:
-                key = (bin_.kind, bin_.free)
+        for node_state in self.fleet.nodes():
+            if node_state.node.open:
+                key = (node_state.kind, node_state.free)
                 if key not in alike:
-                    alike[key] = self._look(bin_)
+                    alike[key] = self._score_node(node_state)
                 choice = alike[key]
                 if choice is not None:
-                    heap.append(Choice(choice.cost, bin_.number, choice.devices, bin_.version))
+                    heap.append(NodeChoice(choice.cost, node_state.number, choice.devices, node_state.version))
         return heap
 
-    def _look(self, bin_: Bin) -> Choice | None:
-        options = bin_.free.options(self.shape)
-        if not options or not self.shape.may_use(bin_.node):
+    def _score_node(self, node_state: NodeState) -> NodeChoice | None:
+        options = node_state.free.device_options(self.shape)
+        if not options or not self.shape.may_use(node_state.node):
             return None
         if len(options) == 1:
-            return self._choice(bin_, options[0])
-        return min([self._choice(bin_, devices) for devices in options], key=cost_of)
+            return self._choice(node_state, options[0])
+        return min([self._choice(node_state, devices) for devices in options], key=cost_of)
 
-    def _choice(self, bin_: Bin, devices: Devices) -> Choice:
-        return Choice(self.score.cost(bin_, self.shape, devices), bin_.number, devices, bin_.version)
+    def _choice(self, node_state: NodeState, devices: Devices) -> NodeChoice:
+        return NodeChoice(self.score.cost(node_state, self.shape, devices), node_state.number, devices, node_state.version)

@@ -17,16 +17,16 @@ from typing import NamedTuple
 from loggos.base.errors import InputError
 from loggos.base.limits import FLEET_CHANGES_KEPT
 from loggos.fleet.scheduler import events
-from loggos.fleet.scheduler.bins import Bin, Devices, Free
+from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
 from loggos.fleet.scheduler.fairness import QueueTree
-from loggos.fleet.scheduler.shapes import Shape
-from loggos.fleet.scheduler.values import DEVICE_MILLI, GPU, Affinity, Constraint, Job, Node, Placement, Queue, Request, TaskId
+from loggos.fleet.scheduler.shapes import TaskShape
+from loggos.fleet.scheduler.values import DEVICE_MILLI, GPU, Affinity, Constraint, Job, Node, Placement, Queue, ResourceRequest, TaskId
 
 
-class Running(NamedTuple):
+class RunningTask(NamedTuple):
     """A task that runs, on which bin and since when."""
 
-    bin: Bin
+    node_state: NodeState
     devices: Devices
     started_s: float
 
@@ -34,23 +34,23 @@ class Running(NamedTuple):
 class JobState:
     """A job and what has become of its tasks. `down`: those that wait because they were interrupted."""
 
-    __slots__ = ("_tallies", "arrival", "down", "job", "pending", "running", "shape")
+    __slots__ = ("_domain_counts", "arrival", "down", "job", "pending", "running", "shape")
 
-    def __init__(self, job: Job, shape: Shape, arrival: int) -> None:
+    def __init__(self, job: Job, shape: TaskShape, arrival: int) -> None:
         self.job = job
         self.shape = shape
         self.arrival = arrival
         self.pending = list(range(job.count))  # a heap
-        self.running: dict[int, Running] = {}
+        self.running: dict[int, RunningTask] = {}
         self.down: dict[int, None] = {}
-        self._tallies: dict[str, dict[str, int]] = {}
+        self._domain_counts: dict[str, dict[str, int]] = {}
 
     @property
     def rank(self) -> tuple[int, int]:
         """Its place among all jobs: higher priority first, then first come."""
         return -self.job.priority, self.arrival
 
-    def may_lose(self) -> int:
+    def disruptions_allowed(self) -> int:
         """How many more of its tasks may be interrupted now; a gang is all or nothing."""
         if self.job.disruptions is None:
             return len(self.running)
@@ -58,35 +58,35 @@ class JobState:
             return len(self.running) if self.job.disruptions and not self.down else 0
         return max(0, min(len(self.running), self.job.disruptions - len(self.down)))
 
-    def gang(self) -> int:
+    def gang_size(self) -> int:
         """How many of its tasks must run for any to run: what was asked, or all that have not ended."""
         return min(self.job.gang, len(self.running) + len(self.pending))
 
-    def wanted(self) -> int:
+    def batch_size(self) -> int:
         """How many of its tasks must be placed together next: 1, or what its gang lacks."""
-        return max(1, self.gang() - len(self.running))
+        return max(1, self.gang_size() - len(self.running))
 
-    def tally(self, key: str) -> dict[str, int]:
+    def domain_counts(self, key: str) -> dict[str, int]:
         """How many of its tasks run in each domain of the label `key` ("": on each node); kept up from the first question on."""
-        counts = self._tallies.get(key)
+        counts = self._domain_counts.get(key)
         if counts is None:
-            counts = self._tallies[key] = {}
+            counts = self._domain_counts[key] = {}
             for running in self.running.values():
-                count_in(counts, running.bin, key, 1)
+                count_in(counts, running.node_state, key, 1)
         return counts
 
-    def count(self, bin_: Bin, sign: int) -> None:
-        for key, counts in self._tallies.items():
-            count_in(counts, bin_, key, sign)
+    def count(self, node_state: NodeState, sign: int) -> None:
+        for key, counts in self._domain_counts.items():
+            count_in(counts, node_state, key, sign)
 
 
-def domain(bin_: Bin, key: str) -> str | None:
+def domain(node_state: NodeState, key: str) -> str | None:
     """The domain of the label `key` that a node is in; "" makes each node its own. None: in none."""
-    return bin_.node.labels.get(key) if key else bin_.node.name
+    return node_state.node.labels.get(key) if key else node_state.node.name
 
 
-def count_in(counts: dict[str, int], bin_: Bin, key: str, sign: int) -> None:
-    where = domain(bin_, key)
+def count_in(counts: dict[str, int], node_state: NodeState, key: str, sign: int) -> None:
+    where = domain(node_state, key)
     if where is not None:
         counts[where] = counts.get(where, 0) + sign
 
@@ -95,8 +95,8 @@ class Fleet:
     """Nodes, jobs and placements; see the module's rules."""
 
     def __init__(self, queues: Sequence[Queue] = ()) -> None:
-        self.bins: list[Bin | None] = []
-        self.by_name: dict[str, Bin] = {}
+        self.node_states: list[NodeState | None] = []
+        self.by_name: dict[str, NodeState] = {}
         self.jobs: dict[str, JobState] = {}
         self.waiting: dict[str, JobState] = {}  # the jobs with pending tasks
         self.queues = QueueTree(queues)
@@ -105,11 +105,11 @@ class Fleet:
         self.devices_max = 1
         self.epoch = 0  # new when costs on all nodes are to be asked again
         self.nodes_seen = 0  # new when a node joined, left, or opened
-        self.averse: dict[str, dict[Affinity, None]] = {}  # job → what others that keep away from it ask of it in turn
+        self.anti_affinity: dict[str, dict[Affinity, None]] = {}  # job → what others that keep away from it ask of it in turn
         self.freed = 0  # how often something became free: what did not fit may fit now
         self.running_at: dict[int, int] = {}  # priority → how many tasks of it run that may be preempted
         self.tasks_seen = 0
-        self._shapes: dict[object, Shape] = {}
+        self._shapes: dict[object, TaskShape] = {}
         self._kinds: dict[object, int] = {}
         self._changes: list[int] = []
         self._forgotten = 0
@@ -118,11 +118,11 @@ class Fleet:
         self._arrivals = 0
 
     # --- what it knows ---------------------------------------------------------------------------------------------------
-    def present(self) -> Iterator[Bin]:
+    def nodes(self) -> Iterator[NodeState]:
         """The bins of all nodes, by number."""
-        return (bin_ for bin_ in self.bins if bin_ is not None)
+        return (node_state for node_state in self.node_states if node_state is not None)
 
-    def shape(self, request: Request, constraints: tuple[Constraint, ...] = (), tolerates: tuple[str, ...] = ()) -> Shape:
+    def shape(self, request: ResourceRequest, constraints: tuple[Constraint, ...] = (), tolerates: tuple[str, ...] = ()) -> TaskShape:
         """The shape of such tasks; the same object for equal demands."""
         totals = tuple(request.totals().items())
         key = (totals, request.gpus, request.gpu_milli, constraints, tolerates)
@@ -130,7 +130,7 @@ class Fleet:
         if shape is None:
             needs = tuple(sorted((self._index(name), amount) for name, amount in totals if name != GPU))
             milli = request.gpu_milli if request.gpus else DEVICE_MILLI
-            shape = Shape(needs, request.gpus, milli, constraints, tolerates, totals, len(self._shapes))
+            shape = TaskShape(needs, request.gpus, milli, constraints, tolerates, totals, len(self._shapes))
             self._shapes[key] = shape
         return shape
 
@@ -150,9 +150,9 @@ class Fleet:
             case events.NodeJoined():
                 self._join(event.node)
             case events.NodeLeft():
-                self._leave(self._bin(event.name))
+                self._leave(self._node_state(event.name))
             case events.NodeOpened():
-                self._open(self._bin(event.name), event.open)
+                self._open(self._node_state(event.name), event.open)
             case events.JobSubmitted():
                 self._submit(event.job)
             case events.JobWithdrawn():
@@ -165,7 +165,7 @@ class Fleet:
             raise InputError(f"no job {name}: it was never submitted, or is over")
         return self.jobs[name]
 
-    def _bin(self, name: str) -> Bin:
+    def _node_state(self, name: str) -> NodeState:
         if name not in self.by_name:
             raise InputError(f"no node {name}: it never joined, or has left")
         return self.by_name[name]
@@ -181,36 +181,36 @@ class Fleet:
         if node.gpus > self.devices_max:
             self.devices_max = node.gpus
             self.epoch += 1
-        number = heapq.heappop(self._free_numbers) if self._free_numbers else len(self.bins)
-        capacity = Free(tuple(node.amounts.get(name, 0) for name in self.resources), (DEVICE_MILLI,) * node.gpus)
-        bin_ = Bin(number, node, self._kind(node), capacity, 0)
-        if number == len(self.bins):
-            self.bins.append(None)
-        self.bins[number] = self.by_name[node.name] = bin_
-        self._changed(bin_)
+        number = heapq.heappop(self._free_numbers) if self._free_numbers else len(self.node_states)
+        capacity = FreeResources(tuple(node.amounts.get(name, 0) for name in self.resources), (DEVICE_MILLI,) * node.gpus)
+        node_state = NodeState(number, node, self._kind(node), capacity, 0)
+        if number == len(self.node_states):
+            self.node_states.append(None)
+        self.node_states[number] = self.by_name[node.name] = node_state
+        self._changed(node_state)
         self.freed += 1
         self.nodes_seen += 1
-        self.queues.grow(node, 1)
+        self.queues.adjust_capacity(node, 1)
 
-    def _leave(self, bin_: Bin) -> None:
-        for task in list(bin_.tasks):
+    def _leave(self, node_state: NodeState) -> None:
+        for task in list(node_state.tasks):
             state = self.jobs[task.job]
             if task.number in state.running:  # a gang's eviction below may have taken it
                 self.evict(task)
-                if 0 < len(state.running) < state.gang():
+                if 0 < len(state.running) < state.gang_size():
                     for number in sorted(state.running):
                         self.evict(TaskId(task.job, number))
-        del self.by_name[bin_.node.name]
-        self.bins[bin_.number] = None
-        heapq.heappush(self._free_numbers, bin_.number)
-        self._changed(bin_)
+        del self.by_name[node_state.node.name]
+        self.node_states[node_state.number] = None
+        heapq.heappush(self._free_numbers, node_state.number)
+        self._changed(node_state)
         self.nodes_seen += 1
-        self.queues.grow(bin_.node, -1)
+        self.queues.adjust_capacity(node_state.node, -1)
 
-    def _open(self, bin_: Bin, is_open: bool) -> None:
-        old = bin_.node
-        bin_.node = Node(old.name, old.amounts, old.gpus, old.labels, old.taints, is_open)
-        self._changed(bin_)
+    def _open(self, node_state: NodeState, is_open: bool) -> None:
+        old = node_state.node
+        node_state.node = Node(old.name, old.amounts, old.gpus, old.labels, old.taints, is_open)
+        self._changed(node_state)
         self.freed += 1
         self.nodes_seen += 1
 
@@ -224,7 +224,7 @@ class Fleet:
         self.tasks_seen += job.count
         for rule in job.affinity:
             if not rule.near:
-                self.averse.setdefault(rule.job, {})[Affinity(job.name, False, rule.key)] = None
+                self.anti_affinity.setdefault(rule.job, {})[Affinity(job.name, False, rule.key)] = None
 
     def _withdraw(self, state: JobState) -> None:
         for number in sorted(state.running):
@@ -235,7 +235,7 @@ class Fleet:
         del self.jobs[job.name]
         self.waiting.pop(job.name, None)
         for rule in job.affinity:
-            self.averse.get(rule.job, {}).pop(Affinity(job.name, False, rule.key), None)
+            self.anti_affinity.get(rule.job, {}).pop(Affinity(job.name, False, rule.key), None)
 
     def _end(self, task: TaskId) -> None:
         state = self.job(task.job)
@@ -246,7 +246,7 @@ class Fleet:
             self._forget(state.job)
 
     # --- decisions carried out ---------------------------------------------------------------------------------------------
-    def place(self, task: TaskId, bin_: Bin, devices: Devices, now_s: float) -> None:
+    def place(self, task: TaskId, node_state: NodeState, devices: Devices, now_s: float) -> None:
         """The task runs there from now on. It was pending, and fits."""
         state = self.jobs[task.job]
         if state.pending[0] == task.number:
@@ -258,10 +258,10 @@ class Fleet:
             del self.waiting[task.job]
         state.down.pop(task.number, None)
         self._version += 1
-        bin_.take(task, state.shape, devices, self._version)
-        self._changes.append(bin_.number)
-        state.running[task.number] = Running(bin_, devices, now_s)
-        self._note_running(state, bin_, 1)
+        node_state.add_task(task, state.shape, devices, self._version)
+        self._changes.append(node_state.number)
+        state.running[task.number] = RunningTask(node_state, devices, now_s)
+        self._note_running(state, node_state, 1)
         self.queues.charge(state.job.queue, state.shape, 1)
 
     def evict(self, task: TaskId, undo: bool = False) -> None:
@@ -276,21 +276,21 @@ class Fleet:
     def _release(self, task: TaskId) -> None:
         state = self.jobs[task.job]
         running = state.running.pop(task.number)
-        running.bin.give(task, state.shape, 0)
-        self._note_running(state, running.bin, -1)
-        self._changed(running.bin)
+        running.node_state.remove_task(task, state.shape, 0)
+        self._note_running(state, running.node_state, -1)
+        self._changed(running.node_state)
         self.freed += 1
         self.queues.charge(state.job.queue, state.shape, -1)
 
-    def _note_running(self, state: JobState, bin_: Bin, sign: int) -> None:
-        state.count(bin_, sign)
+    def _note_running(self, state: JobState, node_state: NodeState, sign: int) -> None:
+        state.count(node_state, sign)
         if state.job.preemptible:
             self.running_at[state.job.priority] = self.running_at.get(state.job.priority, 0) + sign
 
-    def _changed(self, bin_: Bin) -> None:
+    def _changed(self, node_state: NodeState) -> None:
         self._version += 1
-        bin_.version = self._version
-        self._changes.append(bin_.number)
+        node_state.version = self._version
+        self._changes.append(node_state.number)
         if len(self._changes) > FLEET_CHANGES_KEPT:
             self._forgotten += len(self._changes)
             self._changes.clear()
@@ -305,11 +305,11 @@ class Fleet:
         if index is None:
             index = self.resources[name] = len(self.resources)
             self.scale.append(1)
-            for bin_ in self.present():
-                bin_.capacity = Free((*bin_.capacity.amounts, 0), bin_.capacity.devices)
-                bin_.free = Free((*bin_.free.amounts, 0), bin_.free.devices)
+            for node_state in self.nodes():
+                node_state.capacity = FreeResources((*node_state.capacity.amounts, 0), node_state.capacity.devices)
+                node_state.free = FreeResources((*node_state.free.amounts, 0), node_state.free.devices)
         return index
 
 
-def placement_of(running: Running) -> Placement:
-    return Placement(running.bin.node.name, running.devices)
+def placement_of(running: RunningTask) -> Placement:
+    return Placement(running.node_state.node.name, running.devices)

@@ -62,8 +62,8 @@ class Moved:
     gain: float | None
 
     def __str__(self) -> str:
-        why = "its node takes no tasks" if self.gain is None else f"gains {self.gain:.6g}"
-        return f"{self.task} moves from {self.origin.node} to {self.placement.node}: {why}"
+        reason = "its node takes no tasks" if self.gain is None else f"gains {self.gain:.6g}"
+        return f"{self.task} moves from {self.origin.node} to {self.placement.node}: {reason}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ class Reserved:
         return f"{self.job} is promised {', '.join(self.nodes)} by {self.start_s:g} s for {self.tasks} tasks"
 
 
-class Failure(NamedTuple):
+class FilterFailure(NamedTuple):
     """A test that nodes fail. `least_short`: how much the nearest of them lacks, where the test is about an amount, and
     `node` which that is; `only`: how many fail nothing but this."""
 
@@ -96,13 +96,13 @@ class Failure(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Why:
+class PendingReason:
     """Why something waits. `failures`: most nodes first; a node counts under every test that it fails. `remedy`: what would
     help."""
 
     summary: str
     nodes: int = 0
-    failures: tuple[Failure, ...] = ()
+    failures: tuple[FilterFailure, ...] = ()
     remedy: str = ""
 
     def __str__(self) -> str:
@@ -117,7 +117,7 @@ class Pending:
 
     job: str
     tasks: int
-    why: Why | None
+    why: PendingReason | None
 
     def __str__(self) -> str:
         return f"{self.job}: {self.tasks} tasks wait{f': {self.why}' if self.why else ''}"
@@ -127,7 +127,7 @@ Decision = Placed | Evicted | Moved
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class SchedulingPlan:
     """One round's outcome: decisions in order, what is promised, and what waits."""
 
     decisions: tuple[Decision, ...]

@@ -12,7 +12,7 @@ from loggos.fleet.scheduler.values import DEVICE_MILLI, Constraint, Node
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class TaskShape:
     """`needs`: (index of a resource, amount above 0), by index. `totals`: the same by name, GPUs under "gpu_milli"."""
 
     needs: tuple[tuple[int, int], ...]

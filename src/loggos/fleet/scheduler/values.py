@@ -39,7 +39,7 @@ class Placement(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class ResourceRequest:
     """What one task takes. `amounts`: resource name → amount ≥ 0. `gpus` devices with `gpu_milli` of each: a part (under 1,000)
     of one device, or whole ones."""
 
@@ -173,7 +173,7 @@ class Job:
     down at once because of us (None: any number); a gang goes whole, so 0 forbids it and anything else allows it."""
 
     name: str
-    request: Request
+    request: ResourceRequest
     count: int = 1
     queue: str = "default"
     priority: int = 0

@@ -20,14 +20,14 @@ from typing import Final, NamedTuple
 from loggos.fleet.scheduler import scores
 from loggos.fleet.scheduler.events import Event, JobSubmitted, JobWithdrawn, NodeJoined, TaskEnded
 from loggos.fleet.scheduler.fleet import Fleet
-from loggos.fleet.scheduler.scheduler import Policy, Scheduler
+from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
 from loggos.fleet.scheduler.values import DEVICE_MILLI, GPU, TaskId
 from loggos.fleet.whatif.trace import Trace
 
 SAMPLES: Final = 120  # points of a plot: about one for seven of its pixels
 
 
-class Sample(NamedTuple):
+class UsageSample(NamedTuple):
     """The fleet at one moment. `at`: seconds, or without departures pods that have come. Parts are of the whole fleet."""
 
     at: float
@@ -39,7 +39,7 @@ class Sample(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class ReplayOutcome:
     """What a policy made of a trace. GPUs are counted whole, in parts where they are shared. `failed`: pods that never started;
     waits are of those that did."""
 
@@ -57,89 +57,89 @@ class Outcome:
     waited: int = 0
     wait_mean_s: float = 0.0
     wait_max_s: float = 0.0
-    samples: tuple[Sample, ...] = field(default=(), repr=False)
+    samples: tuple[UsageSample, ...] = field(default=(), repr=False)
 
     @property
     def gpus_unallocated(self) -> float:
         return self.gpus - self.gpus_allocated
 
 
-class Gauge:
+class UsageSampler:
     """Looks at a fleet: how much of it is used, and how much of the rest is fragmented."""
 
     def __init__(self, fleet: Fleet, workload: Sequence[scores.Class]) -> None:
         self.fleet = fleet
         self.measure = scores.FragmentationGradient(workload)
 
-    def part(self, resource: str) -> float:
+    def utilization(self, resource: str) -> float:
         capacity = self.fleet.queues.capacity.get(resource, 0)
-        used = sum(share.used.get(resource, 0) for share in self.fleet.queues.tops)
+        used = sum(share.used.get(resource, 0) for share in self.fleet.queues.roots)
         return used / capacity if capacity else 0.0
 
-    def look(self, at: float) -> Sample:
+    def sample(self, at: float) -> UsageSample:
         capacity = self.fleet.queues.capacity.get(GPU, 0)
-        fragments = sum(self.measure.fragments_milli(bin_) for bin_ in self.fleet.present())
+        fragments = sum(self.measure.fragments_milli(node_state) for node_state in self.fleet.nodes())
         fragmented = fragments / capacity if capacity else 0.0
         waiting = sum(len(state.pending) for state in self.fleet.waiting.values())
-        return Sample(at, self.part(GPU), self.part("cpu_milli"), self.part("memory_mib"), fragmented, waiting)
+        return UsageSample(at, self.utilization(GPU), self.utilization("cpu_milli"), self.utilization("memory_mib"), fragmented, waiting)
 
 
-def replay(trace: Trace, score: str, departures: bool = False, foresight: bool = True) -> Outcome:
+def replay(trace: Trace, score: str, departures: bool = False, foresight: bool = True) -> ReplayOutcome:
     """The trace under this score. ConfigError: no such score."""
     workload = tuple(pod.job for pod in trace.pods) if foresight else ()
-    policy = Policy(score, preempt=False, backfill=departures, explain=False, runners_up=0, workload=workload)
+    policy = SchedulingPolicy(score, preempt=False, backfill=departures, explain=False, runners_up=0, workload=workload)
     scheduler = Scheduler(policy)
     classes: dict[object, scores.Class] = {}
     for pod in trace.pods:
         shape = scheduler.fleet.shape(pod.job.request, pod.job.constraints, pod.job.tolerates)
         classes[shape] = scores.Class(shape, classes[shape].weight + 1 if shape in classes else 1)
-    gauge = Gauge(scheduler.fleet, list(classes.values()))
+    sampler = UsageSampler(scheduler.fleet, list(classes.values()))
     start_s = min(pod.created_s for pod in trace.pods)
     scheduler.step([NodeJoined(node) for node in trace.nodes], start_s)
-    return _with_departures(trace, scheduler, gauge) if departures else _one_pass(trace, scheduler, gauge)
+    return _with_departures(trace, scheduler, sampler) if departures else _one_pass(trace, scheduler, sampler)
 
 
-def _one_pass(trace: Trace, scheduler: Scheduler, gauge: Gauge) -> Outcome:
+def _one_pass(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) -> ReplayOutcome:
     failed = 0
-    samples = [gauge.look(0)]
+    samples = [sampler.sample(0)]
     every = max(1, len(trace.pods) // SAMPLES)
-    happened: list[Event] = []
+    events: list[Event] = []
     for number, pod in enumerate(trace.pods, 1):
-        plan = scheduler.step([*happened, JobSubmitted(pod.job)], max(scheduler.now_s, pod.created_s))
-        happened = [JobWithdrawn(pending.job) for pending in plan.pending]
+        plan = scheduler.step([*events, JobSubmitted(pod.job)], max(scheduler.now_s, pod.created_s))
+        events = [JobWithdrawn(pending.job) for pending in plan.pending]
         failed += len(plan.pending)
         if number % every == 0 or number == len(trace.pods):
-            samples.append(gauge.look(number))
+            samples.append(sampler.sample(number))
     last = samples[-1]
     return _outcome(trace, scheduler, False, failed, last, samples)
 
 
-def _with_departures(trace: Trace, scheduler: Scheduler, gauge: Gauge) -> Outcome:
+def _with_departures(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) -> ReplayOutcome:
     """Every moment at which something happens is one step: ends first, then arrivals."""
     arrivals = sorted(range(len(trace.pods)), key=lambda number: (trace.pods[number].created_s, number))
     numbers = {pod.job.name: number for number, pod in enumerate(trace.pods)}
     ends: list[tuple[float, int]] = []
     waits: list[float] = []
-    samples = [gauge.look(scheduler.now_s)]
+    samples = [sampler.sample(scheduler.now_s)]
     first_s, last_s = samples[0].at, trace.pods[arrivals[-1]].created_s
     come, peak = 0, 0.0
     while come < len(arrivals) or ends:
         next_s = trace.pods[arrivals[come]].created_s if come < len(arrivals) else ends[0][0]
         now_s = min(next_s, ends[0][0]) if ends else next_s
-        happened: list[Event] = []
+        events: list[Event] = []
         while ends and ends[0][0] <= now_s:
-            happened.append(TaskEnded(TaskId(trace.pods[heapq.heappop(ends)[1]].job.name, 0)))
+            events.append(TaskEnded(TaskId(trace.pods[heapq.heappop(ends)[1]].job.name, 0)))
         while come < len(arrivals) and trace.pods[arrivals[come]].created_s <= now_s:
-            happened.append(JobSubmitted(trace.pods[arrivals[come]].job))
+            events.append(JobSubmitted(trace.pods[arrivals[come]].job))
             come += 1
-        for placed in scheduler.step(happened, now_s).placed:
+        for placed in scheduler.step(events, now_s).placed:
             pod = trace.pods[numbers[placed.task.job]]
             waits.append(now_s - pod.created_s)
             if pod.runtime_s is not None:
                 heapq.heappush(ends, (now_s + pod.runtime_s, numbers[placed.task.job]))
-        peak = max(peak, gauge.part(GPU))
+        peak = max(peak, sampler.utilization(GPU))
         if now_s <= last_s and now_s - samples[-1].at >= (last_s - first_s) / SAMPLES:
-            samples.append(gauge.look(now_s))
+            samples.append(sampler.sample(now_s))
     mean = _mean(samples, last_s)
     waited = [wait for wait in waits if wait > 0]
     outcome = _outcome(trace, scheduler, True, len(trace.pods) - len(waits), mean, samples)
@@ -153,7 +153,7 @@ def _with_departures(trace: Trace, scheduler: Scheduler, gauge: Gauge) -> Outcom
     )
 
 
-def _mean(samples: Sequence[Sample], end_s: float) -> Sample:
+def _mean(samples: Sequence[UsageSample], end_s: float) -> UsageSample:
     """The mean over time, each sample standing for the time until the next one; the last one if no time passes."""
     times = [*(sample.at for sample in samples), max(end_s, samples[-1].at)]
     spans = [after - at for at, after in pairwise(times)]
@@ -161,15 +161,15 @@ def _mean(samples: Sequence[Sample], end_s: float) -> Sample:
     if not total:
         return samples[-1]
     means = [sum(sample[place] * span for sample, span in zip(samples, spans, strict=True)) / total for place in range(1, 5)]
-    return Sample(end_s, means[0], means[1], means[2], means[3], 0)
+    return UsageSample(end_s, means[0], means[1], means[2], means[3], 0)
 
 
 def _outcome(
-    trace: Trace, scheduler: Scheduler, departures: bool, failed: int, summary: Sample, samples: Sequence[Sample]
-) -> Outcome:
+    trace: Trace, scheduler: Scheduler, departures: bool, failed: int, summary: UsageSample, samples: Sequence[UsageSample]
+) -> ReplayOutcome:
     gpus = sum(node.gpus for node in trace.nodes)
     asked = sum(pod.job.request.totals().get(GPU, 0) for pod in trace.pods) / DEVICE_MILLI
-    return Outcome(
+    return ReplayOutcome(
         policy=scheduler.policy.score, departures=departures, pods=len(trace.pods), gpus=gpus, gpus_asked=asked,
         gpus_allocated=summary.gpu * gpus, failed=failed, fragmented_gpus=summary.fragmented * gpus,
         cpu=summary.cpu, memory=summary.memory, gpus_peak=max(sample.gpu for sample in samples) * gpus, samples=tuple(samples),

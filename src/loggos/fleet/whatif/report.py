@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from html import escape
 from typing import Any, Final, NamedTuple
 
-from loggos.draw.charts import Bar, bars
+from loggos.draw.charts import Bar, bar_chart
 from loggos.draw.page import page
-from loggos.draw.plots import Line, lines
-from loggos.fleet.whatif.replay import Outcome, Sample
+from loggos.draw.plots import Line, line_chart
+from loggos.fleet.whatif.replay import ReplayOutcome, UsageSample
 from loggos.fleet.whatif.trace import Trace
 
 PLOTTED_MAX: Final = 6  # lines in one plot: as many as the style has colours
@@ -22,7 +22,7 @@ class Column(NamedTuple):
     """A column of the table."""
 
     head: str
-    cell: Callable[[Outcome], str]
+    cell: Callable[[ReplayOutcome], str]
 
 
 PACKED: Final = (
@@ -46,7 +46,7 @@ DEPARTED: Final = (
 )
 
 
-def ranked(outcomes: Sequence[Outcome]) -> list[Outcome]:
+def ranked(outcomes: Sequence[ReplayOutcome]) -> list[ReplayOutcome]:
     """Best first."""
     return sorted(
         outcomes, key=lambda o: (o.failed, o.wait_mean_s * o.waited) if o.departures else (o.gpus_unallocated, o.failed)
@@ -59,19 +59,19 @@ def title(trace: Trace, departures: bool) -> str:
     return f"{trace.name}: {len(trace.pods):,} pods on {len(trace.nodes):,} nodes with {gpus:,} GPUs; {how}"
 
 
-def table(outcomes: Sequence[Outcome]) -> tuple[list[str], list[list[str]]]:
+def table(outcomes: Sequence[ReplayOutcome]) -> tuple[list[str], list[list[str]]]:
     """Heads and rows, best policy first."""
     columns = DEPARTED if outcomes and outcomes[0].departures else PACKED
     return [column.head for column in columns], [[column.cell(outcome) for column in columns] for outcome in ranked(outcomes)]
 
 
-def as_data(outcome: Outcome) -> dict[str, Any]:
+def as_data(outcome: ReplayOutcome) -> dict[str, Any]:
     """One outcome for JSON, its samples left out."""
-    names = [name for name in Outcome.__slots__ if name != "samples"]
+    names = [name for name in ReplayOutcome.__slots__ if name != "samples"]
     return {**{name: getattr(outcome, name) for name in names}, "gpus_unallocated": outcome.gpus_unallocated}
 
 
-def html(trace: Trace, outcomes: Sequence[Outcome]) -> str:
+def html(trace: Trace, outcomes: Sequence[ReplayOutcome]) -> str:
     """The whole page."""
     best = ranked(outcomes)
     departures = best[0].departures
@@ -80,7 +80,7 @@ def html(trace: Trace, outcomes: Sequence[Outcome]) -> str:
     parts.append(f'<div class="card">{_html_table(heads, rows)}</div>')
     if not departures:
         shown = [Bar(o.policy, o.gpus_unallocated, f"{o.gpus_unallocated:,.1f}", "holder") for o in best]
-        parts.append(_section("GPUs left unallocated", bars("GPUs left unallocated, by policy", shown)))
+        parts.append(_section("GPUs left unallocated", bar_chart("GPUs left unallocated, by policy", shown)))
     for words, y, value in (
         ("GPUs allocated", "% of all", lambda sample: sample.gpu * 100),
         ("GPUs free and of no use to a task of this workload, on average", "% of all", lambda sample: sample.fragmented * 100),
@@ -91,7 +91,7 @@ def html(trace: Trace, outcomes: Sequence[Outcome]) -> str:
     return page(f"What if: {trace.name}", "".join(parts))
 
 
-def _tiles(best: Sequence[Outcome]) -> str:
+def _tiles(best: Sequence[ReplayOutcome]) -> str:
     first, last = best[0], best[-1]
     tiles = [(first.policy, "is best here"), (f"{first.gpus:,}", "GPUs"), (f"{first.gpus_asked:,.1f}", "GPUs asked for, in all")]
     if not first.departures:
@@ -111,9 +111,9 @@ def _section(words: str, svg: str) -> str:
     return f'<h2>{escape(words)}</h2><div class="card">{svg}</div>'
 
 
-def _plot(words: str, best: Sequence[Outcome], departures: bool, y: str, value: Callable[[Sample], float]) -> str:
+def _plot(words: str, best: Sequence[ReplayOutcome], departures: bool, y: str, value: Callable[[UsageSample], float]) -> str:
     scale, x = (86_400.0, "days") if departures else (1.0, "pods that have come")
     drawn = [
         Line(outcome.policy, [(sample.at / scale, value(sample)) for sample in outcome.samples]) for outcome in best[:PLOTTED_MAX]
     ]
-    return lines(words, drawn, x, y)
+    return line_chart(words, drawn, x, y)

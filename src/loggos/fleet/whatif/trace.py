@@ -17,10 +17,10 @@ from typing import Final
 
 from loggos.base.errors import InputError
 from loggos.base.limits import TRACE_LINE_BYTES_MAX
-from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, Request
-from loggos.tables.figures import Marks
+from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, ResourceRequest
+from loggos.tables.figures import NumberFormat
 from loggos.tables.sheet import Sheet
-from loggos.tables.text import Lines
+from loggos.tables.text import TextLines
 
 NODE_COLUMNS: Final = ("sn", "cpu_milli", "memory_mib", "gpu")
 POD_COLUMNS: Final = ("name", "cpu_milli", "memory_mib", "num_gpu", "gpu_milli")
@@ -45,10 +45,10 @@ class Trace:
     pods: tuple[Pod, ...]
 
 
-class Row:
+class TraceRow:
     """One row of a file, for messages."""
 
-    def __init__(self, path: Path, line: int, cells: Mapping[str, str], marks: Marks) -> None:
+    def __init__(self, path: Path, line: int, cells: Mapping[str, str], marks: NumberFormat) -> None:
         self.path, self.line, self.cells, self._marks = path, line, cells, marks
 
     def error(self, what: str) -> InputError:
@@ -77,22 +77,22 @@ class Row:
         return float(self.whole(column)) if value else None
 
 
-def read_trace(folder: Path) -> Trace:
+def read_trace(directory: Path) -> Trace:
     """The trace in this folder. InputError: there is not exactly one file of each kind, or a row is bad."""
-    if not folder.is_dir():
-        raise InputError(f"{folder} is no folder: give the one that holds the trace's CSV files")
+    if not directory.is_dir():
+        raise InputError(f"{directory} is no folder: give the one that holds the trace's CSV files")
     nodes, pods = None, None
-    for path in sorted(folder.glob("*.csv")):
+    for path in sorted(directory.glob("*.csv")):
         header = header_of(path)
         if all(column in header for column in NODE_COLUMNS):
             nodes = only(path, nodes, "nodes")
         elif all(column in header for column in POD_COLUMNS):
             pods = only(path, pods, "pods")
     if nodes is None:
-        raise InputError(f"{folder}: no CSV file of nodes, with a header of {','.join(NODE_COLUMNS)}")
+        raise InputError(f"{directory}: no CSV file of nodes, with a header of {','.join(NODE_COLUMNS)}")
     if pods is None:
-        raise InputError(f"{folder}: no CSV file of pods, with a header of {','.join(POD_COLUMNS)}")
-    return Trace(folder.name, tuple(read_nodes(nodes)), tuple(read_pods(pods)))
+        raise InputError(f"{directory}: no CSV file of pods, with a header of {','.join(POD_COLUMNS)}")
+    return Trace(directory.name, tuple(read_nodes(nodes)), tuple(read_pods(pods)))
 
 
 def only(path: Path, before: Path | None, what: str) -> Path:
@@ -102,7 +102,7 @@ def only(path: Path, before: Path | None, what: str) -> Path:
 
 
 def sheet_of(path: Path) -> Sheet:
-    return Sheet(iter(Lines(path, TRACE_LINE_BYTES_MAX)), str(path))
+    return Sheet(iter(TextLines(path, TRACE_LINE_BYTES_MAX)), str(path))
 
 
 def header_of(path: Path) -> list[str]:
@@ -113,13 +113,13 @@ def header_of(path: Path) -> list[str]:
         return []
 
 
-def rows(path: Path) -> Iterator[Row]:
+def rows(path: Path) -> Iterator[TraceRow]:
     """The rows below the header, empty lines left out; InputError for one that is longer or shorter than the header."""
     sheet = sheet_of(path)
     header = [name.lower() for name in sheet.names]
     for lines, found in sheet.blocks():
         for line, cells in zip(lines, found, strict=True):
-            row = Row(path, line, {name: cell.strip() for name, cell in zip(header, cells, strict=False)}, sheet.marks)
+            row = TraceRow(path, line, {name: cell.strip() for name, cell in zip(header, cells, strict=False)}, sheet.marks)
             if len(cells) != len(header):
                 raise row.error(f"{len(cells)} cells under a header of {len(header)}; it is cut off, or a comma is missing")
             yield row
@@ -153,7 +153,7 @@ def read_pods(path: Path) -> list[Pod]:
     return list(pods.values())
 
 
-def read_pod(row: Row, name: str) -> Pod:
+def read_pod(row: TraceRow, name: str) -> Pod:
     gpus, milli = row.whole("num_gpu"), row.whole("gpu_milli")
     if gpus and not milli:
         raise row.error(f"{gpus} GPUs of 0 milli; gpu_milli is 1 to 1,000 where num_gpu is not 0")
@@ -166,7 +166,7 @@ def read_pod(row: Row, name: str) -> Pod:
     constraints = (Constraint(MODEL, Match.ONE_OF, models),) if models else ()
     amounts = {"cpu_milli": row.whole("cpu_milli"), "memory_mib": row.whole("memory_mib")}
     try:
-        request = Request(amounts, gpus, milli or 1_000)
+        request = ResourceRequest(amounts, gpus, milli or 1_000)
         return Pod(Job(name, request, constraints=constraints, runtime_s=runtime_s), created_s, runtime_s)
     except InputError as error:
         raise row.error(str(error)) from error

@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 from abc import ABC, abstractmethod
 
-from loggos.jobs.records import Done, Failure, Task
-from loggos.jobs.scheduler import Free, Key
+from loggos.jobs.records import AttemptResult, AttemptFailure, TaskAttempt
+from loggos.jobs.scheduler import FreeSlot, AttemptKey
 
-Ended = list[tuple[Key, Done | Failure]]
+EndedAttempts = list[tuple[AttemptKey, AttemptResult | AttemptFailure]]
 
 
 class Engine(ABC):
@@ -17,18 +17,18 @@ class Engine(ABC):
     shuffles = False
 
     @abstractmethod
-    def free(self) -> list[Free]:
+    def free(self) -> list[FreeSlot]:
         """One for each attempt that it has room for."""
 
     @abstractmethod
-    def start(self, task: Task, worker: str) -> str:
+    def start(self, task: TaskAttempt, worker: str) -> str:
         """Gives who runs it, for people."""
 
     @abstractmethod
-    def wait(self, seconds: float) -> Ended: ...
+    def wait(self, seconds: float) -> EndedAttempts: ...
 
     @abstractmethod
-    def stop(self, key: Key) -> None: ...
+    def stop(self, key: AttemptKey) -> None: ...
 
     @abstractmethod
     def close(self) -> None:

@@ -11,21 +11,21 @@ from loggos.jobs.records import JobError
 _DASK: Final = re.compile(r"dask(?:://([^?]*))?(?:\?shuffle=(p2p|files))?")
 
 
-def engine_of(name: str, workers: int) -> Engine:
+def create_engine(name: str, workers: int) -> Engine:
     if workers < 0:
         raise JobError(f"{workers} workers were asked for: give 1 or more")
     if name == "local":
-        from loggos.jobs.engines.local import Local
+        from loggos.jobs.engines.local import LocalEngine
 
-        return Local(workers)
+        return LocalEngine(workers)
     if name == "inline":
-        from loggos.jobs.engines.inline import Inline
+        from loggos.jobs.engines.inline import InlineEngine
 
-        return Inline()
+        return InlineEngine()
     if (match := _DASK.fullmatch(name)) is None:
         raise JobError(f"there is no engine {name!r}: give local, inline, dask, or dask://HOST:PORT[?shuffle=files]")
     try:
-        from loggos.jobs.engines.dask import Dask
+        from loggos.jobs.engines.dask import DaskEngine
     except ImportError:
         raise JobError("this engine needs Dask: pip install 'loggos[dask]'") from None
-    return Dask(match[1] or "", match[2] != "files", workers)
+    return DaskEngine(match[1] or "", match[2] != "files", workers)

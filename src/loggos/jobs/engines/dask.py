@@ -20,12 +20,12 @@ import distributed
 from distributed.comm import get_address_host
 from msgspec.structs import replace
 
-from loggos.jobs.engines import Ended, Engine
-from loggos.jobs.engines.guest import supervised
+from loggos.jobs.engines import EndedAttempts, Engine
+from loggos.jobs.engines.guest import run_in_subprocess
 from loggos.jobs.limits import CONNECT_S, LOGS_KEPT, SKIPPED_KEPT
 from loggos.jobs.planning import maps_of, reduce_of
-from loggos.jobs.records import WHOLE, Done, Failure, JobError, Task, summed
-from loggos.jobs.scheduler import Free, Key, key_of
+from loggos.jobs.records import WHOLE, AttemptResult, AttemptFailure, JobError, TaskAttempt, sum_counters
+from loggos.jobs.scheduler import FreeSlot, AttemptKey, key_of
 
 _RESULT: Final = -1  # in the place of a run's number: the row has its task's result
 _LOST: Final = OSError, CancelledError, distributed.client.ClosedClientError, AttributeError  # the last: it has no scheduler
@@ -36,17 +36,17 @@ class _Failed(Exception):
     """Carries a Failure out of a graph."""
 
 
-def _supervised(task: Task) -> Done | Failure:
+def _supervised(task: TaskAttempt) -> AttemptResult | AttemptFailure:
     worker = distributed.get_worker()
-    return supervised(task, (worker.memory_manager.memory_limit or 0) // worker.state.nthreads)
+    return run_in_subprocess(task, (worker.memory_manager.memory_limit or 0) // worker.state.nthreads)
 
 
-def _attempt(task: bytes) -> Done | Failure:
+def _attempt(task: bytes) -> AttemptResult | AttemptFailure:
     return _supervised(pickle.loads(task))
 
 
-def _done(task: Task, runs: Iterable[list[bytes]] = ()) -> Done:
-    if isinstance(result := _supervised(replace(task, carried=tuple(runs))), Failure):
+def _run_or_raise(task: TaskAttempt, runs: Iterable[list[bytes]] = ()) -> AttemptResult:
+    if isinstance(result := _supervised(replace(task, carried=tuple(runs))), AttemptFailure):
         raise _Failed(result)
     return result
 
@@ -60,39 +60,39 @@ def _frame(rows: list[Row]) -> Any:
 
 
 def _map(pickled: bytes) -> Any:
-    done, rows = _done(task := pickle.loads(pickled)), list[Row]()
+    done, rows = _run_or_raise(task := pickle.loads(pickled)), list[Row]()
     for run, (partition, payloads) in enumerate(done.carried):
         rows += [(partition, task.number, run, number, payload) for number, payload in enumerate(payloads)]
     return _frame([*rows, (0, task.number, _RESULT, 0, pickle.dumps(replace(done, carried=())))])
 
 
-def _reduce(frame: Any, task: bytes) -> list[Done]:
+def _reduce(frame: Any, task: bytes) -> list[AttemptResult]:
     places = sorted(zip(frame["map"], frame["run"], frame["frame"], range(len(frame)), strict=True))
     payload = frame["payload"].array.__getitem__
     runs = [(run, [place[3] for place in own]) for (_, run), own in groupby(places, lambda place: place[:2])]
     maps = [pickle.loads(payload(rows[0])) for run, rows in runs if run == _RESULT]
-    return [*maps, _done(pickle.loads(task), [[*map(payload, rows)] for run, rows in runs if run != _RESULT])]
+    return [*maps, _run_or_raise(pickle.loads(task), [[*map(payload, rows)] for run, rows in runs if run != _RESULT])]
 
 
-def _together(*parts: list[Done]) -> Done:
+def _merge_results(*parts: list[AttemptResult]) -> AttemptResult:
     all = [done for part in parts for done in part]
     skipped = tuple([failure for done in all for failure in done.skipped][:SKIPPED_KEPT])
     logs = tuple([log for done in all for log in done.logs][:LOGS_KEPT])
     made = tuple([made for done in all for made in done.made])
-    return Done(summed([done.counters for done in all]), made, skipped=skipped, logs=logs)
+    return AttemptResult(sum_counters([done.counters for done in all]), made, skipped=skipped, logs=logs)
 
 
 def _preferring(workers: list[str]) -> dict[str, Any]:
     return {"workers": workers, "allow_other_workers": True} if workers else {}
 
 
-def _holders(task: Task, hosts: dict[str, str]) -> list[str]:
+def _holders(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
     """`hosts`: by worker. None where all are: Dask hands out tasks without a preference only as workers get free."""
     near = [worker for worker, host in hosts.items() if host in task.hosts]
     return near if len(near) < len(hosts) else []
 
 
-def _whole(client: Any, whole: Task) -> Any:
+def _submit_step(client: Any, whole: TaskAttempt) -> Any:
     """Mappers are sent by themselves, for a data frame's graph loses where its tasks should run. The graph goes before them, and
     alone refers to them: so what one has made is shuffled and dropped before many more have run."""
     hosts = {worker: get_address_host(worker) for worker in client.nthreads()}
@@ -104,7 +104,7 @@ def _whole(client: Any, whole: Task) -> Any:
             future.release()
 
 
-def _graph(whole: Task, maps: list[Any]) -> Any:
+def _graph(whole: TaskAttempt, maps: list[Any]) -> Any:
     import dask.dataframe
 
     with dask.config.set({"dataframe.convert-string": False}):
@@ -112,18 +112,18 @@ def _graph(whole: Task, maps: list[Any]) -> Any:
         parts = mapped.set_index("part", divisions=list(range(whole.plan.reducers + 1)), shuffle_method="p2p").to_delayed()
     assert len(parts) == whole.plan.reducers
     reduced = [dask.delayed(_reduce)(part, pickle.dumps(reduce_of(whole, number))) for number, part in enumerate(parts)]
-    return dask.delayed(_together)(*reduced)
+    return dask.delayed(_merge_results)(*reduced)
 
 
-class Dask(Engine):
+class DaskEngine(Engine):
     """Without an `address` it starts a LocalCluster."""
 
     def __init__(self, address: str, shuffles: bool, workers: int = 0) -> None:
         self._address, self.shuffles, self._workers = address, shuffles, workers
-        self._futures: dict[Key, tuple[Any, str]] = {}
-        self._client = self._connected()
+        self._futures: dict[AttemptKey, tuple[Any, str]] = {}
+        self._client = self._connect()
 
-    def _connected(self) -> Any:
+    def _connect(self) -> Any:
         own = {"n_workers": self._workers or None, "threads_per_worker": 1, "dashboard_address": "127.0.0.1:0"}
         try:
             if not self._address:
@@ -132,7 +132,7 @@ class Dask(Engine):
         except (OSError, ValueError):
             raise JobError(f"no Dask scheduler answers at {self._address}: start it, or name another --engine") from None
 
-    def free(self) -> list[Free]:
+    def free(self) -> list[FreeSlot]:
         """A scheduler that was lost is waited for."""
         with suppress(*_LOST):
             if self._client.status == "running":
@@ -143,20 +143,20 @@ class Dask(Engine):
                 return [(worker, (get_address_host(worker),)) for worker in free]
         if not self._futures:
             self._client.close()
-            self._client = self._connected()
+            self._client = self._connect()
         return []
 
-    def start(self, task: Task, worker: str) -> str:
+    def start(self, task: TaskAttempt, worker: str) -> str:
         client, future = self._client, None
         with suppress(*_LOST):
             if task.kind == WHOLE:
-                future = _whole(client, task)
+                future = _submit_step(client, task)
             else:
                 future = client.submit(_attempt, pickle.dumps(task), pure=False, **_preferring([worker] if worker else []))
         self._futures[key_of(task)] = future, worker
         return "dask" if task.kind == WHOLE else worker
 
-    def wait(self, seconds: float) -> Ended:
+    def wait(self, seconds: float) -> EndedAttempts:
         until_s = time.monotonic() + seconds
         while True:
             is_lost = self._client.status != "running"
@@ -165,17 +165,17 @@ class Dask(Engine):
                 return [(key, self._result(key, self._futures.pop(key)[0], is_lost)) for key in ended]
             time.sleep(0.01)
 
-    def _result(self, key: Key, future: Any, is_lost: bool) -> Done | Failure:
-        result: Done | Failure = Failure("the Dask scheduler was lost", key[0], is_passing=True)
+    def _result(self, key: AttemptKey, future: Any, is_lost: bool) -> AttemptResult | AttemptFailure:
+        result: AttemptResult | AttemptFailure = AttemptFailure("the Dask scheduler was lost", key[0], is_passing=True)
         try:
             result = result if is_lost or future is None else future.result(CONNECT_S)
         except _Failed as failed:
             result = failed.args[0]
         except Exception as error:
-            result = Failure(f"Dask says {type(error).__name__}: {error}", key[0], is_passing=True)
+            result = AttemptFailure(f"Dask says {type(error).__name__}: {error}", key[0], is_passing=True)
         return result
 
-    def stop(self, key: Key) -> None:
+    def stop(self, key: AttemptKey) -> None:
         self._futures.pop(key, None)  # Dask gives up what nobody refers to
 
     def close(self) -> None:

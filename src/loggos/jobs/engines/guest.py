@@ -6,11 +6,11 @@ from __future__ import annotations
 import threading
 from typing import Final
 
-from loggos.jobs.engines.local import Local
-from loggos.jobs.limits import GUEST_IDLE_S, LOOK_S
-from loggos.jobs.records import Done, Failure, Task
+from loggos.jobs.engines.local import LocalEngine
+from loggos.jobs.limits import SUBPROCESS_IDLE_S, POLL_INTERVAL_S
+from loggos.jobs.records import AttemptResult, AttemptFailure, TaskAttempt
 
-_IDLE: Final[dict[tuple[str, object], Local]] = {}  # by run and a unique ticket; the thread that removes one owns it
+_IDLE: Final[dict[tuple[str, object], LocalEngine]] = {}  # by run and a unique ticket; the thread that removes one owns it
 
 
 def _retire(ticket: tuple[str, object]) -> None:
@@ -18,17 +18,17 @@ def _retire(ticket: tuple[str, object]) -> None:
         engine.close()
 
 
-def supervised(task: Task, share_bytes: int) -> Done | Failure:
+def run_in_subprocess(task: TaskAttempt, share_bytes: int) -> AttemptResult | AttemptFailure:
     """In any thread."""
     # A process keeps the modules that it has imported, so it serves one run of one job.
     idle = (_IDLE.pop(ticket, None) for ticket in list(_IDLE) if ticket[0] == task.run_id)
     if (engine := next(filter(None, idle), None)) is None:
-        engine = Local(1, share_bytes)
+        engine = LocalEngine(1, share_bytes)
     engine.start(task, "")
-    while not (ended := engine.wait(LOOK_S)):
+    while not (ended := engine.wait(POLL_INTERVAL_S)):
         pass
     _IDLE[ticket := (task.run_id, object())] = engine
-    timer = threading.Timer(GUEST_IDLE_S, _retire, (ticket,))
+    timer = threading.Timer(SUBPROCESS_IDLE_S, _retire, (ticket,))
     timer.daemon = True
     timer.start()
     return ended[0][1]

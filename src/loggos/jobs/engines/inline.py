@@ -5,28 +5,28 @@ from __future__ import annotations
 import time
 
 from loggos.jobs.attempt import Attempt
-from loggos.jobs.engines import Ended, Engine
-from loggos.jobs.records import Task
-from loggos.jobs.scheduler import Free, Key, key_of
+from loggos.jobs.engines import EndedAttempts, Engine
+from loggos.jobs.records import TaskAttempt
+from loggos.jobs.scheduler import FreeSlot, AttemptKey, key_of
 
 
-class Inline(Engine):
-    _task: Task | None = None
+class InlineEngine(Engine):
+    _task: TaskAttempt | None = None
 
-    def free(self) -> list[Free]:
+    def free(self) -> list[FreeSlot]:
         return [] if self._task else [("inline", ())]
 
-    def start(self, task: Task, worker: str) -> str:
+    def start(self, task: TaskAttempt, worker: str) -> str:
         self._task = task
         return worker
 
-    def wait(self, seconds: float) -> Ended:
+    def wait(self, seconds: float) -> EndedAttempts:
         task, self._task = self._task, None
         if task is None:
             time.sleep(seconds)
         return [(key_of(task), Attempt(task).run())] if task else []
 
-    def stop(self, key: Key) -> None:
+    def stop(self, key: AttemptKey) -> None:
         self._task = None
 
     def close(self) -> None:

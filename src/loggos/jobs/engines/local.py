@@ -16,13 +16,13 @@ from multiprocessing.connection import Pipe, wait
 import msgspec
 from msgspec.structs import replace
 
-from loggos.jobs.engines import Ended, Engine, worker
-from loggos.jobs.limits import CONNECT_S, LOOK_S, TRACE_LETTERS
-from loggos.jobs.records import Done, Failure, Task
-from loggos.jobs.scheduler import Free, Key, key_of
+from loggos.jobs.engines import EndedAttempts, Engine, worker
+from loggos.jobs.limits import CONNECT_S, POLL_INTERVAL_S, TRACE_CHARS
+from loggos.jobs.records import AttemptResult, AttemptFailure, TaskAttempt
+from loggos.jobs.scheduler import FreeSlot, AttemptKey, key_of
 
 _SOURCE = __file__.rsplit(os.sep, 4)[0]
-_UNLESS_TOLD = {
+_DEFAULT_ENVIRONMENT = {
     "OMP_NUM_THREADS": "1",  # there is a worker for each core
     # glibc gives large buffers back to the system at once, which clears their pages again: a third of a sort. See mallopt(3).
     "MALLOC_MMAP_THRESHOLD_": str(32 << 20),
@@ -34,35 +34,35 @@ class _Worker:
     def __init__(self) -> None:
         self._own = own = ExitStack()
         self.connection, theirs = Pipe()
-        lifeline, life = os.pipe()
-        own.callback(os.close, life)
+        lifeline, lifeline_writer = os.pipe()
+        own.callback(os.close, lifeline_writer)
         own.callback(self.connection.close)
         scratch = own.enter_context(tempfile.TemporaryDirectory(prefix="loggos-worker-", ignore_cleanup_errors=True))
-        self._pulse, self._stack = (own.enter_context(tempfile.TemporaryFile()).fileno() for _ in range(2))  # noqa: SIM115
-        os.ftruncate(self._pulse, worker.PULSE_BYTES)
-        given = theirs.fileno(), lifeline, self._pulse, self._stack
+        self._heartbeat_file, self._stack = (own.enter_context(tempfile.TemporaryFile()).fileno() for _ in range(2))  # noqa: SIM115
+        os.ftruncate(self._heartbeat_file, worker.HEARTBEAT_BYTES)
+        given = theirs.fileno(), lifeline, self._heartbeat_file, self._stack
         begin = f"import sys; sys.path.insert(0, {_SOURCE!r}); from {worker.__name__} import main; main{(*given, scratch)}"
-        environment = {**_UNLESS_TOLD, **os.environ, "TMPDIR": scratch}
+        environment = {**_DEFAULT_ENVIRONMENT, **os.environ, "TMPDIR": scratch}
         self.process = subprocess.Popen(
             [sys.executable, "-Pc", begin], stdin=subprocess.DEVNULL, stdout=2, pass_fds=given, env=environment, process_group=0
         )
         theirs.close()
         os.close(lifeline)
-        self.task: Task | None = None
-        self._count, self._moved_s = 0, 0.0
+        self.task: TaskAttempt | None = None
+        self._count, self._progress_s = 0, 0.0
 
-    def give(self, task: Task) -> None:
-        self.task, self._moved_s = task, time.monotonic()
+    def assign(self, task: TaskAttempt) -> None:
+        self.task, self._progress_s = task, time.monotonic()
         with suppress(ConnectionError):  # found dead by the next look
             self.connection.send((sys.path, task))
 
-    def complaint(self, task: Task, share_bytes: int) -> str:
+    def limit_violation(self, task: TaskAttempt, share_bytes: int) -> str:
         import psutil
 
-        settings, count = task.spec.settings, worker.PULSE.unpack(os.pread(self._pulse, worker.PULSE.size, 0))[0]
+        settings, count = task.spec.settings, worker.HEARTBEAT.unpack(os.pread(self._heartbeat_file, worker.HEARTBEAT.size, 0))[0]
         if count != self._count:
-            self._count, self._moved_s = count, time.monotonic()
-        if settings.timeout_s and time.monotonic() - self._moved_s > settings.timeout_s + (0 if count else CONNECT_S):
+            self._count, self._progress_s = count, time.monotonic()
+        if settings.timeout_s and time.monotonic() - self._progress_s > settings.timeout_s + (0 if count else CONNECT_S):
             return f"it made no progress for {settings.timeout_s:g} s (--timeout)"
         with suppress(psutil.Error):
             process, most = psutil.Process(self.process.pid), settings.memory_bytes or share_bytes
@@ -70,22 +70,22 @@ class _Worker:
                 return f"it took more than {most >> 20} MiB of memory (--memory-mb)"
         return ""
 
-    def death(self, task: Task, why: str) -> Failure:
+    def collect_failure(self, task: TaskAttempt, reason: str) -> AttemptFailure:
         """Ends it, if `why` is ours."""
-        if why:
+        if reason:
             self.process.send_signal(signal.SIGUSR1)
         with suppress(subprocess.TimeoutExpired):
             self.process.wait(5)
-        pulse, stack = os.pread(self._pulse, worker.PULSE_BYTES, 0), os.pread(self._stack, TRACE_LETTERS, 0)
+        pulse, stack = os.pread(self._heartbeat_file, worker.HEARTBEAT_BYTES, 0), os.pread(self._stack, TRACE_CHARS, 0)
         self.end()
-        blame, status = Failure("", task.name), self.process.returncode
+        blame, status = AttemptFailure("", task.name), self.process.returncode
         with suppress(msgspec.MsgspecError, ValueError):
-            blame = msgspec.msgpack.decode(pulse[worker.PULSE.size :][: worker.PULSE.unpack_from(pulse)[1]], type=Failure)
+            blame = msgspec.msgpack.decode(pulse[worker.HEARTBEAT.size :][: worker.HEARTBEAT.unpack_from(pulse)[1]], type=AttemptFailure)
         how = f"was ended by a signal: {signal.strsignal(-status)}" if status < 0 else f"exited with the status {status}"
         trace = stack.decode(errors="replace").partition(f'  File "{_SOURCE}/loggos/jobs')[0]
         trace = trace if '  File "' in trace else ""  # a heading alone, where none of the frames is the user's
-        why = "; ".join(filter(None, [why or f"its worker {how}", blame.hot_key]))
-        return replace(blame, why=why, task=task.name, trace=trace, is_death=True)
+        reason = "; ".join(filter(None, [reason or f"its worker {how}", blame.hot_key]))
+        return replace(blame, why=reason, task=task.name, trace=trace, is_death=True)
 
     def end(self) -> None:
         with suppress(ProcessLookupError, PermissionError):
@@ -94,47 +94,47 @@ class _Worker:
         self._own.close()
 
 
-class Local(Engine):
+class LocalEngine(Engine):
     """`workers`: one for each core, unless told. `share_bytes`: of memory, for each."""
 
     def __init__(self, workers: int = 0, share_bytes: int = 0) -> None:
-        self._most = workers or (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
-        self._share_bytes = share_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // (self._most + 1)
+        self._workers_max = workers or (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
+        self._share_bytes = share_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // (self._workers_max + 1)
         self._hosts = "127.0.0.1", "localhost", socket.gethostname()
         self._workers = [_Worker()]  # it starts while the job is planned
-        self._looked_s = time.monotonic() + LOOK_S
+        self._polled_s = time.monotonic() + POLL_INTERVAL_S
 
-    def free(self) -> list[Free]:
-        return [("", self._hosts)] * (self._most - sum([each.task is not None for each in self._workers]))
+    def free(self) -> list[FreeSlot]:
+        return [("", self._hosts)] * (self._workers_max - sum([each.task is not None for each in self._workers]))
 
-    def start(self, task: Task, worker: str) -> str:
+    def start(self, task: TaskAttempt, worker: str) -> str:
         if (idle := next((each for each in self._workers if each.task is None), None)) is None:
             self._workers.append(idle := _Worker())
-        idle.give(task)
+        idle.assign(task)
         return f"{self._hosts[-1]}:{idle.process.pid}"
 
-    def wait(self, seconds: float) -> Ended:
+    def wait(self, seconds: float) -> EndedAttempts:
         busy = [(each, each.task) for each in self._workers if each.task is not None]
         ready = wait([each.connection for each, _ in busy], seconds)
-        ended: Ended = [(key_of(task), self._result(each, task)) for each, task in busy if each.connection in ready]
-        if time.monotonic() - self._looked_s >= LOOK_S:
-            self._looked_s = time.monotonic()
+        ended: EndedAttempts = [(key_of(task), self._result(each, task)) for each, task in busy if each.connection in ready]
+        if time.monotonic() - self._polled_s >= POLL_INTERVAL_S:
+            self._polled_s = time.monotonic()
             for each, task in busy:
-                if each.connection not in ready and (why := each.complaint(task, self._share_bytes)):
+                if each.connection not in ready and (reason := each.limit_violation(task, self._share_bytes)):
                     self._workers.remove(each)
-                    ended.append((key_of(task), each.death(task, why)))
+                    ended.append((key_of(task), each.collect_failure(task, reason)))
         return ended
 
-    def _result(self, worker: _Worker, task: Task) -> Done | Failure:
+    def _result(self, worker: _Worker, task: TaskAttempt) -> AttemptResult | AttemptFailure:
         try:
-            result: Done | Failure = worker.connection.recv()
+            result: AttemptResult | AttemptFailure = worker.connection.recv()
         except (EOFError, OSError):
             self._workers.remove(worker)
-            return worker.death(task, "")
+            return worker.collect_failure(task, "")
         worker.task = None
         return result
 
-    def stop(self, key: Key) -> None:
+    def stop(self, key: AttemptKey) -> None:
         for each in [each for each in self._workers if each.task is not None and key_of(each.task) == key]:
             self._workers.remove(each)
             each.end()

@@ -22,14 +22,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.jobs.limits import LOOK_S
-from loggos.jobs.records import Failure
+from loggos.jobs.limits import POLL_INTERVAL_S
+from loggos.jobs.records import AttemptFailure
 
 if TYPE_CHECKING:  # the coordinator imports this module before it has time for that one
     from loggos.jobs.attempt import Attempt
 
-PULSE_BYTES: Final = 64 << 10
-PULSE: Final = struct.Struct("QI")
+HEARTBEAT_BYTES: Final = 64 << 10
+HEARTBEAT: Final = struct.Struct("QI")
 _COLLECTED_AFTER: Final = 200_000  # objects: more than a block or a window makes, none of which is in a cycle
 
 
@@ -38,18 +38,18 @@ def _watch(lifeline: int, scratch: str, running: list[Attempt]) -> None:
     last = 0
     with selectors.PollSelector() as parent:
         parent.register(lifeline, selectors.EVENT_READ)
-        while not parent.select(LOOK_S):
+        while not parent.select(POLL_INTERVAL_S):
             for attempt in running[:]:
                 if not attempt.task.is_careful and (current := attempt.current) and last != (last := current()[0]):
-                    attempt.beat(None)
+                    attempt.heartbeat(None)
     shutil.rmtree(scratch, ignore_errors=True)
     os.killpg(0, signal.SIGKILL)  # its own group, with the commands that it runs
 
 
-def main(socket: int, lifeline: int, pulse_file: int, stack_file: int, scratch: str) -> None:
+def main(socket: int, lifeline: int, heartbeat_file: int, stack_file: int, scratch: str) -> None:
     gc.set_threshold(_COLLECTED_AFTER)
     from loggos.jobs.attempt import Attempt
-    from loggos.jobs.shipping import enter
+    from loggos.jobs.shipping import enter_job_environment
 
     for descriptor in (socket, lifeline):
         os.set_inheritable(descriptor, False)
@@ -57,18 +57,18 @@ def main(socket: int, lifeline: int, pulse_file: int, stack_file: int, scratch: 
     threading.Thread(target=_watch, args=(lifeline, scratch, running), daemon=True).start()
     faulthandler.enable(stack_file, all_threads=False)
     faulthandler.register(signal.SIGUSR1, stack_file, all_threads=False, chain=True)  # which then ends it
-    pulse, count, connection = mmap.mmap(pulse_file, PULSE_BYTES), itertools.count(1), Connection(socket)
+    shared, count, connection = mmap.mmap(heartbeat_file, HEARTBEAT_BYTES), itertools.count(1), Connection(socket)
 
-    def beat(blame: Failure | None) -> None:
-        said = msgspec.msgpack.encode(blame) if blame else b""
-        pulse[: PULSE.size + len(said)] = PULSE.pack(next(count), len(said)) + said
+    def heartbeat(blame: AttemptFailure | None) -> None:
+        encoded = msgspec.msgpack.encode(blame) if blame else b""
+        shared[: HEARTBEAT.size + len(encoded)] = HEARTBEAT.pack(next(count), len(encoded)) + encoded
 
     try:
         while True:
             sys.path[:], task = connection.recv()
-            enter(task.spec.directory, task.spec.import_paths)
-            beat(None)
-            running.append(Attempt(task, beat))
+            enter_job_environment(task.spec.directory, task.spec.import_paths)
+            heartbeat(None)
+            running.append(Attempt(task, heartbeat))
             result = running[0].run()
             running.clear()
             sys.stdout.flush()

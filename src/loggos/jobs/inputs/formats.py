@@ -1,4 +1,4 @@
-"""A range as records, as blocks of bytes, or as Arrow batches. A record that cannot be read is a `Bad` one, and may be
+"""A range as records, as blocks of bytes, or as Arrow batches. A record that cannot be read is a `BadRecord` one, and may be
 skipped."""
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from loggos.base.errors import InputError
 from loggos.jobs import frames
 from loggos.jobs.inputs import text, topics
 from loggos.jobs.limits import BLOCK_BYTES, BLOCK_ROWS, RECORD_BYTES_MAX
-from loggos.jobs.places import resolved
-from loggos.jobs.records import JobError, Range
-from loggos.tables.records import Bad, CsvOptions, RecordReader
+from loggos.jobs.places import resolve_url
+from loggos.jobs.records import JobError, InputRange
+from loggos.tables.records import BadRecord, CsvOptions, RecordReader
 
-PASSED: Final = "passed"  # what the step before has given
+INTERMEDIATE: Final = "passed"  # what the step before has given
 LINES: Final = ("text", "bytes", "jsonl")
 _KNOWN: Final = re.compile(r"text|bytes|jsonl|parquet|records:[1-9][0-9]{0,6}")
 _BATCH_BYTES: Final = 8 * BLOCK_BYTES  # of a Parquet batch with wide rows
@@ -61,11 +61,11 @@ def arrow() -> Any:
     return pyarrow
 
 
-def _text(line: bytes) -> str | Bad:
+def _text(line: bytes) -> str | BadRecord:
     try:
         return line.decode()
     except UnicodeDecodeError:
-        return Bad(line, _NO_UTF8)
+        return BadRecord(line, _NO_UTF8)
 
 
 def _json(line: bytes) -> Any:
@@ -75,15 +75,15 @@ def _json(line: bytes) -> Any:
         try:
             return json.loads(line.decode())  # which takes NaN, as Python writes it
         except UnicodeDecodeError:
-            return Bad(line, _NO_UTF8)
+            return BadRecord(line, _NO_UTF8)
         except (ValueError, RecursionError) as error:
-            return Bad(line, f"it is no JSON ({error}): each line must be a whole value")
+            return BadRecord(line, f"it is no JSON ({error}): each line must be a whole value")
 
 
 _PARSERS: Final[dict[str, Callable[[bytes], Any]]] = {"text": _text, "jsonl": _json, "bytes": bytes}
 
 
-class Reader:
+class InputReader:
     """`warn` receives a message for each part of a file that is left out."""
 
     def __init__(self, format: str, encoding: str, secret: bytes, warn: Callable[[str], None] = lambda _: None) -> None:
@@ -91,61 +91,61 @@ class Reader:
         self._warn = warn
         self._format, _, size = ("csv" if self._csv else format).partition(":")
         self._encoding, self._secret, self.record_bytes = encoding, secret, int(size or 0)
-        self._sound: list[str] = []  # the last block that was text as a whole
+        self._last_valid_block: list[str] = []  # the last block that was text as a whole
 
     def has_bad(self, records: list[Any]) -> bool:
-        return records is not self._sound and Bad in map(type, records)
+        return records is not self._last_valid_block and BadRecord in map(type, records)
 
-    def blocks(self, where: Range) -> Iterator[bytes]:
-        if topics.is_topic(where.url):
-            return (b"\n".join([*values, b""]) for values in topics.values(where))
+    def blocks(self, input_range: InputRange) -> Iterator[bytes]:
+        if topics.is_topic(input_range.url):
+            return (b"\n".join([*values, b""]) for values in topics.values(input_range))
         if self.record_bytes:
-            return text.fixed(where, self.record_bytes)
+            return text.fixed_size_records(input_range, self.record_bytes)
         if self._format not in LINES:
             raise JobError("only lines and records of one size come as bytes: use map or map_batch for this step")
-        return text.lines(where, self._encoding, is_text=self._format != "bytes")
+        return text.lines(input_range, self._encoding, is_text=self._format != "bytes")
 
-    def records(self, where: Range) -> Iterator[list[Any]]:
-        if topics.is_topic(where.url):
-            return (list(map(_PARSERS[self._format], values)) for values in topics.values(where))
-        if self._format == PASSED:
-            found = frames.payloads(partial(_read, where), where.start, where.end, where.path)
-            return (frames.unpickled(self._secret, payload) for payload in found)
+    def records(self, input_range: InputRange) -> Iterator[list[Any]]:
+        if topics.is_topic(input_range.url):
+            return (list(map(_PARSERS[self._format], values)) for values in topics.values(input_range))
+        if self._format == INTERMEDIATE:
+            found = frames.read_payloads(partial(_read, input_range), input_range.start, input_range.end, input_range.path)
+            return (frames.loads(self._secret, payload) for payload in found)
         if self._format == "parquet":
-            return (part.to_pylist() for batch in _parquet(where) for part in slices(batch))
+            return (part.to_pylist() for batch in _parquet(input_range) for part in slices(batch))
         if self._csv:
-            lines = text.exact_lines(where, self._encoding)
-            return RecordReader(lines, where.path, self._csv, RECORD_BYTES_MAX, self._warn).blocks()
-        return map(self._split, self.blocks(where))
+            lines = text.exact_lines(input_range, self._encoding)
+            return RecordReader(lines, input_range.path, self._csv, RECORD_BYTES_MAX, self._warn).blocks()
+        return map(self._split, self.blocks(input_range))
 
     def _split(self, block: bytes) -> list[Any]:
         if size := self.record_bytes:
             return [block[at : at + size] for at in range(0, len(block), size)]
         if self._format == "text" and isinstance(whole := _text(block), str):
-            self._sound = whole.split("\n")
-            self._sound.pop()
-            return self._sound
+            self._last_valid_block = whole.split("\n")
+            self._last_valid_block.pop()
+            return self._last_valid_block
         lines = block.split(b"\n")[:-1]
         return list(map(_PARSERS[self._format], filter(bytes.strip, lines) if self._format == "jsonl" else lines))
 
-    def batches(self, where: Range) -> Iterator[Any]:
+    def batches(self, input_range: InputRange) -> Iterator[Any]:
         """What is no table has the one column "record"."""
         if self._format == "parquet":
-            yield from _parquet(where)
+            yield from _parquet(input_range)
             return
         pa = arrow()
-        for records in self.records(where):
-            if Bad in map(type, records):
-                yield from [record for record in records if type(record) is Bad]
-                records = [record for record in records if type(record) is not Bad]
+        for records in self.records(input_range):
+            if BadRecord in map(type, records):
+                yield from [record for record in records if type(record) is BadRecord]
+                records = [record for record in records if type(record) is not BadRecord]
             if records and isinstance(records[0], dict):
                 yield pa.RecordBatch.from_struct_array(pa.array(records))
             elif records:
                 yield pa.record_batch({"record": records})
 
 
-def _read(where: Range, start: int, end: int) -> bytes:
-    return bytes(resolved(where.url)[0].cat_file(where.path, start=start, end=end))
+def _read(input_range: InputRange, start: int, end: int) -> bytes:
+    return bytes(resolve_url(input_range.url)[0].cat_file(input_range.path, start=start, end=end))
 
 
 def slices(table: Any) -> Iterator[Any]:
@@ -154,30 +154,30 @@ def slices(table: Any) -> Iterator[Any]:
     return (table.slice(at, step) for at in range(0, len(table), step))
 
 
-def _with_partition_columns(batch: Any, where: Range) -> Any:
+def _with_partition_columns(batch: Any, input_range: InputRange) -> Any:
     """A column that the file has itself wins over a folder of the same name."""
     pa = arrow()
-    for column in where.partition:
+    for column in input_range.partition:
         if column.name not in batch.schema.names:
             value = pa.scalar(column.value, pa.int64() if column.is_integer else pa.string())
             batch = batch.append_column(column.name, pa.repeat(value, len(batch)))
     return batch
 
 
-def _parquet(where: Range) -> Iterator[Any]:
+def _parquet(input_range: InputRange) -> Iterator[Any]:
     """Row groups are dealt out to ranges as if all were of one size."""
     invalid = arrow().ArrowInvalid
     from pyarrow.parquet import ParquetFile
 
-    with resolved(where.url)[0].open(where.path, "rb") as file:
+    with resolve_url(input_range.url)[0].open(input_range.path, "rb") as file:
         try:
             table = ParquetFile(file, buffer_size=BLOCK_BYTES, pre_buffer=False)
         except invalid as error:
-            raise InputError(f"{where.path} is no Parquet file, or is cut off: {error}") from None
+            raise InputError(f"{input_range.path} is no Parquet file, or is cut off: {error}") from None
         count = table.num_row_groups
-        if groups := [group for group in range(count) if where.start <= group * where.size // count < where.end]:
+        if groups := [group for group in range(count) if input_range.start <= group * input_range.size // count < input_range.end]:
             sizes = [table.metadata.row_group(group) for group in groups]
             row_bytes = max(size.total_byte_size // max(size.num_rows, 1) for size in sizes)
             rows = max(1, min(BLOCK_ROWS, _BATCH_BYTES // max(row_bytes, 1)))
             for batch in table.iter_batches(rows, groups, use_threads=False):
-                yield _with_partition_columns(batch, where)
+                yield _with_partition_columns(batch, input_range)

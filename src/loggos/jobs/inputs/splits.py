@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.base.listings import ANY_DEPTH, matching
+from loggos.base.listings import ANY_DEPTH, glob_entries
 from loggos.jobs.inputs import formats, text, topics
 from loggos.jobs.inputs.partitions import partition_columns
 from loggos.jobs.limits import FILE_COST_BYTES, HEAD_BYTES, MAPS_MAX, RECORD_BYTES_MAX
-from loggos.jobs.places import Folder, resolved, speaks
-from loggos.jobs.records import JobError, PartitionColumn, Range, Spec, Split
+from loggos.jobs.places import FsDirectory, resolve_url, has_protocol
+from loggos.jobs.records import JobError, PartitionColumn, InputRange, JobSpec, Split
 
 
 class _File(NamedTuple):
@@ -32,9 +32,9 @@ def _version(info: dict[str, Any]) -> str:
     return "/".join([str(info[name]) for name in ("size", "mtime", "modificationTime", "ETag", "generation") if name in info])
 
 
-def refuse_changed(where: Range) -> None:
-    if where.version and _version(resolved(where.url)[0].info(where.path)) != where.version:
-        raise InputError(f"{where.path} has changed since the job began: run it anew, with --snapshot on loggos://")
+def check_unchanged(input_range: InputRange) -> None:
+    if input_range.version and _version(resolve_url(input_range.url)[0].info(input_range.path)) != input_range.version:
+        raise InputError(f"{input_range.path} has changed since the job began: run it anew, with --snapshot on loggos://")
 
 
 def _fixed_part(fs: Any, path: str) -> str:
@@ -44,16 +44,16 @@ def _fixed_part(fs: Any, path: str) -> str:
     return path
 
 
-def _above(path: str) -> list[str]:
-    return [path] if path == "/" else [path, *_above(posixpath.dirname(path))]
+def _ancestors(path: str) -> list[str]:
+    return [path] if path == "/" else [path, *_ancestors(posixpath.dirname(path))]
 
 
-def _pinned(fs: Any, path: str, job: str) -> str:
+def _pin_snapshot(fs: Any, path: str, job: str) -> str:
     """The same in a snapshot of the nearest folder that allows them; failing that, its own folder is made one."""
-    if not speaks(fs, "loggos"):
+    if not has_protocol(fs, "loggos"):
         raise JobError(f"{path} is not on loggos://, and has no snapshots: leave --snapshot out; a change fails the job")
     own = fixed if fs.info(fixed := _fixed_part(fs, path))["type"] == "directory" else posixpath.dirname(fixed)
-    top = next((folder for folder in _above(own) if fs.exists(posixpath.join(folder, ".snapshot"))), None)
+    top = next((directory for directory in _ancestors(own) if fs.exists(posixpath.join(directory, ".snapshot"))), None)
     if top is None:
         fs.allow_snapshots(top := own)
     if not fs.exists(snapshot := posixpath.join(top, ".snapshot", job)):
@@ -61,12 +61,12 @@ def _pinned(fs: Any, path: str, job: str) -> str:
     return snapshot + path.removeprefix(top.rstrip("/")).rstrip("/")
 
 
-def unpin(spec: Spec) -> None:
-    for fs, path in [resolved(url) for url in spec.inputs if spec.settings.snapshot and url.startswith("loggos://")]:
-        for folder in _above(path):
+def unpin(spec: JobSpec) -> None:
+    for fs, path in [resolve_url(url) for url in spec.inputs if spec.settings.snapshot and url.startswith("loggos://")]:
+        for directory in _ancestors(path):
             with suppress(NotADirectoryError):
-                if fs.exists(posixpath.join(folder, ".snapshot", spec.id)):
-                    fs.delete_snapshot(folder, spec.id)
+                if fs.exists(posixpath.join(directory, ".snapshot", spec.id)):
+                    fs.delete_snapshot(directory, spec.id)
 
 
 def _is_data(name: str, format: str) -> bool:
@@ -75,16 +75,16 @@ def _is_data(name: str, format: str) -> bool:
     return not name.startswith("." if is_partition else ("_", "."))
 
 
-def _files(spec: Spec, url: str, format: str) -> Iterator[_File]:
-    fs, path = resolved(url)
+def _files(spec: JobSpec, url: str, format: str) -> Iterator[_File]:
+    fs, path = resolve_url(url)
     try:
-        path = _pinned(fs, path, spec.id) if spec.settings.snapshot else path
+        path = _pin_snapshot(fs, path, spec.id) if spec.settings.snapshot else path
         top = fs.info(fixed := _fixed_part(fs, path))
     except FileNotFoundError:
         found = {}
     else:
         pattern = [*filter(None, path.removeprefix(fixed).split("/")), ANY_DEPTH]
-        found = {info["name"]: info for info in matching(fs, top, pattern, lambda name: _is_data(name, format))}
+        found = {info["name"]: info for info in glob_entries(fs, top, pattern, lambda name: _is_data(name, format))}
     if not found:
         raise JobError(f"there is nothing at {url}: correct the input's path or pattern")
     for name, info in sorted(found.items()):
@@ -94,19 +94,19 @@ def _files(spec: Spec, url: str, format: str) -> Iterator[_File]:
             raise JobError(f"{name} is a pipe, a device, or of unknown size: name files, which can be read again")
 
 
-def _within_reach(file: _File, work: Folder, number: int) -> _File:
+def _copy_if_in_memory(file: _File, work: FsDirectory, number: int) -> _File:
     """What is in this process's memory, workers read from a copy."""
-    fs = resolved(file.url)[0]
-    if not speaks(fs, "memory"):
+    fs = resolve_url(file.url)[0]
+    if not has_protocol(fs, "memory"):
         return file
     name = f"input/{number}{file.info['name']}"
     work.make(posixpath.dirname(name))
     work.copy_in(name, fs, file.info["name"])
-    return _File(work.url, {**work.fs.info(work.at(name)), "name": work.at(name)})
+    return _File(work.url, {**work.fs.info(work.path_of(name)), "name": work.path_of(name)})
 
 
 @lru_cache(1024)
-def _spellings(host: str) -> tuple[str, ...]:
+def _host_aliases(host: str) -> tuple[str, ...]:
     """A file system may name a machine that an engine knows by its address."""
     try:
         return tuple(dict.fromkeys([host, *[str(found[4][0]) for found in socket.getaddrinfo(host, None)]]))
@@ -114,63 +114,63 @@ def _spellings(host: str) -> tuple[str, ...]:
         return (host,)
 
 
-def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[Range]:
+def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[InputRange]:
     """A line end may stand inside a field, so CSV is not cut."""
-    fs, path, size = resolved(file.url)[0], file.info["name"], file.info["size"]
+    fs, path, size = resolve_url(file.url)[0], file.info["name"], file.info["size"]
     if size > step and format != "parquet":
         head = fs.cat_file(path, start=0, end=min(HEAD_BYTES, size))
-        is_recoded = format in formats.LINES and not text.form_of(head, encoding).can_be_cut
-        if formats.csv_options(format) or text.packing_of(head) or is_recoded:
+        is_recoded = format in formats.LINES and not text.layout_of(head, encoding).is_splittable
+        if formats.csv_options(format) or text.compression_of(head) or is_recoded:
             step = size
     blocks = fs.block_locations(path) if size > FILE_COST_BYTES and hasattr(fs, "block_locations") else []
     for start in range(0, size, step):
         hosts = next((block.hosts for block in blocks if start < block.offset + block.length), ())
-        spelled = tuple([each for host in hosts for each in _spellings(host)])
-        yield Range(file.url, path, start, min(start + step, size), size, _version(file.info), spelled)
+        spelled = tuple([each for host in hosts for each in _host_aliases(host)])
+        yield InputRange(file.url, path, start, min(start + step, size), size, _version(file.info), spelled)
 
 
-def grouped(ranges: Iterable[Range], split_bytes: int) -> list[Split]:
-    splits, room = list[list[Range]](), 0
+def group_into_splits(ranges: Iterable[InputRange], split_bytes: int) -> list[Split]:
+    splits, remaining = list[list[InputRange]](), 0
     for each in ranges:
-        if (cost := max(each.end - each.start, FILE_COST_BYTES)) > room:
+        if (cost := max(each.end - each.start, FILE_COST_BYTES)) > remaining:
             splits.append([])
-            room = split_bytes
+            remaining = split_bytes
         splits[-1].append(each)
-        room -= cost
+        remaining -= cost
     return list(map(tuple, splits))
 
 
-def _partitions(spec: Spec, files: list[_File]) -> list[tuple[PartitionColumn, ...]]:
+def _partitions(spec: JobSpec, files: list[_File]) -> list[tuple[PartitionColumn, ...]]:
     """As in pyarrow and Spark, only the folders below the input count. Several inputs count from their common folder."""
-    root = posixpath.commonprefix([_fixed_part(*resolved(url)).rstrip("/").split("/") for url in spec.inputs])
+    root = posixpath.commonprefix([_fixed_part(*resolve_url(url)).rstrip("/").split("/") for url in spec.inputs])
     paths = [file.info["name"].replace(f"/.snapshot/{spec.id}", "").split("/") for file in files]
     return partition_columns(["/".join(path[len(root) :]) for path in paths])
 
 
 def _by_lines(files: list[_File], count: int) -> tuple[Split, ...]:
     """One range for each `count` lines, and one task for each range, as with Hadoop's NLineInputFormat."""
-    ranges: list[Range] = []
+    ranges: list[InputRange] = []
     for file in files:
         path, size = file.info["name"], file.info["size"]
         if size > RECORD_BYTES_MAX:
             raise JobError(f"{path} has more than {RECORD_BYTES_MAX >> 20} MiB: NLineInputFormat is for short lists")
-        content = resolved(file.url)[0].cat_file(path)
-        if text.packing_of(content) or text.form_of(content[:HEAD_BYTES], "").encoding:
+        content = resolve_url(file.url)[0].cat_file(path)
+        if text.compression_of(content) or text.layout_of(content[:HEAD_BYTES], "").encoding:
             raise JobError(f"{path} is compressed or not UTF-8, and NLineInputFormat cannot cut it: save it as plain text")
         starts = list(accumulate(map(len, content.splitlines(keepends=True)), initial=0))[:-1:count]
-        ranges += [Range(file.url, path, start, end, size, _version(file.info)) for start, end in pairwise([*starts, size])]
+        ranges += [InputRange(file.url, path, start, end, size, _version(file.info)) for start, end in pairwise([*starts, size])]
     per_task = len(ranges) // MAPS_MAX + 1
     return tuple(tuple(ranges[at : at + per_task]) for at in range(0, len(ranges), per_task))
 
 
-def of(spec: Spec, format: str, work: Folder, lines_per_split: int = 0) -> tuple[Split, ...]:
+def compute_splits(spec: JobSpec, format: str, work: FsDirectory, lines_per_split: int = 0) -> tuple[Split, ...]:
     settings = spec.settings
     formats.check(format, settings.encoding)
     if format not in formats.LINES and any(map(topics.is_topic, spec.inputs)):
         raise JobError(f"a topic's records cannot be read as {format}: give text, bytes or jsonl")
     urls = [url for url in spec.inputs if not topics.is_topic(url)]
     found = [(number, file) for number, url in enumerate(urls) for file in _files(spec, url, format)]
-    files = [_within_reach(file, work, number) for number, file in found]
+    files = [_copy_if_in_memory(file, work, number) for number, file in found]
     if lines_per_split:
         if len(urls) < len(spec.inputs):
             raise JobError("NLineInputFormat reads files, not topics: leave it out")
@@ -182,5 +182,5 @@ def of(spec: Spec, format: str, work: Folder, lines_per_split: int = 0) -> tuple
         for file, partition in zip(files, partitions, strict=True)
         for each in _ranges(file, format, settings.encoding, step)
     )
-    splits = grouped(ranges, step)
+    splits = group_into_splits(ranges, step)
     return (*splits, *[(each,) for url in filter(topics.is_topic, spec.inputs) for each in topics.ranges(url, step)])

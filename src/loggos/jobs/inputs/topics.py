@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from loggos.base.errors import InputError
 from loggos.jobs.limits import BLOCK_BYTES, BLOCK_ROWS, CONNECT_S, TOPIC_RECORD_BYTES
-from loggos.jobs.records import JobError, Range
+from loggos.jobs.records import JobError, InputRange
 
 
 def is_topic(url: str) -> bool:
@@ -34,33 +34,33 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
         raise InputError(f"{url} cannot be read: {error.args[0].str()}; check its name, its offsets and the brokers") from None
 
 
-def ranges(url: str, split_bytes: int) -> Iterator[Range]:
-    topic, asked = urlsplit(url).path.strip("/"), dict(parse_qsl(urlsplit(url).query))
-    if not all(name in ("from", "to", "partition") and value.isdecimal() for name, value in asked.items()):
+def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
+    topic, options = urlsplit(url).path.strip("/"), dict(parse_qsl(urlsplit(url).query))
+    if not all(name in ("from", "to", "partition") and value.isdecimal() for name, value in options.items()):
         raise JobError(f"{url}: a topic takes from, to and partition, each with a number")
     step = max(split_bytes // TOPIC_RECORD_BYTES, 1)
     with _consumer(url) as (consumer, kafka):
         found = consumer.list_topics(topic, timeout=CONNECT_S).topics[topic]
         if found.error is not None:
             raise kafka.KafkaException(found.error)
-        for partition in [int(asked["partition"])] if "partition" in asked else sorted(found.partitions):
+        for partition in [int(options["partition"])] if "partition" in options else sorted(found.partitions):
             low, high = consumer.get_watermark_offsets(kafka.TopicPartition(topic, partition), timeout=CONNECT_S)
-            start, end = int(asked.get("from", low)), min(int(asked.get("to", high)), high)
-            yield from (Range(url, f"{topic}/{partition}", at, min(at + step, end)) for at in range(start, end, step))
+            start, end = int(options.get("from", low)), min(int(options.get("to", high)), high)
+            yield from (InputRange(url, f"{topic}/{partition}", at, min(at + step, end)) for at in range(start, end, step))
 
 
-def values(where: Range) -> Iterator[list[bytes]]:
+def values(input_range: InputRange) -> Iterator[list[bytes]]:
     """In blocks that do not depend on how they were fetched."""
-    (topic, _, partition), block = where.path.rpartition("/"), list[bytes]()
+    (topic, _, partition), block = input_range.path.rpartition("/"), list[bytes]()
     size = 0
-    with _consumer(where.url) as (consumer, kafka):
-        consumer.assign([kafka.TopicPartition(topic, int(partition), where.start)])
-        heard_s = time.monotonic()
-        while time.monotonic() - heard_s < CONNECT_S:
+    with _consumer(input_range.url) as (consumer, kafka):
+        consumer.assign([kafka.TopicPartition(topic, int(partition), input_range.start)])
+        received_s = time.monotonic()
+        while time.monotonic() - received_s < CONNECT_S:
             for message in (messages := consumer.consume(BLOCK_ROWS, 0.1)):
                 if (error := message.error()) is not None and error.name() != "_PARTITION_EOF":
                     raise kafka.KafkaException(error)
-                if message.offset() >= where.end:
+                if message.offset() >= input_range.end:
                     yield from [block] if block else []
                     return
                 if error is None and message.value() is not None:
@@ -70,5 +70,5 @@ def values(where: Range) -> Iterator[list[bytes]]:
                     yield block
                     block = []
                     size = 0
-            heard_s = time.monotonic() if messages else heard_s
-    raise InputError(f"{where.path} gave nothing for {CONNECT_S:.0f} s before offset {where.end}: check the brokers")
+            received_s = time.monotonic() if messages else received_s
+    raise InputError(f"{input_range.path} gave nothing for {CONNECT_S:.0f} s before offset {input_range.end}: check the brokers")

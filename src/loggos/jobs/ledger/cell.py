@@ -13,40 +13,40 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss, KazooException, NodeExistsError, NoNodeError, SessionExpiredError
 from kazoo.handlers.threading import KazooTimeoutError
 
-from loggos.jobs.limits import CELL_PATIENCE_S, LOOK_S
+from loggos.jobs.limits import CLUSTER_TIMEOUT_S, POLL_INTERVAL_S
 from loggos.jobs.records import JobError
 
 ROOT: Final = "/loggos/jobs"
 _QUIET: Final = logging.Logger(__name__, logging.CRITICAL)
-_AT_ONCE: Final = 500  # reads
+_READ_BATCH_MAX: Final = 500  # reads
 
 
-class CellBook:
+class ClusterBackend:
     def __init__(self, cluster: str, connect_s: float = 10) -> None:
         self.cluster = cluster
-        self._attended: tuple[str, object] | None = None  # the job, and the session that shows it
+        self._running: tuple[str, object] | None = None  # the job, and the session that shows it
         try:
             self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET)
             self._client.start(connect_s)
         except (KazooTimeoutError, ValueError):
             raise JobError(f"no cluster answers at {cluster}: start one (loggos up), or name yours with --cluster") from None
 
-    def _ask(self, request: Callable[..., Any], *given: Any, **named: Any) -> Any:
-        until_s = time.monotonic() + CELL_PATIENCE_S
+    def _call(self, request: Callable[..., Any], *given: Any, **named: Any) -> Any:
+        until_s = time.monotonic() + CLUSTER_TIMEOUT_S
         while (left_s := until_s - time.monotonic()) > 0:
             try:
                 return request(*given, **named).get(timeout=left_s)
             except (ConnectionLoss, SessionExpiredError, KazooTimeoutError):
-                time.sleep(LOOK_S)
+                time.sleep(POLL_INTERVAL_S)
             except (NodeExistsError, NoNodeError):
                 raise
             except KazooException as error:
                 raise JobError(f"the cluster refuses {given[0]} ({type(error).__name__}): check its ACL and disks") from None
-        raise JobError(f"the cluster at {self.cluster} has not answered for {CELL_PATIENCE_S:.0f} s: bring it back")
+        raise JobError(f"the cluster at {self.cluster} has not answered for {CLUSTER_TIMEOUT_S:.0f} s: bring it back")
 
     def _children(self, path: str) -> list[str]:
         try:
-            return list(self._ask(self._client.get_children_async, path))
+            return list(self._call(self._client.get_children_async, path))
         except NoNodeError:
             return []
 
@@ -55,43 +55,43 @@ class CellBook:
 
     def read(self, job: str, first: int) -> list[bytes]:
         if not first:
-            self._ask(self._client.sync_async, ROOT)
-        if self._attended not in (None, (job, self._client.client_id)):
-            self.attend(job)
+            self._call(self._client.sync_async, ROOT)
+        if self._running not in (None, (job, self._client.client_id)):
+            self.mark_running(job)
         found: list[bytes] = []
         with suppress(NoNodeError):
             while True:
-                paths = [f"{ROOT}/{job}/{first + len(found) + more}" for more in range(min(len(found) + 1, _AT_ONCE))]
-                for path, asked in [(path, self._client.get_async(path)) for path in paths]:
-                    is_there = asked.wait(LOOK_S) and asked.successful()
-                    found.append((asked.value if is_there else self._ask(self._client.get_async, path))[0])
+                paths = [f"{ROOT}/{job}/{first + len(found) + more}" for more in range(min(len(found) + 1, _READ_BATCH_MAX))]
+                for path, pending in [(path, self._client.get_async(path)) for path in paths]:
+                    is_there = pending.wait(POLL_INTERVAL_S) and pending.successful()
+                    found.append((pending.value if is_there else self._call(self._client.get_async, path))[0])
         return found
 
-    def write(self, job: str, place: int, data: bytes) -> bool:
-        path = f"{ROOT}/{job}/{place}"
+    def write(self, job: str, position: int, data: bytes) -> bool:
+        path = f"{ROOT}/{job}/{position}"
         try:
-            self._ask(self._client.create_async, path, data, makepath=not place)
+            self._call(self._client.create_async, path, data, makepath=not position)
         except NodeExistsError:  # perhaps by a first try whose answer was lost
-            return bool(self._ask(self._client.get_async, path)[0] == data)
+            return bool(self._call(self._client.get_async, path)[0] == data)
         except NoNodeError:
             raise JobError(f"the job {job} was removed from the cluster: run it anew") from None
         return True
 
-    def attend(self, job: str) -> None:
-        self._ask(self._client.create_async, f"{ROOT}/{job}/by-", ephemeral=True, sequence=True, makepath=True)
-        self._attended = job, self._client.client_id
+    def mark_running(self, job: str) -> None:
+        self._call(self._client.create_async, f"{ROOT}/{job}/by-", ephemeral=True, sequence=True, makepath=True)
+        self._running = job, self._client.client_id
 
-    def is_attended(self, job: str) -> bool:
+    def has_coordinator(self, job: str) -> bool:
         return any(name.startswith("by-") for name in self._children(f"{ROOT}/{job}"))
 
-    def forget(self, job: str) -> None:
+    def delete(self, job: str) -> None:
         """The last entry first: what is left is a job all the same."""
         names = sorted(self._children(f"{ROOT}/{job}"), key=lambda name: (len(name), name), reverse=True)
         for path in [*[f"{ROOT}/{job}/{name}" for name in names], f"{ROOT}/{job}"]:
             with suppress(NoNodeError):
-                self._ask(self._client.delete_async, path)
+                self._call(self._client.delete_async, path)
 
-    def kafka(self) -> str:
+    def kafka_address(self) -> str:
         """Where the cell speaks Kafka's protocol."""
         for line in self._client.command(b"conf").splitlines():
             if line.startswith("kafka="):

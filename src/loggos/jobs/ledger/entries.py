@@ -6,10 +6,10 @@ from enum import StrEnum
 
 import msgspec
 
-from loggos.jobs.records import WHOLE, Counters, Done, Failure, Spec, summed, task_name
+from loggos.jobs.records import WHOLE, Counters, AttemptResult, AttemptFailure, JobSpec, sum_counters, task_name
 
 
-class Status(StrEnum):
+class JobStatus(StrEnum):
     RUNNING = "running"
     PUBLISHING = "publishing"  # too late for a kill
     SUCCEEDED = "succeeded"
@@ -24,7 +24,7 @@ class _Entry(msgspec.Struct, frozen=True, tag=True):
 class Claimed(_Entry, frozen=True, tag="Claimed"):
     """A coordinator begins, or goes on; any other stops when it reads this."""
 
-    spec: Spec
+    spec: JobSpec
     by: str
     at_ms: int
     nonce: str
@@ -47,11 +47,11 @@ class Began(_Entry, frozen=True, tag="Began"):
 
 class Committed(_Entry, frozen=True, tag="Committed"):
     task: str
-    done: Done
+    done: AttemptResult
 
 
 class Failed(_Entry, frozen=True, tag="Failed"):
-    failure: Failure
+    failure: AttemptFailure
 
 
 class Lost(_Entry, frozen=True, tag="Lost"):
@@ -61,35 +61,35 @@ class Lost(_Entry, frozen=True, tag="Lost"):
 
 
 class Became(_Entry, frozen=True, tag="Became"):
-    status: Status
+    status: JobStatus
     at_ms: int
     why: str = ""
 
 
-Entry = Claimed | Planned | Began | Committed | Failed | Lost | Became
+LedgerEntry = Claimed | Planned | Began | Committed | Failed | Lost | Became
 
 
-class State:
+class JobState:
     """`claim`: the last. `is_decided`: publishing has begun at some time."""
 
     claim: Claimed
 
     def __init__(self) -> None:
-        self.status, self.why, self.is_decided = Status.RUNNING, "", False
+        self.status, self.why, self.is_decided = JobStatus.RUNNING, "", False
         self.began_ms = self.attempts = 0
         self.plans: dict[int, Planned] = {}
-        self.commits: dict[str, Done] = {}
-        self.failures: list[Failure] = []
+        self.commits: dict[str, AttemptResult] = {}
+        self.failures: list[AttemptFailure] = []
 
     @property
-    def spec(self) -> Spec:
+    def spec(self) -> JobSpec:
         return self.claim.spec
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, entry: LedgerEntry) -> None:
         match entry:
             case Claimed():
                 self.claim, self.began_ms, self.why = entry, self.began_ms or entry.at_ms, ""
-                self.status = Status.RUNNING if self.status is Status.FAILED else self.status
+                self.status = JobStatus.RUNNING if self.status is JobStatus.FAILED else self.status
             case Planned():
                 self.plans[entry.step] = entry
             case Began():
@@ -102,9 +102,9 @@ class State:
                 self.commits = {task: done for task, done in self.commits.items() if task not in entry.tasks}
             case Became():
                 self.status, self.why = entry.status, entry.why
-                self.is_decided |= entry.status is Status.PUBLISHING
+                self.is_decided |= entry.status is JobStatus.PUBLISHING
 
-    def of(self, step: int, kind: str = "") -> list[Done]:
+    def commits_of(self, step: int, kind: str = "") -> list[AttemptResult]:
         """Its commits in order. One of the whole step stands for all."""
         if (whole := self.commits.get(task_name(step, WHOLE, 0))) is not None:
             return [whole]
@@ -114,10 +114,10 @@ class State:
     def progress(self, step: int) -> tuple[int, int]:
         """Tasks that are committed, and all."""
         total = self.plans[step].maps + self.plans[step].reducers
-        return total if task_name(step, WHOLE, 0) in self.commits else len(self.of(step)), total
+        return total if task_name(step, WHOLE, 0) in self.commits else len(self.commits_of(step)), total
 
-    def all(self) -> list[Done]:
-        return [done for step in self.plans for done in self.of(step)]
+    def all_commits(self) -> list[AttemptResult]:
+        return [done for step in self.plans for done in self.commits_of(step)]
 
     def counters(self) -> Counters:
-        return summed([done.counters for done in self.all()])
+        return sum_counters([done.counters for done in self.all_commits()])

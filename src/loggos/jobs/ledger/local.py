@@ -7,41 +7,41 @@ import sqlite3
 from contextlib import ExitStack
 from typing import Any
 
-from loggos.jobs.ledger.ledger import home
+from loggos.jobs.ledger.ledger import jobs_directory
 from loggos.jobs.limits import CONNECT_S
 from loggos.jobs.records import JobError
 
 
-class LocalBook:
+class LocalBackend:
     cluster = ""
 
     def __init__(self) -> None:
-        self._home, self._open = home(), ExitStack()
-        self._base = sqlite3.connect(self._home / "ledger.db", timeout=CONNECT_S, isolation_level=None)
-        self._open.callback(self._base.close)
-        self._do("PRAGMA journal_mode = PERSIST")
-        self._do("CREATE TABLE IF NOT EXISTS entries (job TEXT, place INTEGER, data BLOB, PRIMARY KEY (job, place))")
-        self._do("CREATE TABLE IF NOT EXISTS elsewhere (job TEXT PRIMARY KEY, cluster TEXT)")
+        self._home, self._open = jobs_directory(), ExitStack()
+        self._database = sqlite3.connect(self._home / "ledger.db", timeout=CONNECT_S, isolation_level=None)
+        self._open.callback(self._database.close)
+        self._execute("PRAGMA journal_mode = PERSIST")
+        self._execute("CREATE TABLE IF NOT EXISTS entries (job TEXT, place INTEGER, data BLOB, PRIMARY KEY (job, place))")
+        self._execute("CREATE TABLE IF NOT EXISTS elsewhere (job TEXT PRIMARY KEY, cluster TEXT)")
 
-    def _do(self, statement: str, *values: Any) -> sqlite3.Cursor:
+    def _execute(self, statement: str, *values: Any) -> sqlite3.Cursor:
         try:
-            return self._base.execute(statement, values)
+            return self._database.execute(statement, values)
         except sqlite3.Error as error:
             raise JobError(f"{self._home}/ledger.db cannot be used: {error}; free space there, or set LOGGOS_JOBS") from None
 
     def jobs(self) -> list[str]:
-        return [job for (job,) in self._do("SELECT job FROM entries WHERE place = 0")]
+        return [job for (job,) in self._execute("SELECT job FROM entries WHERE place = 0")]
 
     def read(self, job: str, first: int) -> list[bytes]:
-        return [data for (data,) in self._do("SELECT data FROM entries WHERE job = ? AND place >= ? ORDER BY place", job, first)]
+        return [data for (data,) in self._execute("SELECT data FROM entries WHERE job = ? AND place >= ? ORDER BY place", job, first)]
 
-    def write(self, job: str, place: int, data: bytes) -> bool:
-        return self._do("INSERT OR IGNORE INTO entries VALUES (?, ?, ?)", job, place, data).rowcount == 1
+    def write(self, job: str, position: int, data: bytes) -> bool:
+        return self._execute("INSERT OR IGNORE INTO entries VALUES (?, ?, ?)", job, position, data).rowcount == 1
 
-    def attend(self, job: str) -> None:
+    def mark_running(self, job: str) -> None:
         fcntl.flock(self._open.enter_context((self._home / f"{job}.lock").open("a")), fcntl.LOCK_SH)
 
-    def is_attended(self, job: str) -> bool:
+    def has_coordinator(self, job: str) -> bool:
         with (self._home / f"{job}.lock").open("a") as file:
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -49,16 +49,16 @@ class LocalBook:
                 return True
         return False
 
-    def forget(self, job: str) -> None:
-        self._do("DELETE FROM entries WHERE job = ?", job)
-        self._do("DELETE FROM elsewhere WHERE job = ?", job)
+    def delete(self, job: str) -> None:
+        self._execute("DELETE FROM entries WHERE job = ?", job)
+        self._execute("DELETE FROM elsewhere WHERE job = ?", job)
         (self._home / f"{job}.lock").unlink(missing_ok=True)
 
-    def note_cluster(self, job: str, cluster: str) -> None:
-        self._do("INSERT OR REPLACE INTO elsewhere VALUES (?, ?)", job, cluster)
+    def remember_cluster(self, job: str, cluster: str) -> None:
+        self._execute("INSERT OR REPLACE INTO elsewhere VALUES (?, ?)", job, cluster)
 
-    def elsewhere(self) -> dict[str, str]:
-        return dict(self._do("SELECT job, cluster FROM elsewhere ORDER BY rowid").fetchall())
+    def cluster_jobs(self) -> dict[str, str]:
+        return dict(self._execute("SELECT job, cluster FROM elsewhere ORDER BY rowid").fetchall())
 
     def close(self) -> None:
         self._open.close()

@@ -22,7 +22,7 @@ _FAN_IN_MIN: Final = 8  # runs that are merged at once, however small the spill 
 Merge = Callable[[list[Run]], Iterable[bytes]]
 
 
-def compacted(runs: list[Run], attempt: Attempt, merge: Merge, memory_of: Callable[[bytes], int]) -> list[Run]:
+def reduce_run_count(runs: list[Run], attempt: Attempt, merge: Merge, memory_of: Callable[[bytes], int]) -> list[Run]:
     """Return runs with the same records, so few that one frame of each fits the spill limit.
 
     `merge` returns the frames of one run that replaces several. `memory_of` estimates the bytes that a merge needs for a frame.
@@ -35,19 +35,19 @@ def compacted(runs: list[Run], attempt: Attempt, merge: Merge, memory_of: Callab
     for run in runs:
         if size > limit and len(group) >= _FAN_IN_MIN:
             file = file or attempt.closing(tempfile.TemporaryFile())  # noqa: SIM115 -- closed with the attempt
-            longer.append(_appended(merge(group), file, attempt))
+            longer.append(_append_run(merge(group), file, attempt))
             group = []
             size = 0
         if (first := next(run, None)) is not None:
             size += memory_of(first)
             group.append(chain(iter([first]), run))
-    return compacted([*longer, *group], attempt, merge, memory_of) if longer else group
+    return reduce_run_count([*longer, *group], attempt, merge, memory_of) if longer else group
 
 
-def _appended(payloads: Iterable[bytes], file: IO[bytes], attempt: Attempt) -> Run:
+def _append_run(payloads: Iterable[bytes], file: IO[bytes], attempt: Attempt) -> Run:
     first = file.tell()
     for payload in payloads:
-        file.write(frames.head(payload) + payload)
-        attempt.beat(None)
+        file.write(frames.header(payload) + payload)
+        attempt.heartbeat(None)
     file.flush()
-    return frames.payloads(lambda start, end: os.pread(file.fileno(), end - start, start), first, file.tell(), "a temporary file")
+    return frames.read_payloads(lambda start, end: os.pread(file.fileno(), end - start, start), first, file.tell(), "a temporary file")

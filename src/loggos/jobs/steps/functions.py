@@ -21,19 +21,19 @@ from loggos.jobs.inputs.formats import slices
 from loggos.jobs.limits import FRAME_VALUES, REDUCERS_MAX
 from loggos.jobs.outputs import ENCODERS, Encoder, plain_lines
 from loggos.jobs.records import MAP, JobError
-from loggos.jobs.shipping import by_value
+from loggos.jobs.shipping import pickle_by_value
 from loggos.jobs.sizes import batches, next_count
-from loggos.jobs.steps.pairs import Collector, HotKeys, merged_in_passes, pair, stable
-from loggos.tables.records import Bad
+from loggos.jobs.steps.pairs import MapOutputCollector, HotKeys, merge_in_passes, require_pair, stable_key_bytes
+from loggos.tables.records import BadRecord
 
 _MAPPERS: Final = ("map", "map_keys", "map_block", "map_batch")
 _SHUFFLING: Final = ("map_keys", "combine", "partition", "sort", "reduce", "reducers")
-_GIVEN: Final = ("count", "write", "side", "params", "round", "file")
+_INJECTED: Final = ("count", "write", "side", "params", "round", "file")
 _FEW: Final = 32  # items of one record that are held without being measured
 _WRITTEN_MAX: Final = 256  # items that are encoded at once
 
 
-class Functions(Step):
+class FunctionStep(Step):
     def __init__(self, kind: type) -> None:
         self.kind, self.name, self.format = kind, kind.__name__, getattr(kind, "format", "text")
         self.output = getattr(kind, "output", "text")
@@ -48,16 +48,16 @@ class Functions(Step):
             "has map_keys, which counts: leave combine out": "map_keys" in mappers and getattr(kind, "combine", sum) is not sum,
             **{f"has {name}, which is not called: name it {name[:-1].replace('mappe', 'map')}": hasattr(kind, name)
                for name in ("mapper", "reducer", "combiner")},
-            **{f"has {name}, which every job is given: rename it": hasattr(kind, name) for name in _GIVEN},
+            **{f"has {name}, which every job is given: rename it": hasattr(kind, name) for name in _INJECTED},
         }  # fmt: skip
-        if found := [why for why, holds in faults.items() if holds]:
+        if found := [reason for reason, holds in faults.items() if holds]:
             raise JobError(f"the job {self.name} {found[-1]}")
 
     def map(self, attempt: Attempt) -> None:
-        _Work(self, attempt).map()
+        _FunctionTask(self, attempt).map()
 
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
-        _Work(self, attempt).reduce(runs)
+        _FunctionTask(self, attempt).reduce(runs)
 
 
 def _is_table(given: object) -> bool:
@@ -82,10 +82,10 @@ def _read_back(file: IO[bytes], count: int) -> Iterator[Any]:
             yield from pickle.load(file)
 
 
-class _Work:
+class _FunctionTask:
     """One task of it."""
 
-    def __init__(self, step: Functions, attempt: Attempt) -> None:
+    def __init__(self, step: FunctionStep, attempt: Attempt) -> None:
         self._step, self._attempt, self._job = step, attempt, step.kind()
         self._written: list[tuple[str, Any]] = []  # to named outputs, and not yet in their files
         self._seen = 0
@@ -96,38 +96,38 @@ class _Work:
         self._encoders: dict[str, Encoder] = defaultdict(lambda: encoder(attempt.warn))  # by output
         # These find a record that cannot be written. Their bytes are dropped, and so are their warnings.
         self._trial_encoders: dict[str, Encoder] = defaultdict(lambda: encoder(lambda _: None))
-        given = attempt.count, self._write, attempt.side, attempt.settings.params, attempt.task.round, ""
-        vars(self._job).update(zip(_GIVEN, given, strict=True))
+        given = attempt.count, self._write, attempt.read_side_file, attempt.settings.params, attempt.task.round, ""
+        vars(self._job).update(zip(_INJECTED, given, strict=True))
         self._combine: Any = sum if step.mapper == "map_keys" else getattr(self._job, "combine", None)
         getattr(self._job, "setup", lambda: None)()
 
     def map(self) -> None:
         attempt, mapper = self._attempt, self._step.mapper
         function = getattr(self._job, mapper) if mapper else lambda record: [record]
-        collector = Collector(attempt, self._combine, getattr(self._job, "partition", None))
-        take = self._give if self._step.reducers == 0 else collector.take_keys if mapper == "map_keys" else collector.take
+        collector = MapOutputCollector(attempt, self._combine, getattr(self._job, "partition", None))
+        take = self._emit if self._step.reducers == 0 else collector.take_keys if mapper == "map_keys" else collector.take
         for records in self._blocks():
             if mapper in ("map_block", "map_batch"):
                 tables: list[Any] = []
-                take(self._apart(self._each(function, records), tables))
+                take(self._separate_tables(self._call_on_each(function, records), tables))
                 for table in tables:
                     collector.take_table(table)
             else:
-                take(self._each(function, records))
+                take(self._call_on_each(function, records))
             self._flush()
         collector.spill()
         attempt.count("loggos:map calls", self._seen)
 
     def _blocks(self) -> Iterator[list[Any]]:
         reader, mapper = self._attempt.reader, self._step.mapper
-        for where in self._attempt.ranges():
+        for input_range in self._attempt.ranges():
             self._job.file = self._attempt.file
             if mapper in ("map_block", "map_batch"):
-                yield from ([each] for each in (reader.blocks if mapper == "map_block" else reader.batches)(where))
+                yield from ([each] for each in (reader.blocks if mapper == "map_block" else reader.batches)(input_range))
             else:
-                yield from reader.records(where)
+                yield from reader.records(input_range)
 
-    def _apart(self, given: Iterator[Any], tables: list[Any]) -> Iterator[Any]:
+    def _separate_tables(self, given: Iterator[Any], tables: list[Any]) -> Iterator[Any]:
         """Tables that are to be shuffled stay columns."""
         for each in given:
             if not _is_table(each):
@@ -151,18 +151,18 @@ class _Work:
         attempt = self._attempt
         is_text = combine and not reduce and attempt.task.is_last and self._step.output == "text"
         hot = HotKeys(attempt)
-        for keys, values in merged_in_passes(runs, attempt, combine, hot):
+        for keys, values in merge_in_passes(runs, attempt, combine, hot):
             attempt.count("loggos:keys", len(keys))
             if is_text and (text := plain_lines(keys, values)):
                 attempt.count("loggos:output records", len(keys))
                 attempt.sink().write(text)
             else:
                 groups = list(zip(keys, values, strict=True))
-                self._give([groups] if combine and not reduce else self._each(function, groups))
+                self._emit([groups] if combine and not reduce else self._call_on_each(function, groups))
             hot.passed(keys[-1])
             self._flush()
 
-    def _each(self, function: Callable[[Any], Any], records: list[Any]) -> Iterator[Any]:
+    def _call_on_each(self, function: Callable[[Any], Any], records: list[Any]) -> Iterator[Any]:
         """What it gives for each. The iterator's own place says which record that is, which costs nothing until it is asked."""
         attempt, left, is_map = self._attempt, iter(records), self._attempt.task.kind == MAP
         self._seen += len(records)
@@ -173,7 +173,7 @@ class _Work:
 
         attempt.current = current if records else None
         if attempt.task.is_careful or (is_map and (attempt.settings.skip or attempt.reader.has_bad(records))):
-            given: Iterator[Any] = (self._carefully(function, record, current()[0]) for record in left)
+            given: Iterator[Any] = (self._call_guarded(function, record, current()[0]) for record in left)
         elif isgeneratorfunction(function):
             given = map(function, left)
         else:  # not by `map`, which takes a StopIteration of the function for the end
@@ -182,41 +182,41 @@ class _Work:
 
     def _blame_none(self) -> Iterator[Any]:
         self._attempt.current = None
-        self._attempt.beat(None)
+        self._attempt.heartbeat(None)
         yield from ()
 
-    def _carefully(self, function: Callable[[Any], Any], record: Any, number: int) -> Any:
+    def _call_guarded(self, function: Callable[[Any], Any], record: Any, number: int) -> Any:
         """All that it gives, counts and writes; or nothing of that, if it is skipped."""
         attempt = self._attempt
-        if number in self._deadly and attempt.skips(self._deadly[number]):
+        if number in self._deadly and attempt.try_skip(self._deadly[number]):
             return ()
         if attempt.task.is_careful:
-            attempt.beat(attempt.blame(""))
+            attempt.heartbeat(attempt.blame(""))
         counters, written = dict(attempt.counters), len(self._written)
         self._may_roll_back = True
         try:
-            if isinstance(record, Bad):
+            if isinstance(record, BadRecord):
                 raise InputError(f"a record cannot be read: {record.why}")
             given = _items(function(record))
-            given = given if _is_table(given) else self._completed(iter(given))
+            given = given if _is_table(given) else self._materialize(iter(given))
             for output, item in self._written[written:]:
                 self._trial_encoders[output]([item])
             return given
         except (Exception, SystemExit) as error:
             attempt.counters = counters
             del self._written[written:]
-            if attempt.task.kind != MAP or not attempt.skips(attempt.failure(error)):
+            if attempt.task.kind != MAP or not attempt.try_skip(attempt.failure(error)):
                 raise
             return ()
         finally:
             self._may_roll_back = False
 
-    def _completed(self, items: Iterator[Any]) -> Iterable[Any]:
+    def _materialize(self, items: Iterator[Any]) -> Iterable[Any]:
         """Run one record to its end. If it yields more than a batch, the earlier batches wait in a temporary file."""
-        held = self._checked(list(islice(items, _FEW)))
+        held = self._validate(list(islice(items, _FEW)))
         if len(held) < _FEW:
             return held
-        rest = map(self._checked, batches(items, FRAME_VALUES))
+        rest = map(self._validate, batches(items, FRAME_VALUES))
         held += next(rest, ())
         if (second := next(rest, None)) is None:
             return held
@@ -224,29 +224,29 @@ class _Work:
             file = stack.enter_context(tempfile.TemporaryFile())
             count = 0
             for batch in chain([second], rest):
-                file.write(by_value(batch))
+                file.write(pickle_by_value(batch))
                 count += 1
             stack.pop_all()
         return chain(held, _read_back(file, count))
 
-    def _checked(self, items: list[Any]) -> list[Any]:
+    def _validate(self, items: list[Any]) -> list[Any]:
         task = self._attempt.task
         if task.is_last and (task.kind != MAP or self._step.reducers == 0):
             self._trial_encoders[""](items)
         if self._attempt.task.kind == MAP and self._step.reducers != 0 and self._step.mapper != "map_keys":
             for item in items:
-                stable(pair(item)[0])
+                stable_key_bytes(require_pair(item)[0])
                 if self._combine is sum:
                     sum(item[1:])
         return items
 
-    def _give(self, given: Iterable[Iterable[Any]]) -> None:
+    def _emit(self, given: Iterable[Iterable[Any]]) -> None:
         """To the main output."""
         attempt, items = self._attempt, chain.from_iterable(given)
         if not attempt.task.is_last:
             for some in batches(items, FRAME_VALUES):
-                payload = frames.pickled(attempt.task.secret, some)
-                attempt.sink().write(frames.head(payload) + payload)
+                payload = frames.dumps(attempt.task.secret, some)
+                attempt.sink().write(frames.header(payload) + payload)
             return
         count = 4
         while some := list(islice(items, count)):
@@ -275,4 +275,4 @@ class _Work:
             size += len(data)
         if size:
             self._flush_at = next_count(sum(map(len, by_output.values())), size, _WRITTEN_MAX)
-        self._attempt.beat(None)
+        self._attempt.heartbeat(None)

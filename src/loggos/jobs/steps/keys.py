@@ -13,7 +13,7 @@ _NUMBER: Final = re.compile(rb"-?\d+(?:\.\d*)?|-?\.\d+")
 _BACKWARD: Final = bytes(range(255, -1, -1))
 
 
-def by_fields(options: str, separator: bytes) -> Callable[[bytes], list[Any]]:
+def field_key_function(options: str, separator: bytes) -> Callable[[bytes], list[Any]]:
     """As sort(1) has them: -kFIELD[.LETTER][nr][,FIELD[.LETTER][nr]], and -n, -r for all that do not say."""
     found = list(_SPEC.finditer(options))
     if strange := [match[8] for match in found if match[8]]:
@@ -38,7 +38,7 @@ def by_fields(options: str, separator: bytes) -> Callable[[bytes], list[Any]]:
     return lambda key: [part(key.split(separator), *spec) for spec in specs or [(1, 1, 0, 0, common)]]
 
 
-class Keyed:
+class KeyFields:
     """Lines of a command whose key is their first `count` fields."""
 
     def __init__(self, separator: bytes, count: int) -> None:

@@ -10,13 +10,13 @@ from typing import Any, Final
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.frames import Run
 from loggos.jobs.limits import BLOCK_BYTES, FRAME_BYTES
-from loggos.jobs.steps.compaction import compacted
+from loggos.jobs.steps.compaction import reduce_run_count
 
 _COPIES: Final = 2  # of a frame during a merge: the one that was read, and its two parts
 _WORD: Final = 8  # bytes of a record that are compared as one number
 
 
-def gathered(blocks: Iterable[bytes], size: int) -> Iterator[bytes]:
+def concatenate_blocks(blocks: Iterable[bytes], size: int) -> Iterator[bytes]:
     """Joined until they have so many bytes."""
     held, count = list[bytes](), 0
     for block in blocks:
@@ -28,7 +28,7 @@ def gathered(blocks: Iterable[bytes], size: int) -> Iterator[bytes]:
         yield b"".join(held)
 
 
-class Order:
+class RecordOrder:
     """By bytes, or by `key` of each. `width`: of records; 0 for lines, each with its end, which is not compared."""
 
     def __init__(self, width: int = 0, key: Callable[[bytes], Any] | None = None) -> None:
@@ -48,24 +48,24 @@ class Order:
         found = _sorted_rows(data, width, not self._width) if is_worth else None
         return found or self.joined(sorted(self.records(data), key=self._key))
 
-    def _around(self, data: bytes, at: int) -> tuple[int, int, Any]:
+    def _record_at(self, data: bytes, at: int) -> tuple[int, int, Any]:
         """Start, end and key of the record that holds this byte."""
         start = at - at % self._width if self._width else data.rfind(b"\n", 0, at) + 1
         end = start + self._width if self._width else data.index(b"\n", at) + 1
         record = data[start : end if self._width else end - 1]
         return start, end, record if self._key is None else self._key(record)
 
-    def behind(self, data: bytes, bound: Any) -> int:
+    def upper_bound(self, data: bytes, bound: Any) -> int:
         """Where the sorted records begin that are greater."""
         low, high = 0, len(data)
         while low < high:
-            start, end, key = self._around(data, (low + high) // 2)
+            start, end, key = self._record_at(data, (low + high) // 2)
             low, high = (low, start) if bound < key else (end, high)
         return low
 
     def frames(self, data: bytes, start: int, end: int, frame_bytes: int = FRAME_BYTES) -> Iterator[bytes]:
         while start < end:
-            stop = self._around(data, min(start + frame_bytes, end) - 1)[1]
+            stop = self._record_at(data, min(start + frame_bytes, end) - 1)[1]
             yield data[start:stop]
             start = stop
 
@@ -77,7 +77,7 @@ class Order:
             for window in self._windows(group, window_bytes):
                 yield from self.frames(window, 0, len(window))
 
-        return self._windows(compacted(runs, attempt, as_one_run, lambda frame: _COPIES * len(frame)), window_bytes)
+        return self._windows(reduce_run_count(runs, attempt, as_one_run, lambda frame: _COPIES * len(frame)), window_bytes)
 
     def _windows(self, runs: list[Run], window_bytes: int) -> Iterator[bytes]:
         for pieces in self._pieces(runs, FRAME_BYTES):
@@ -107,10 +107,10 @@ class Order:
                     del heads[run]
             if not heads:
                 return
-            bound = min([self._around(data, len(data) - 1)[2] for data in heads.values()])
+            bound = min([self._record_at(data, len(data) - 1)[2] for data in heads.values()])
             pieces = []
             for run, data in heads.items():
-                if cut := self.behind(data, bound):
+                if cut := self.upper_bound(data, bound):
                     pieces.append(memoryview(data)[:cut])
                     heads[run] = data[cut:]
             yield pieces

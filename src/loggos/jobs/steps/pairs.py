@@ -27,7 +27,7 @@ from loggos.jobs.limits import BLOCK_BYTES, FRAME_VALUES, HOT_KEYS, SLOT_BYTES, 
 from loggos.jobs.records import JobError
 from loggos.jobs.sizes import next_count, size_of
 from loggos.jobs.steps import tables
-from loggos.jobs.steps.compaction import compacted
+from loggos.jobs.steps.compaction import reduce_run_count
 
 Combine = Callable[[list[Any]], Any]
 Partition = Callable[[Any, int], int]
@@ -39,14 +39,14 @@ _OBJECTS_MAX: Final = 128  # the same for other values, whose size may change su
 _FEW: Final = 4  # partitions, for each of which a pass in C is quicker than one pass of the interpreter
 
 
-def stable(key: Any) -> bytes:
+def stable_key_bytes(key: Any) -> bytes:
     """Equal for equal keys, in every process."""
     if isinstance(key, str):
         return key.encode(errors="surrogatepass")
     if isinstance(key, bytes):
         return key
     if isinstance(key, tuple):
-        return b"\0".join(map(stable, key))
+        return b"\0".join(map(stable_key_bytes, key))
     if isinstance(key, numbers.Real | Decimal) and key == key:
         return b"%d" % hash(key)  # Python defines that of numbers
     if isinstance(key, datetime.datetime):
@@ -56,7 +56,7 @@ def stable(key: Any) -> bytes:
     raise JobError(f"{key!r:.80} cannot be a key: use text, bytes, numbers but NaN, dates, or tuples of these")
 
 
-def pair(item: Any) -> Any:
+def require_pair(item: Any) -> Any:
     if not isinstance(item, tuple | list) or len(item) != 2:
         raise JobError(f"the mapper gave {item!r:.80}: yield key, value")
     return item
@@ -66,7 +66,7 @@ def _first_checked(given: Iterator[Iterable[Any]]) -> Iterable[Iterable[Any]]:
     """Unpacking refuses all else that is no pair, but would take a country's "de" for "d", "e"."""
     for items in map(iter, given):
         for first in items:
-            return chain(([pair(first)], items), given)
+            return chain(([require_pair(first)], items), given)
     return ()
 
 
@@ -77,7 +77,7 @@ def _ordered(items: Iterable[Any], key: Callable[[Any], Any] | None = None) -> l
         raise JobError(f"keys cannot be put in order ({error}): give keys of one kind, and no None among others") from None
 
 
-def _join(held: dict[Any, Any], keys: Collection[Any], values: Iterable[Any], combine: Combine | None) -> None:
+def _merge_into(held: dict[Any, Any], keys: Collection[Any], values: Iterable[Any], combine: Combine | None) -> None:
     """Keys that differ from each other, in one pass: what this costs is a miss of the cache for each."""
     if not held:
         held.update(zip(keys, values, strict=True))
@@ -94,7 +94,7 @@ def _join(held: dict[Any, Any], keys: Collection[Any], values: Iterable[Any], co
             held[key] = combine([held[key], value]) if key in held else value
 
 
-def _dealt(numbers: list[int], keys: list[Any], values: list[Any]) -> dict[int, Columns]:
+def _split_by_partition(numbers: list[int], keys: list[Any], values: list[Any]) -> dict[int, Columns]:
     parts: dict[int, Columns] = {number: ([], []) for number in dict.fromkeys(numbers)}
     if len(parts) <= _FEW and all(type(number) is int and number in range(256) for number in parts):
         packed = bytes(numbers)
@@ -131,7 +131,7 @@ def _size_of_sums(block: dict[Any, Any], count: int) -> int:
     return size_of(sample) * count // max(len(sample), 1)
 
 
-class Collector:
+class MapOutputCollector:
     """A mapper's side. In a large dict each key costs several misses of the processor's cache, and as many again to be sorted.
     So what is combined is put away as a run in memory while its dict is small, and a spill merges those; unless a third of
     one block's keys come again in the next, for then each would be sorted many times."""
@@ -208,7 +208,7 @@ class Collector:
     def take_table(self, table: Any) -> None:
         """Arrow's, of keys and values."""
         is_fold = self._combine in tables.FOLDS
-        if not is_fold or not tables.can_be_folded(table := tables.tidied(table)):
+        if not is_fold or not tables.can_be_folded(table := tables.normalize(table)):
             self.take(zip(part[0].to_pylist(), part[1].to_pylist(), strict=True) for part in table_slices(table))
         elif len(table):
             self._tables.setdefault(tuple(table.schema.types), []).append(table)
@@ -220,7 +220,7 @@ class Collector:
         do_recur = 3 * sum(map(block.__contains__, self._sample)) >= len(self._sample)
         self._sample = list(block)[:: len(block) // _SAMPLED + 1]
         if self._held:
-            _join(self._held, block, block.values(), self._combine)
+            _merge_into(self._held, block, block.values(), self._combine)
         else:
             self._held = block
         self._held_bytes += value_bytes + key_bytes * (len(self._held) - before) // max(len(block), 1)
@@ -230,22 +230,22 @@ class Collector:
             measured = size_of(self._held) + size_of(self._held.values()) + SLOT_BYTES * len(self._held)
             self._held_bytes = measured if 2 * measured < self._held_bytes else self._held_bytes
         if self._combine is not None and len(self._held) > HOT_KEYS and not do_recur:
-            self._put_away()
+            self._flush_to_run()
         if self._bytes + self._held_bytes > limit:
             self.spill()
 
-    def _put_away(self) -> None:
+    def _flush_to_run(self) -> None:
         self._bytes += max(self._held_bytes - 2 * SLOT_BYTES * len(self._held), 0)  # pickled, objects have no headers
         self._held_bytes = 0
-        self._runs.append(iter([frames.pickled(b"", each) for each in _in_order(self._held, FRAME_VALUES // 16)]))
+        self._runs.append(iter([frames.dumps(b"", each) for each in _in_order(self._held, FRAME_VALUES // 16)]))
 
     def spill(self) -> None:
         for alike in self._tables.values():
             assert self._combine is not None
-            self._write(tables.folded(alike, self._combine, FRAME_VALUES // 2))
+            self._write(tables.fold(alike, self._combine, FRAME_VALUES // 2))
         if self._runs:
-            self._put_away()
-        self._write(merged(self._runs, b"", self._combine) if self._runs else _in_order(self._held, FRAME_VALUES // 2))
+            self._flush_to_run()
+        self._write(merge_runs(self._runs, b"", self._combine) if self._runs else _in_order(self._held, FRAME_VALUES // 2))
         self._runs, self._tables, self._bytes = [], {}, 0
         self._held_bytes = 0
 
@@ -253,7 +253,7 @@ class Collector:
         """All is done to a slice while the cache has it."""
         count, runs, waiting = self._attempt.task.plan.reducers, defaultdict[int, list[bytes]](list), dict[int, Columns]()
         for keys, values in slices:
-            for number, (own, theirs) in _dealt(self._partitions(keys), keys, values).items():
+            for number, (own, theirs) in _split_by_partition(self._partitions(keys), keys, values).items():
                 if number not in range(count):
                     raise JobError(f"partition gave {number!r:.80} for {own[0]!r:.80}: give a number from 0 to {count - 1}")
                 part = waiting.setdefault(number, ([], []))
@@ -273,7 +273,7 @@ class Collector:
         try:
             return [crc % count for crc in map(crc32, map(str.encode, keys))]
         except (TypeError, UnicodeError):
-            return [crc % count for crc in map(crc32, map(stable, keys))]
+            return [crc % count for crc in map(crc32, map(stable_key_bytes, keys))]
 
     def _frames(self, keys: list[Any], values: list[Any]) -> Iterator[bytes]:
         before = range(len(keys) + 1) if self._combine else list(accumulate(map(len, values), initial=0))
@@ -286,7 +286,7 @@ class Collector:
 
 def _payloads(secret: bytes, keys: list[Any], values: list[Any]) -> Iterator[bytes]:
     """Yield frames of about a block at most, for a reducer holds one of each run. A key's values are never split."""
-    payload = frames.pickled(secret, (keys, values))
+    payload = frames.dumps(secret, (keys, values))
     if len(payload) <= BLOCK_BYTES or len(keys) == 1:
         yield payload
         return
@@ -304,7 +304,7 @@ class HotKeys:
         self._bytes = Counter[Any]()  # of the largest key of each frame that is not yet reduced
         self._most = BLOCK_BYTES
 
-    def see(self, keys: list[Any], values: list[list[Any]]) -> None:
+    def observe(self, keys: list[Any], values: list[list[Any]]) -> None:
         counts = list(map(len, values))
         place = counts.index(max(counts))
         key = keys[place]
@@ -314,7 +314,7 @@ class HotKeys:
             self._most = self._bytes[key]
             advice = "which must fit in memory: add a combiner, or split the key"
             self._attempt.hot_key = f"the hot key {key!r:.80} has about {self._most >> 20} MiB of values or more, {advice}"
-            self._attempt.beat(None)
+            self._attempt.heartbeat(None)
 
     def passed(self, last: Any) -> None:
         """All keys up to this one are reduced."""
@@ -334,18 +334,18 @@ class HotKeys:
         self.reset()
 
 
-def merged_in_passes(runs: list[Run], attempt: Attempt, combine: Combine | None, hot: HotKeys) -> Iterator[Columns]:
+def merge_in_passes(runs: list[Run], attempt: Attempt, combine: Combine | None, hot: HotKeys) -> Iterator[Columns]:
     """Like `merged`, within the spill limit however many runs there are."""
     secret = attempt.task.secret
     step = FRAME_VALUES // 4
 
     def as_one_run(group: list[Run]) -> Iterator[bytes]:
-        for keys, values in merged(group, secret, combine, hot):
+        for keys, values in merge_runs(group, secret, combine, hot):
             for at in range(0, len(keys), step):
                 yield from _payloads(secret, keys[at : at + step], values[at : at + step])
         hot.forget()
 
-    return merged(compacted(runs, attempt, as_one_run, _unpickled_bytes), secret, combine, hot)
+    return merge_runs(reduce_run_count(runs, attempt, as_one_run, _unpickled_bytes), secret, combine, hot)
 
 
 def _unpickled_bytes(payload: bytes) -> int:
@@ -353,7 +353,7 @@ def _unpickled_bytes(payload: bytes) -> int:
     return min(10 * len(payload), len(payload) + BLOCK_BYTES)
 
 
-class _Head:
+class _RunCursor:
     """What is read of a run and not yet merged."""
 
     def __init__(self, run: Run, secret: bytes, hot: HotKeys | None) -> None:
@@ -365,9 +365,9 @@ class _Head:
 
     def fill(self) -> bool:
         if len(self.keys) <= self._low and (payload := next(self._run, None)) is not None:
-            keys, values = frames.unpickled(self._secret, payload)
+            keys, values = frames.loads(self._secret, payload)
             if self._hot is not None:
-                self._hot.see(keys, values)
+                self._hot.observe(keys, values)
             self.keys, self._values, self._low = self.keys + keys, self._values + values, len(keys) // 2
         return bool(self.keys)
 
@@ -378,11 +378,11 @@ class _Head:
         return taken
 
 
-def merged(runs: list[Run], secret: bytes, combine: Combine | None, hot: HotKeys | None = None) -> Iterator[Columns]:
+def merge_runs(runs: list[Run], secret: bytes, combine: Combine | None, hot: HotKeys | None = None) -> Iterator[Columns]:
     """A reducer's side: each key once, in order, with all that belongs to it."""
-    heads = [_Head(run, secret, None if combine else hot) for run in runs]
+    heads = [_RunCursor(run, secret, None if combine else hot) for run in runs]
     while heads := [head for head in heads if head.fill()]:
         bound, window = _ordered({head.keys[-1] for head in heads})[0], dict[Any, Any]()
         for head in heads:
-            _join(window, *head.up_to(bound), combine)
+            _merge_into(window, *head.up_to(bound), combine)
         yield (keys := _ordered(window)), list(map(window.__getitem__, keys))

@@ -22,14 +22,14 @@ from pathlib import Path
 from typing import IO, Any, Final
 from zlib import crc32
 
-from loggos.jobs.attempt import Attempt, Deadly, Step
+from loggos.jobs.attempt import Attempt, FatalRecordError, Step
 from loggos.jobs.frames import Run
 from loggos.jobs.inputs import topics
-from loggos.jobs.limits import BLOCK_BYTES, RECORD_BYTES_MAX, TRACE_LETTERS
-from loggos.jobs.places import resolved
-from loggos.jobs.records import MAP, JobError, Range
-from loggos.jobs.steps.keys import Keyed, by_fields
-from loggos.jobs.steps.lines import Order, gathered
+from loggos.jobs.limits import BLOCK_BYTES, RECORD_BYTES_MAX, TRACE_CHARS
+from loggos.jobs.places import resolve_url
+from loggos.jobs.records import MAP, JobError, InputRange
+from loggos.jobs.steps.keys import KeyFields, field_key_function
+from loggos.jobs.steps.lines import RecordOrder, concatenate_blocks
 
 _COUNTER: Final = re.compile(r"reporter:counter:([^,]*),([^,]*),\s*(-?\d+)\s*")
 _CONTAINER: Final = re.compile(rb"(?P<SequenceFile>SEQ[\x01-\x06])|(?P<Avro>Obj\x01)|(?P<Parquet>PAR1\x15)|(?P<LZO>\x89LZO)")
@@ -40,7 +40,7 @@ COMPRESS: Final = "mapreduce.output.fileoutputformat.compress"
 
 
 @dataclass
-class Commands(Step):
+class CommandStep(Step):
     """A command that is "" passes its lines on. `conf`: Hadoop's -D. `partitioning`, `comparing`: options by fields."""
 
     name: str
@@ -61,53 +61,53 @@ class Commands(Step):
         programs = {shlex.split(command)[0].removeprefix("./") for command in commands}
         return name in programs or name.endswith(_SCRIPT_SUFFIXES) or head.startswith(b"#!")
 
-    def _keyed(self, side: str) -> Keyed:
+    def _keyed(self, side: str) -> KeyFields:
         separator = self.conf.get(f"stream.{side}.output.field.separator") or "\t"
-        return Keyed(separator.encode(), int(self.conf.get(f"stream.num.{side}.output.key.fields", 1)))
+        return KeyFields(separator.encode(), int(self.conf.get(f"stream.num.{side}.output.key.fields", 1)))
 
     def _by(self, options: str) -> Callable[[bytes], list[Any]]:
-        fields = by_fields(options, (self.conf.get("mapreduce.map.output.key.field.separator") or "\t").encode())
+        fields = field_key_function(options, (self.conf.get("mapreduce.map.output.key.field.separator") or "\t").encode())
         key = self._keyed("map").key
         return lambda line: fields(key(line))
 
-    def _order(self) -> Order:
+    def _order(self) -> RecordOrder:
         """Lines of one key are in the order of their bytes, so that the output depends on nothing else."""
         by = self._by(self.comparing)
-        return Order(key=(lambda line: (by(line), line)) if self.comparing else None)
+        return RecordOrder(key=(lambda line: (by(line), line)) if self.comparing else None)
 
     def map(self, attempt: Attempt) -> None:
         keyed, order = self._keyed("map"), self._order()
-        with self._room(attempt) as room:
-            given = (block for where in attempt.ranges() for block in room.mapped(self._input(attempt, where)))
+        with self._runner(attempt) as runner:
+            given = (block for input_range in attempt.ranges() for block in runner.run_mapper(self._input(attempt, input_range)))
             if not attempt.task.plan.reducers:
-                self._give(attempt, map(keyed.with_tab, given))
-            for data in gathered(map(keyed.with_tab, given), attempt.settings.spill_bytes // 16):
+                self._emit(attempt, map(keyed.with_tab, given))
+            for data in concatenate_blocks(map(keyed.with_tab, given), attempt.settings.spill_bytes // 16):
                 for partition, part in enumerate(map(order.sorted, self._parts(data, attempt.task.plan.reducers))):
                     if part and self.combiner:
-                        part = order.sorted(b"".join(map(keyed.with_tab, room.piped(self.combiner, [part]))))
+                        part = order.sorted(b"".join(map(keyed.with_tab, runner.pipe(self.combiner, [part]))))
                     attempt.spill(partition, order.frames(part, 0, len(part)))
 
-    def _input(self, attempt: Attempt, where: Range) -> Iterable[bytes]:
+    def _input(self, attempt: Attempt, input_range: InputRange) -> Iterable[bytes]:
         """With NLineInputFormat, Hadoop sends each line after its key, which is its offset in the file, and a tab."""
-        self._refuse_container(where)
+        self._reject_container(input_range)
         if not self.lines_per_split or self.conf.get("stream.map.input.ignoreKey", "").lower() == "true":
-            return attempt.reader.blocks(where)
-        offset = where.start
+            return attempt.reader.blocks(input_range)
+        offset = input_range.start
         keyed = []
-        for line in resolved(where.url)[0].cat_file(where.path, start=where.start, end=where.end).splitlines(keepends=True):
+        for line in resolve_url(input_range.url)[0].cat_file(input_range.path, start=input_range.start, end=input_range.end).splitlines(keepends=True):
             content = line if offset else line.removeprefix(codecs.BOM_UTF8)
             keyed.append(b"%d\t%b\n" % (offset, content.rstrip(b"\r\n")))
             offset += len(line)
         return [b"".join(keyed)]
 
-    def _refuse_container(self, where: Range) -> None:
+    def _reject_container(self, input_range: InputRange) -> None:
         """A class such as SequenceFileAsTextInputFormat reads text files here, but it cannot decode its own kind of file."""
         name = self.conf.get("inputformat", "TextInputFormat")
-        if name.rpartition(".")[2] == "TextInputFormat" or topics.is_topic(where.url):
+        if name.rpartition(".")[2] == "TextInputFormat" or topics.is_topic(input_range.url):
             return
-        if match := _CONTAINER.match(resolved(where.url)[0].cat_file(where.path, start=0, end=min(8, where.size))):
-            why = f"{name} is a Java class, and none is run here"
-            raise JobError(f"cannot read {where.path}, whose format is {match.lastgroup}: {why}; convert the file to text")
+        if match := _CONTAINER.match(resolve_url(input_range.url)[0].cat_file(input_range.path, start=0, end=min(8, input_range.size))):
+            reason = f"{name} is a Java class, and none is run here"
+            raise JobError(f"cannot read {input_range.path}, whose format is {match.lastgroup}: {reason}; convert the file to text")
 
     def _parts(self, data: bytes, count: int) -> list[bytes]:
         if count == 1:
@@ -119,10 +119,10 @@ class Commands(Step):
 
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
         lines = self._order().merged(runs, attempt, attempt.settings.spill_bytes // 32)
-        with self._room(attempt) as room:
-            self._give(attempt, map(self._keyed("reduce").with_tab, room.piped(self.reducer, lines)))
+        with self._runner(attempt) as runner:
+            self._emit(attempt, map(self._keyed("reduce").with_tab, runner.pipe(self.reducer, lines)))
 
-    def _give(self, attempt: Attempt, blocks: Iterable[bytes]) -> None:
+    def _emit(self, attempt: Attempt, blocks: Iterable[bytes]) -> None:
         sink, packs = attempt.sink(), self.conf.get(COMPRESS, "").lower() == "true"
         for block in blocks:
             attempt.count("loggos:output records", block.count(b"\n"))
@@ -132,14 +132,14 @@ class Commands(Step):
             sink.name += ".gz"
 
     @contextmanager
-    def _room(self, attempt: Attempt) -> Iterator[_Room]:
+    def _runner(self, attempt: Attempt) -> Iterator[_CommandRunner]:
         with tempfile.TemporaryDirectory(prefix="loggos-task-") as directory:
             for name in attempt.settings.side_files:
-                _lay_down(Path(directory, name), attempt.side(name), name in self.archives)
-            yield _Room(self, attempt, directory)
+                _install_side_file(Path(directory, name), attempt.read_side_file(name), name in self.archives)
+            yield _CommandRunner(self, attempt, directory)
 
 
-def _lay_down(path: Path, content: bytes, is_archive: bool) -> None:
+def _install_side_file(path: Path, content: bytes, is_archive: bool) -> None:
     if not is_archive:
         path.write_bytes(content)
         path.chmod(0o700)
@@ -150,14 +150,14 @@ def _lay_down(path: Path, content: bytes, is_archive: bool) -> None:
             archive.extractall(path, filter="tar")
 
 
-class _Ended(JobError):
+class _CommandFailed(JobError):
     """A command, with a status that is not 0."""
 
 
-class _Room:
+class _CommandRunner:
     """Where one task's commands run."""
 
-    def __init__(self, step: Commands, attempt: Attempt, directory: str) -> None:
+    def __init__(self, step: CommandStep, attempt: Attempt, directory: str) -> None:
         self._step, self._attempt, self._directory = step, attempt, directory
         self._lines = 0  # of the task, that a careful attempt has read
 
@@ -181,12 +181,12 @@ class _Room:
             advice = "ship a script with -files, and begin it with a #! line that ends without a carriage return"
             raise JobError(f"`{command}` cannot be started: {error.strerror}; {advice}") from None
 
-    def mapped(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
+    def run_mapper(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
         """A command reads ahead, so nobody sees where it ends. A careful attempt finds the line by halving what it fed last."""
         fed = deque[list[tuple[int, bytes]]](maxlen=_LAST_BLOCKS)
         try:
-            yield from self.piped(self._step.mapper, self._noted(blocks, fed) if self._attempt.task.is_careful else blocks)
-        except _Ended as ended:
+            yield from self.pipe(self._step.mapper, self._track_lines(blocks, fed) if self._attempt.task.is_careful else blocks)
+        except _CommandFailed as ended:
             if not (suspects := [each for block in fed for each in block]) or self._fails_at([]):
                 raise
             while half := suspects[: len(suspects) // 2]:
@@ -194,24 +194,24 @@ class _Room:
             if not self._fails_at(suspects):
                 raise
             self._attempt.current = lambda: suspects[0]
-            raise Deadly(str(ended)) from None
+            raise FatalRecordError(str(ended)) from None
 
-    def _noted(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
+    def _track_lines(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
         """Without the lines that are to be skipped."""
         attempt, deadly = self._attempt, {failure.number: failure for failure in self._attempt.task.deadly}
         for block in blocks:
             lines = list(enumerate(block.split(b"\n")[:-1], self._lines + 1))
             self._lines += len(lines)
-            fed.append([each for each in lines if each[0] not in deadly or not attempt.skips(deadly[each[0]])])
+            fed.append([each for each in lines if each[0] not in deadly or not attempt.try_skip(deadly[each[0]])])
             yield b"".join([line + b"\n" for _, line in fed[-1]])
 
     def _fails_at(self, lines: list[tuple[int, bytes]]) -> bool:
-        with suppress(_Ended):
-            deque(self.piped(self._step.mapper, [b"".join([line + b"\n" for _, line in lines])]), maxlen=0)
+        with suppress(_CommandFailed):
+            deque(self.pipe(self._step.mapper, [b"".join([line + b"\n" for _, line in lines])]), maxlen=0)
             return False
         return True
 
-    def piped(self, command: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
+    def pipe(self, command: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
         """What it makes of these, in blocks of whole lines."""
         if not command:
             yield from blocks
@@ -219,21 +219,21 @@ class _Room:
         process = self._start(command)
         assert process.stdin and process.stdout and process.stderr
         threads = ThreadPoolExecutor(2)
-        fed, heard = threads.submit(self._feed, process.stdin, blocks), threads.submit(self._hear, process.stderr)
+        fed, stderr_result = threads.submit(self._feed, process.stdin, blocks), threads.submit(self._read_stderr, process.stderr)
         try:
             while block := process.stdout.read(BLOCK_BYTES) + process.stdout.readline(RECORD_BYTES_MAX):
                 if len(block) == BLOCK_BYTES + RECORD_BYTES_MAX:
                     raise JobError(f"`{command}` wrote a line of more than {RECORD_BYTES_MAX >> 20} MiB: {block[-80:]!r}")
-                self._attempt.beat(None)
+                self._attempt.heartbeat(None)
                 yield (block.removesuffix(b"\n") + b"\n").replace(b"\r\n", b"\n")
-            status, (counts, said), _ = process.wait(), heard.result(), fed.result()
+            status, (counts, stderr_tail), _ = process.wait(), stderr_result.result(), fed.result()
         finally:
             process.kill()
             process.wait()
             process.stdout.close()
             threads.shutdown(wait=False)
         if status and self._step.conf.get("stream.non.zero.exit.is.failure", "").lower() != "false":
-            raise _Ended(f"`{command}` ended with the status {status}\n{said[-TRACE_LETTERS // 2 :]}".rstrip())
+            raise _CommandFailed(f"`{command}` ended with the status {status}\n{stderr_tail[-TRACE_CHARS // 2 :]}".rstrip())
         for name, count in counts.items():
             self._attempt.count(name, count)
 
@@ -245,12 +245,12 @@ class _Room:
                     pipe.write(block)
                 except BrokenPipeError:
                     return
-                self._attempt.beat(None)
+                self._attempt.heartbeat(None)
         finally:
             with suppress(BrokenPipeError):
                 pipe.close()
 
-    def _hear(self, pipe: IO[bytes]) -> tuple[dict[str, int], str]:
+    def _read_stderr(self, pipe: IO[bytes]) -> tuple[dict[str, int], str]:
         counts, last = dict[str, int](), deque[str](maxlen=_LAST_LINES)
         with pipe:
             while line := pipe.readline(BLOCK_BYTES).decode(errors="replace"):
@@ -258,7 +258,7 @@ class _Room:
                     name = f"{match[1]}:{match[2]}"
                     counts[name] = counts.get(name, 0) + int(match[3])
                 if line.startswith("reporter:"):
-                    self._attempt.beat(None)
+                    self._attempt.heartbeat(None)
                 else:
                     last.append(line)
                     self._attempt.log(line)

@@ -16,7 +16,7 @@ FOLDS: Final[dict[Callable[..., Any], str]] = {sum: "add", min: "fmin", max: "fm
 _KEYS: Final = ("string", "large_string", "binary", "large_binary", "integer", "date")
 
 
-def tidied(table: Any) -> Any:
+def normalize(table: Any) -> Any:
     """As "key" and "value", without dictionaries and without the rows whose value is null."""
     pa = arrow()
     columns = [each.cast(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in table.columns]
@@ -37,7 +37,7 @@ def _numbers(column: Any) -> Any:
     return np.from_dlpack(column)
 
 
-def folded(tables: list[Any], combine: Callable[..., Any], step: int) -> Iterator[tuple[list[Any], list[Any]]]:
+def fold(tables: list[Any], combine: Callable[..., Any], step: int) -> Iterator[tuple[list[Any], list[Any]]]:
     """Of tables with one schema and some rows: each key once, in order, so many at a time."""
     import numpy as np
     import pyarrow.compute as pc

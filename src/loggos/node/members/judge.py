@@ -19,55 +19,55 @@ from contextlib import suppress
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import NO_NODE, Index, NodeId
 from loggos.base.leases import LeaseClock, Leases
-from loggos.base.limits import HEARTBEAT_MS, PART_LEAVE_MS, PART_RETRY_MS, PARTS_FENCED_PER_TICK_MAX
-from loggos.base.ports import Log, Urgency, World
-from loggos.node.followers import Listening
-from loggos.node.members.machine import MEMBERS, Fence, MembersMachine, Part, PartKey, Why
-from loggos.node.members.notes import Confirmation, Touch, decode, encode
+from loggos.base.limits import HEARTBEAT_MS, DEREGISTER_WAIT_MS, REGISTRATION_RETRY_MS, FENCES_PER_TICK_MAX
+from loggos.base.ports import Log, Priority, Environment
+from loggos.node.followers import BaseLogListener
+from loggos.node.members.machine import MEMBERS, Fence, MembersStateMachine, Registration, RegistrationKey, FenceReason
+from loggos.node.members.notes import LeaseAck, LeaseHeartbeat, decode, encode
 
 
-class Judge(Listening):
+class FailureDetector(BaseLogListener):
     """Implements Follower. Make it where services are attached."""
 
     def __init__(
         self,
-        world: World,
+        env: Environment,
         log: Log,
-        machine: MembersMachine,
+        machine: MembersStateMachine,
         node: NodeId,
         has_ended: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
-        self._world, self._log, self._machine, self._node, self._has_ended = world, log, machine, node, has_ended
+        self._env, self._log, self._machine, self._node, self._has_ended = env, log, machine, node, has_ended
         self._clock = LeaseClock(log)
-        self._leases: Leases[PartKey] = Leases()
-        self._ended: dict[str, int] = {}  # the last process of this node that has ended, by kind
-        self._known = asyncio.Event()  # is the end of all of them
-        self._heard: dict[PartKey, tuple[NodeId, Touch]] = {}  # the newest touch of each part, not confirmed yet, and from where
-        self._asked: dict[tuple[PartKey, int], int] = {}  # epochs whose end was proposed, and when to propose it again
-        self._changed = machine.parts.watch()
-        self._leads = self._ticking = self._stopped = False
-        log.follow(MEMBERS, self)
+        self._leases: Leases[RegistrationKey] = Leases()
+        self._exited: dict[str, int] = {}  # the last process of this node that has ended, by kind
+        self._exits_recorded = asyncio.Event()  # is the end of all of them
+        self._unconfirmed: dict[RegistrationKey, tuple[NodeId, LeaseHeartbeat]] = {}  # the newest touch of each part, not confirmed yet, and from where
+        self._proposed_fences: dict[tuple[RegistrationKey, int], int] = {}  # epochs whose end was proposed, and when to propose it again
+        self._changed = machine.registrations.watch()
+        self._is_leader = self._ticking = self._stopped = False
+        log.subscribe(MEMBERS, self)
 
     def stop(self) -> None:
         self._stopped = True
 
-    def ended(self, kind: str, life: int) -> None:
+    def process_exited(self, kind: str, incarnation: int) -> None:
         """A process of this node is gone for sure, whether the log knows it already or not."""
-        self._ended[kind] = life
-        self._fence_ended()
-        self._wake()
+        self._exited[kind] = incarnation
+        self._fence_exited()
+        self._schedule_tick()
 
-    async def known(self) -> None:
+    async def wait_until_recorded(self) -> None:
         """Wait until the log says so. Bounded: there may be nobody to say it."""
-        self._known.clear()
-        if self._ended_parts():
+        self._exits_recorded.clear()
+        if self._exited_registrations():
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._known.wait(), PART_LEAVE_MS / 1000)
+                await asyncio.wait_for(self._exits_recorded.wait(), DEREGISTER_WAIT_MS / 1000)
 
-    def counts_as_gone(self, kind: str, life: int) -> bool:
+    def is_fenced(self, kind: str, incarnation: int) -> bool:
         """Does the cell say so of a process that runs here?"""
-        part = self._machine.parts.get((self._node, kind))
-        return part is not None and part.life == life and part.is_fenced and self._log.leader != NO_NODE
+        registration = self._machine.registrations.get((self._node, kind))
+        return registration is not None and registration.life == incarnation and registration.is_fenced and self._log.leader != NO_NODE
 
     # --- Follower ------------------------------------------------------------------------------------------------------------
 
@@ -76,101 +76,101 @@ class Judge(Listening):
             changed, now_ms = list(self._changed), self._clock.now_ms()
             self._changed.clear()
             for key in changed:
-                part = self._machine.parts.get(key)
-                if part is None or part.is_fenced:
+                registration = self._machine.registrations.get(key)
+                if registration is None or registration.is_fenced:
                     self._leases.drop(key)
-                elif self._leads:
-                    self._leases.grant(key, part.timeout_ms, now_ms)  # it has just spoken
-            self._wake()
-            if not self._ended_parts():
-                self._known.set()
+                elif self._is_leader:
+                    self._leases.grant(key, registration.timeout_ms, now_ms)  # it has just spoken
+            self._schedule_tick()
+            if not self._exited_registrations():
+                self._exits_recorded.set()
 
     def interrupted(self) -> None:
-        self._asked.clear()
+        self._proposed_fences.clear()
 
     def restored(self) -> None:
-        self._asked.clear()
-        self._wake()
-        if self._leads:
+        self._proposed_fences.clear()
+        self._schedule_tick()
+        if self._is_leader:
             self._begin_leases()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        became_leader, self._leads = is_self and not self._leads, is_self
+        became_leader, self._is_leader = is_self and not self._is_leader, is_self
         if became_leader:
             self._clock = LeaseClock(self._log)  # a follower does not tick, and that pause is no stall
-            self._clock.tick(int(self._world.clock.monotonic() * 1000))
+            self._clock.tick(int(self._env.clock.monotonic() * 1000))
             self._begin_leases()
-            self._wake()
+            self._schedule_tick()
 
-    def peer_note(self, sender: NodeId, note: bytes) -> None:
-        touch = decode(note)
-        if not self._leads or not isinstance(touch, Touch):
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        heartbeat = decode(message)
+        if not self._is_leader or not isinstance(heartbeat, LeaseHeartbeat):
             return
-        part = self._machine.current(touch.node, touch.kind, touch.epoch)
-        if part is not None:
-            self._leases.grant(part.key, part.timeout_ms, self._clock.now_ms())
-            self._heard[part.key] = sender, touch
+        registration = self._machine.current(heartbeat.node, heartbeat.kind, heartbeat.epoch)
+        if registration is not None:
+            self._leases.grant(registration.key, registration.timeout_ms, self._clock.now_ms())
+            self._unconfirmed[registration.key] = sender, heartbeat
 
     # --- judging -------------------------------------------------------------------------------------------------------------
 
     def _begin_leases(self) -> None:
         """A full one for everybody: what the former leader had heard is not known here."""
-        self._leases.grant_all({part.key: part for part in self._machine.parts if not part.is_fenced}, self._clock.now_ms())
+        self._leases.grant_all({registration.key: registration for registration in self._machine.registrations if not registration.is_fenced}, self._clock.now_ms())
 
-    def _wake(self) -> None:
-        has_work = len(self._machine.parts) if self._leads else self._ended_parts()
+    def _schedule_tick(self) -> None:
+        has_work = len(self._machine.registrations) if self._is_leader else self._exited_registrations()
         if has_work and not self._ticking and not self._stopped:
             self._ticking = True
-            self._world.loop.call_later(HEARTBEAT_MS / 1000, self._tick)
+            self._env.loop.call_later(HEARTBEAT_MS / 1000, self._tick)
 
     def _tick(self) -> None:
         self._ticking = False
-        self._wake()
-        self._clock.tick(int(self._world.clock.monotonic() * 1000))
-        self._fence_ended()
-        if self._leads:
-            self._fence_lost()
-            self._fence_silent()
+        self._schedule_tick()
+        self._clock.tick(int(self._env.clock.monotonic() * 1000))
+        self._fence_exited()
+        if self._is_leader:
+            self._fence_dead_nodes()
+            self._fence_expired()
             self._confirm()
 
     def _confirm(self) -> None:
-        heard, self._heard = self._heard, {}
-        if heard:
-            self._log.read_barrier(lambda index: self._still_leads(heard) if index is not None and self._leads else None)
+        unconfirmed, self._unconfirmed = self._unconfirmed, {}
+        if unconfirmed:
+            self._log.read_barrier(lambda index: self._send_confirmations(unconfirmed) if index is not None and self._is_leader else None)
 
-    def _still_leads(self, heard: dict[PartKey, tuple[NodeId, Touch]]) -> None:
-        for sender, touch in heard.values():
-            self._log.tell(sender, MEMBERS, encode(Confirmation(touch.node, touch.kind, touch.epoch, touch.sent_ms)))
+    def _send_confirmations(self, unconfirmed: dict[RegistrationKey, tuple[NodeId, LeaseHeartbeat]]) -> None:
+        for sender, heartbeat in unconfirmed.values():
+            self._log.send_to_peer(sender, MEMBERS, encode(LeaseAck(heartbeat.node, heartbeat.kind, heartbeat.epoch, heartbeat.sent_ms)))
 
-    def _ended_parts(self) -> list[Part]:
+    def _exited_registrations(self) -> list[Registration]:
         """Of this node, whose end the log does not know."""
-        parts = [self._machine.parts.get((self._node, kind)) for kind in self._ended]
-        return [part for part in parts if part is not None and not part.is_fenced and self._ended[part.kind] == part.life]
+        registrations = [self._machine.registrations.get((self._node, kind)) for kind in self._exited]
+        return [registration for registration in registrations if registration is not None and not registration.is_fenced and self._exited[registration.kind] == registration.life]
 
-    def _fence_ended(self) -> None:
-        for part in self._ended_parts():
-            self._fence(part, Why.ENDED)
+    def _fence_exited(self) -> None:
+        for registration in self._exited_registrations():
+            self._fence(registration, FenceReason.ENDED)
 
-    def _fence_lost(self) -> None:
-        for part in self._machine.parts:
-            if not part.is_fenced and self._has_ended(NodeId(part.node)):
-                self._fence(part, Why.ENDED)
+    def _fence_dead_nodes(self) -> None:
+        for registration in self._machine.registrations:
+            if not registration.is_fenced and self._has_ended(NodeId(registration.node)):
+                self._fence(registration, FenceReason.ENDED)
 
-    def _fence_silent(self) -> None:
+    def _fence_expired(self) -> None:
         now_ms = self._clock.now_ms()
-        for key in self._leases.due(now_ms, PARTS_FENCED_PER_TICK_MAX):
-            part = self._machine.parts.get(key)
-            if part is not None and not part.is_fenced:
-                self._fence(part, Why.SILENT)
-                self._leases.grant(key, PART_RETRY_MS, now_ms)
+        for key in self._leases.pop_expired(now_ms, FENCES_PER_TICK_MAX):
+            registration = self._machine.registrations.get(key)
+            if registration is not None and not registration.is_fenced:
+                self._fence(registration, FenceReason.SILENT)
+                self._leases.grant(key, REGISTRATION_RETRY_MS, now_ms)
 
-    def _fence(self, part: Part, why: Why) -> None:
-        now_ms = int(self._world.clock.monotonic() * 1000)
-        if self._log.leader == NO_NODE or self._asked.get((part.key, part.epoch), now_ms) > now_ms:
+    def _fence(self, registration: Registration, reason: FenceReason) -> None:
+        now_ms = int(self._env.clock.monotonic() * 1000)
+        if self._log.leader == NO_NODE or self._proposed_fences.get((registration.key, registration.epoch), now_ms) > now_ms:
             return
         try:
-            self._log.propose(MEMBERS, Fence(part.node, part.kind, part.epoch, why).encoded(), urgency=Urgency.MEMBERS)
+            self._log.propose(MEMBERS, Fence(registration.node, registration.kind, registration.epoch, reason).encoded(), priority=Priority.MEMBERS)
         except (OverloadedError, NotReadyError):
             return  # at the next tick
-        self._asked = {asked: again_ms for asked, again_ms in self._asked.items() if again_ms > now_ms}
-        self._asked[part.key, part.epoch] = now_ms + PART_RETRY_MS
+        self._proposed_fences = {asked: retry_ms for asked, retry_ms in self._proposed_fences.items() if retry_ms > now_ms}
+        self._proposed_fences[registration.key, registration.epoch] = now_ms + REGISTRATION_RETRY_MS

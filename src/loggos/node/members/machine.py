@@ -12,26 +12,26 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.base.events import PartDraining, PartFenced, PartLive
+from loggos.base.events import RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.limits import PART_ADDRESSES_MAX
-from loggos.base.machine import Command, Refused, TableMachine
+from loggos.base.limits import REGISTRATION_ADDRESSES_MAX
+from loggos.base.machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
 
 MEMBERS: Final = 2  # the machine's id
 LEVEL: Final = 4
 
-PartKey = tuple[int, str]  # node, kind
+RegistrationKey = tuple[int, str]  # node, kind
 
 
-class State(IntEnum):
+class RegistrationState(IntEnum):
     STARTING = 0  # it has its epoch, and serves nothing yet
     LIVE = 1
     DRAINING = 2  # it is about to leave
     FENCED = 3
 
 
-class Why(IntEnum):
+class FenceReason(IntEnum):
     """Why a part is fenced."""
 
     NOT = 0
@@ -46,7 +46,7 @@ class Address(Record, frozen=True):
     at: str  # "host:port"
 
 
-class Place(Record, frozen=True):
+class Location(Record, frozen=True):
     """Where a part stands: what fails together, and what is near."""
 
     rack: str = ""
@@ -54,7 +54,7 @@ class Place(Record, frozen=True):
     region: str = ""
 
 
-class Part(Record, frozen=True):
+class Registration(Record, frozen=True):
     """`life`: the process, as its node numbers them. `directory`: of its data, a number drawn when that was made."""
 
     node: int
@@ -62,20 +62,20 @@ class Part(Record, frozen=True):
     epoch: int
     life: int
     timeout_ms: int
-    state: State = State.STARTING
-    why: Why = Why.NOT
+    state: RegistrationState = RegistrationState.STARTING
+    why: FenceReason = FenceReason.NOT
     directory: int = 0
     addresses: tuple[Address, ...] = ()
-    place: Place | None = None
+    place: Location | None = None
     levels: tuple[int, ...] = ()  # the oldest and the newest feature level that it knows
 
     @property
-    def key(self) -> PartKey:
+    def key(self) -> RegistrationKey:
         return self.node, self.kind
 
     @property
     def is_fenced(self) -> bool:
-        return self.state is State.FENCED
+        return self.state is RegistrationState.FENCED
 
 
 class Register(Command, frozen=True, tag=1):
@@ -84,21 +84,21 @@ class Register(Command, frozen=True, tag=1):
 
     node: int
     kind: str
-    life: int
+    incarnation: int
     timeout_ms: int
     directory: int
-    place: Place | None
+    place: Location | None
     levels: tuple[int, ...]
     former: int
 
 
-class Change(Command, frozen=True, tag=2):
+class ChangeState(Command, frozen=True, tag=2):
     """A part says what it is now, LIVE or DRAINING, and where it serves."""
 
     node: int
     kind: str
     epoch: int
-    state: State
+    state: RegistrationState
     addresses: tuple[Address, ...]
 
 
@@ -106,38 +106,38 @@ class Fence(Command, frozen=True, tag=3):
     node: int
     kind: str
     epoch: int
-    why: Why
+    reason: FenceReason
 
 
-class MembersMachine(TableMachine):
+class MembersStateMachine(TableStateMachine):
     """`parts`: by node and kind. A fenced one stays, so that its node is known to have had it."""
 
     ID = MEMBERS
     LEVEL = LEVEL
-    MAKES = (PartLive, PartDraining, PartFenced)
+    MAKES = (RegistrationLive, RegistrationDraining, RegistrationFenced)
 
     def __init__(self) -> None:
-        self.parts: Table[PartKey, Part] = Table(Part, lambda part: part.key)
-        super().__init__((self.parts,), {Register: self._register, Change: self._change, Fence: self._fence})
+        self.registrations: Table[RegistrationKey, Registration] = Table(Registration, lambda registration: registration.key)
+        super().__init__((self.registrations,), {Register: self._register, ChangeState: self._change, Fence: self._fence})
 
-    def current(self, node: int, kind: str, epoch: int) -> Part | None:
+    def current(self, node: int, kind: str, epoch: int) -> Registration | None:
         """The part, if this is its epoch and it is not fenced."""
-        part = self.parts.get((node, kind))
-        return part if part is not None and part.epoch == epoch and not part.is_fenced else None
+        registration = self.registrations.get((node, kind))
+        return registration if registration is not None and registration.epoch == epoch and not registration.is_fenced else None
 
     def _register(self, command: Register, index: Index, stamps: Stamps) -> int:
         if not command.kind or command.timeout_ms <= 0:
-            raise Refused("a part has a kind and a lease")
-        former = self.parts.get((command.node, command.kind))
+            raise CommandRejectedError("a part has a kind and a lease")
+        former = self.registrations.get((command.node, command.kind))
         present = former.epoch if former is not None else 0
         if present != command.former:
-            raise Refused(f"the part has the epoch {present}, and {command.former} was to be replaced")
-        self.parts.put(
-            Part(
+            raise CommandRejectedError(f"the part has the epoch {present}, and {command.former} was to be replaced")
+        self.registrations.put(
+            Registration(
                 command.node,
                 command.kind,
                 int(index),
-                command.life,
+                command.incarnation,
                 command.timeout_ms,
                 directory=command.directory,
                 place=command.place,
@@ -145,30 +145,30 @@ class MembersMachine(TableMachine):
             )
         )
         if former is not None and not former.is_fenced:
-            self.tell(PartFenced(former.node, former.kind, former.epoch))
+            self.emit(RegistrationFenced(former.node, former.kind, former.epoch))
         return int(index)
 
-    def _change(self, command: Change, index: Index, stamps: Stamps) -> int:
-        part = self._meant(command)
-        if command.state not in (State.LIVE, State.DRAINING) or command.state <= part.state:
-            raise Refused(f"a part that is {part.state.name} does not become {command.state.name}")
-        if len(command.addresses) > PART_ADDRESSES_MAX:
-            raise Refused(f"a part has at most {PART_ADDRESSES_MAX} addresses")
-        self.parts.put(replace(part, state=command.state, addresses=command.addresses))
-        if command.state is State.LIVE:
-            self.tell(PartLive(part.node, part.kind, part.epoch, part.directory))
+    def _change(self, command: ChangeState, index: Index, stamps: Stamps) -> int:
+        registration = self._require_current(command)
+        if command.state not in (RegistrationState.LIVE, RegistrationState.DRAINING) or command.state <= registration.state:
+            raise CommandRejectedError(f"a part that is {registration.state.name} does not become {command.state.name}")
+        if len(command.addresses) > REGISTRATION_ADDRESSES_MAX:
+            raise CommandRejectedError(f"a part has at most {REGISTRATION_ADDRESSES_MAX} addresses")
+        self.registrations.put(replace(registration, state=command.state, addresses=command.addresses))
+        if command.state is RegistrationState.LIVE:
+            self.emit(RegistrationLive(registration.node, registration.kind, registration.epoch, registration.directory))
         else:
-            self.tell(PartDraining(part.node, part.kind, part.epoch))
+            self.emit(RegistrationDraining(registration.node, registration.kind, registration.epoch))
         return 0
 
     def _fence(self, command: Fence, index: Index, stamps: Stamps) -> int:
-        part = self._meant(command)
-        self.parts.put(replace(part, state=State.FENCED, why=command.why))
-        self.tell(PartFenced(part.node, part.kind, part.epoch))
+        registration = self._require_current(command)
+        self.registrations.put(replace(registration, state=RegistrationState.FENCED, why=command.reason))
+        self.emit(RegistrationFenced(registration.node, registration.kind, registration.epoch))
         return 0
 
-    def _meant(self, command: Change | Fence) -> Part:
-        part = self.current(command.node, command.kind, command.epoch)
-        if part is None:
-            raise Refused(f"node {command.node} has no part {command.kind!r} with the epoch {command.epoch}, or it is fenced")
-        return part
+    def _require_current(self, command: ChangeState | Fence) -> Registration:
+        registration = self.current(command.node, command.kind, command.epoch)
+        if registration is None:
+            raise CommandRejectedError(f"node {command.node} has no part {command.kind!r} with the epoch {command.epoch}, or it is fenced")
+        return registration

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.node.members.machine import PartKey
-from loggos.node.metrics import Figure
+from loggos.node.members.machine import RegistrationKey
+from loggos.node.metrics import Metric
 
 
 class _Note(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -17,36 +17,36 @@ class _Note(msgspec.Struct, frozen=True, array_like=True, tag=True):
     sent_ms: int  # by the part's own clock, which means nothing to others
 
     @property
-    def key(self) -> PartKey:
+    def key(self) -> RegistrationKey:
         return self.node, self.kind
 
 
-class Touch(_Note, frozen=True, tag="Touch"):
+class LeaseHeartbeat(_Note, frozen=True, tag="Touch"):
     """A part lives."""
 
 
-class Confirmation(_Note, frozen=True, tag="Confirmation"):
+class LeaseAck(_Note, frozen=True, tag="Confirmation"):
     """The judge has heard that touch, and will not fence the part before its lease has passed."""
 
 
-class Measured(_Note, frozen=True, tag="Measured"):
+class MetricsReport(_Note, frozen=True, tag="Measured"):
     """What a part measures, for the console of its own node."""
 
-    figures: tuple[Figure, ...]
+    metrics: tuple[Metric, ...]
 
 
-Note = Touch | Confirmation | Measured
-_DECODER: Final[Any] = msgspec.msgpack.Decoder(Note)
+MemberMessage = LeaseHeartbeat | LeaseAck | MetricsReport
+_DECODER: Final[Any] = msgspec.msgpack.Decoder(MemberMessage)
 
 
-def encode(note: Note) -> bytes:
-    return msgspec.msgpack.encode(note)
+def encode(message: MemberMessage) -> bytes:
+    return msgspec.msgpack.encode(message)
 
 
-def decode(note: bytes) -> Note | None:
+def decode(message: bytes) -> MemberMessage | None:
     """None: it is none of these, as a later release may say something else."""
     try:
-        decoded: Note = _DECODER.decode(note)
+        decoded: MemberMessage = _DECODER.decode(message)
     except msgspec.MsgspecError:
         return None
     return decoded

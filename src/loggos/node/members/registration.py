@@ -12,44 +12,44 @@ from collections.abc import Callable
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import NO_NODE, Index, NodeId
-from loggos.base.limits import HEARTBEAT_MS, PART_LEASE_MS, PART_RETRY_MS, PART_TOUCHES_PER_LEASE
+from loggos.base.limits import HEARTBEAT_MS, REGISTRATION_LEASE_MS, REGISTRATION_RETRY_MS, HEARTBEATS_PER_LEASE
 from loggos.base.machine import Command
-from loggos.base.ports import Log, Urgency, World
+from loggos.base.ports import Log, Priority, Environment
 from loggos.node.alarm import Alarm
-from loggos.node.followers import Listening
+from loggos.node.followers import BaseLogListener
 from loggos.node.levels import KNOWN_LEVELS
-from loggos.node.members.machine import MEMBERS, Address, Change, MembersMachine, Part, Place, Register, State
-from loggos.node.members.notes import Confirmation, Touch, decode, encode
+from loggos.node.members.machine import MEMBERS, Address, ChangeState, MembersStateMachine, Registration, Location, Register, RegistrationState
+from loggos.node.members.notes import LeaseAck, LeaseHeartbeat, decode, encode
 
 
-class Registration(Listening):
+class RegistrationManager(BaseLogListener):
     """`life`: as this node numbers its processes. `directory`: of its data. `moved` is called when `epoch` has changed."""
 
     def __init__(
         self,
-        world: World,
+        env: Environment,
         log: Log,
-        machine: MembersMachine,
+        machine: MembersStateMachine,
         node: NodeId,
         kind: str,
-        life: int,
+        incarnation: int,
         *,
         directory: int = 0,
-        place: Place | None = None,
-        lease_ms: int = PART_LEASE_MS,
-        moved: Callable[[], None] = lambda: None,
+        location: Location | None = None,
+        lease_ms: int = REGISTRATION_LEASE_MS,
+        on_epoch_change: Callable[[], None] = lambda: None,
     ) -> None:
-        self._world, self._log, self._machine = world, log, machine
-        self._node, self._kind, self._life, self.directory, self._place = node, kind, life, directory, place
-        self._lease_ms, self._moved = lease_ms, moved
+        self._env, self._log, self._machine = env, log, machine
+        self._node, self._kind, self._incarnation, self.directory, self._location = node, kind, incarnation, directory, location
+        self._lease_ms, self._on_epoch_change = lease_ms, on_epoch_change
         self._addresses: tuple[Address, ...] = ()
-        self._wanted = State.STARTING
-        self._asked_ms = -PART_RETRY_MS  # when something was last proposed that the log does not show yet
-        self._confirmed_ms = self._touched_ms = -lease_ms
+        self._wanted = RegistrationState.STARTING
+        self._proposed_ms = -REGISTRATION_RETRY_MS  # when something was last proposed that the log does not show yet
+        self._confirmed_ms = self._heartbeat_sent_ms = -lease_ms
         self._stopped = False
-        self._alarm = Alarm(world.loop, self._tick)
+        self._alarm = Alarm(env.loop, self._tick)
         self.epoch = 0  # 0: none, for the log does not know this process, or counts it as gone
-        log.follow(MEMBERS, self)
+        log.subscribe(MEMBERS, self)
         self._tick()
 
     def is_confirmed(self) -> bool:
@@ -58,84 +58,84 @@ class Registration(Listening):
 
     def serve(self, addresses: tuple[Address, ...]) -> None:
         """All doors are open: tell everybody where they are."""
-        self._addresses, self._wanted = addresses, State.LIVE
-        self._look()
+        self._addresses, self._wanted = addresses, RegistrationState.LIVE
+        self._reconcile()
 
     def drain(self) -> None:
         """It is about to leave."""
-        self._wanted = State.DRAINING
-        self._look()
+        self._wanted = RegistrationState.DRAINING
+        self._reconcile()
 
     def stop(self) -> None:
         self._stopped = True
 
     # --- Follower ------------------------------------------------------------------------------------------------------------
 
-    def is_attended(self) -> bool:
+    def has_waiters(self) -> bool:
         return True
 
     def batch_done(self, index: Index) -> None:
-        self._look()
+        self._reconcile()
 
     def interrupted(self) -> None:
-        self._asked_ms = -PART_RETRY_MS
+        self._proposed_ms = -REGISTRATION_RETRY_MS
 
     def restored(self) -> None:
-        self._look()
+        self._reconcile()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
         self._alarm.within(HEARTBEAT_MS)
 
-    def peer_note(self, sender: NodeId, note: bytes) -> None:
-        confirmed = decode(note)
-        if isinstance(confirmed, Confirmation) and confirmed.key == (self._node, self._kind) and confirmed.epoch == self.epoch:
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        confirmed = decode(message)
+        if isinstance(confirmed, LeaseAck) and confirmed.key == (self._node, self._kind) and confirmed.epoch == self.epoch:
             self._confirmed_ms = max(self._confirmed_ms, confirmed.sent_ms)
 
     # --- keeping it so -------------------------------------------------------------------------------------------------------
 
     def _now_ms(self) -> int:
-        return int(self._world.clock.monotonic() * 1000)
+        return int(self._env.clock.monotonic() * 1000)
 
     def _tick(self) -> None:
         if not self._stopped:
-            self._look()
-            self._touch()
-            next_touch_ms = self._touched_ms + self._lease_ms // PART_TOUCHES_PER_LEASE - self._now_ms()
-            self._alarm.within(max(next_touch_ms, HEARTBEAT_MS))
+            self._reconcile()
+            self._send_heartbeat()
+            next_heartbeat_ms = self._heartbeat_sent_ms + self._lease_ms // HEARTBEATS_PER_LEASE - self._now_ms()
+            self._alarm.within(max(next_heartbeat_ms, HEARTBEAT_MS))
 
-    def _touch(self) -> None:
+    def _send_heartbeat(self) -> None:
         now_ms, leader = self._now_ms(), self._log.leader
-        if self.epoch and leader != NO_NODE and now_ms - self._touched_ms >= self._lease_ms // PART_TOUCHES_PER_LEASE:
-            self._touched_ms = now_ms
-            self._log.tell(leader, MEMBERS, encode(Touch(self._node, self._kind, self.epoch, now_ms)))
+        if self.epoch and leader != NO_NODE and now_ms - self._heartbeat_sent_ms >= self._lease_ms // HEARTBEATS_PER_LEASE:
+            self._heartbeat_sent_ms = now_ms
+            self._log.send_to_peer(leader, MEMBERS, encode(LeaseHeartbeat(self._node, self._kind, self.epoch, now_ms)))
 
-    def _look(self) -> None:
+    def _reconcile(self) -> None:
         """What the log says of this process, and what it should say."""
-        part = self._machine.parts.get((self._node, self._kind))
-        is_known = part is not None and part.life == self._life and not part.is_fenced
-        epoch = part.epoch if part is not None and is_known else 0
+        registration = self._machine.registrations.get((self._node, self._kind))
+        is_known = registration is not None and registration.life == self._incarnation and not registration.is_fenced
+        epoch = registration.epoch if registration is not None and is_known else 0
         if epoch != self.epoch:
-            self.epoch, self._asked_ms = epoch, -PART_RETRY_MS
-            self._confirmed_ms = self._touched_ms = -self._lease_ms
+            self.epoch, self._proposed_ms = epoch, -REGISTRATION_RETRY_MS
+            self._confirmed_ms = self._heartbeat_sent_ms = -self._lease_ms
             self._alarm.within(HEARTBEAT_MS)
-            self._moved()
-        missing = self._missing(part, is_known)
+            self._on_epoch_change()
+        missing = self._next_command(registration, is_known)
         if missing is not None:
             self._alarm.within(HEARTBEAT_MS)
-        if missing is not None and self._log.leader != NO_NODE and self._now_ms() - self._asked_ms >= PART_RETRY_MS:
+        if missing is not None and self._log.leader != NO_NODE and self._now_ms() - self._proposed_ms >= REGISTRATION_RETRY_MS:
             self._propose(missing)
 
-    def _missing(self, part: Part | None, is_known: bool) -> Command | None:
-        if part is None or not is_known:
-            levels, former = (KNOWN_LEVELS[0], KNOWN_LEVELS[-1]), part.epoch if part is not None else 0
-            return Register(self._node, self._kind, self._life, self._lease_ms, self.directory, self._place, levels, former)
-        if self._wanted > part.state:
-            return Change(self._node, self._kind, part.epoch, self._wanted, self._addresses)
+    def _next_command(self, registration: Registration | None, is_known: bool) -> Command | None:
+        if registration is None or not is_known:
+            levels, former = (KNOWN_LEVELS[0], KNOWN_LEVELS[-1]), registration.epoch if registration is not None else 0
+            return Register(self._node, self._kind, self._incarnation, self._lease_ms, self.directory, self._location, levels, former)
+        if self._wanted > registration.state:
+            return ChangeState(self._node, self._kind, registration.epoch, self._wanted, self._addresses)
         return None
 
     def _propose(self, command: Command) -> None:
         try:
-            self._log.propose(MEMBERS, command.encoded(), urgency=Urgency.MEMBERS)
+            self._log.propose(MEMBERS, command.encoded(), priority=Priority.MEMBERS)
         except (OverloadedError, NotReadyError):
             return  # at the next tick
-        self._asked_ms = self._now_ms()
+        self._proposed_ms = self._now_ms()

@@ -12,78 +12,78 @@ from typing import Any
 from loggos.base.limits import (
     PROCESS_CRASH_LOOP_EXITS,
     PROCESS_HANG_MS,
-    PROCESS_LOOK_MS,
+    PROCESS_CHECK_MS,
     PROCESS_RESTART_MS_MAX,
     PROCESS_RESTART_MS_MIN,
     PROCESS_STEADY_MS,
 )
-from loggos.base.ports import Child, Program, World
-from loggos.node.members.judge import Judge
+from loggos.base.ports import ChildProcess, Program, Environment
+from loggos.node.members.judge import FailureDetector
 
 
-class Supervisor:
+class ProcessSupervisor:
     """`program` is given what `given(life)` says, and has `kind` as its directory. The judge is told when one has ended."""
 
     def __init__(
         self,
-        world: World,
-        judge: Judge,
+        env: Environment,
+        failure_detector: FailureDetector,
         kind: str,
         program: Program,
-        given: Callable[[int], bytes],
+        arguments: Callable[[int], bytes],
         log: Callable[..., Any],
     ) -> None:
-        self._world, self._judge, self._kind, self._program, self._given, self._log = world, judge, kind, program, given, log
-        self._child: Child | None = None
+        self._env, self._failure_detector, self._kind, self._program, self._arguments, self._log = env, failure_detector, kind, program, arguments, log
+        self._child: ChildProcess | None = None
         self._stopping = False
         self._began_s = 0.0
         self._exits = 0  # since the last steady run
-        self._why = ""  # the last one ended
-        self.starts = self.life = 0  # how many there were, and the number of the last one
+        self._reason = ""  # the last one ended
+        self.starts = self.incarnation = 0  # how many there were, and the number of the last one
 
     async def run(self) -> None:
         """To the end of this process, or until `stop`."""
         delay_ms = PROCESS_RESTART_MS_MIN
         while not self._stopping:
-            self._began_s = self._world.clock.monotonic()
-            self._why = await self._live()
+            self._began_s = self._env.clock.monotonic()
+            self._reason = await self._run_once()
             if self._stopping:
                 return
             if self._is_steady():
                 delay_ms = PROCESS_RESTART_MS_MIN
                 self._exits = 0
             self._exits += 1
-            self._log("process ended", process=self._kind, why=self._why, again_ms=delay_ms)
+            self._log("process ended", process=self._kind, why=self._reason, again_ms=delay_ms)
             await asyncio.sleep(delay_ms / 1000)
             delay_ms = min(2 * delay_ms, PROCESS_RESTART_MS_MAX)
 
-    async def _live(self) -> str:
+    async def _run_once(self) -> str:
         """One life. Gives why it ended."""
-        life = self.life = 1 + self._world.entropy.below(1 << 48)
+        incarnation = self.incarnation = 1 + self._env.entropy.below(1 << 48)
         self.starts += 1
         try:
-            child = self._child = await self._world.children.start(self._program, self._given(life), self._kind)
-            watching = self._world.spawner.spawn(self._end_if_it_hangs(child, life), f"watch-{self._kind}")
+            child = self._child = await self._env.children.start(self._program, self._arguments(incarnation), self._kind)
+            watching = self._env.spawner.spawn(self._kill_if_hung(child, incarnation), f"watch-{self._kind}")
             try:
-                return await child.ended()
+                return await child.wait()
             finally:
                 watching.cancel()
         except OSError as error:
             return f"it cannot be started: {error}"
         finally:
             self._child = None
-            self._judge.ended(self._kind, life)
+            self._failure_detector.process_exited(self._kind, incarnation)
 
-    async def _end_if_it_hangs(self, child: Child, life: int) -> None:
-        gone_ms = 0
-        while gone_ms < PROCESS_HANG_MS:
-            await asyncio.sleep(PROCESS_LOOK_MS / 1000)
-            gone_ms = gone_ms + PROCESS_LOOK_MS if self._judge.counts_as_gone(self._kind, life) else 0
-        self._log("process hangs", process=self._kind, for_ms=gone_ms)
+    async def _kill_if_hung(self, child: ChildProcess, incarnation: int) -> None:
+        fenced_ms = 0
+        while fenced_ms < PROCESS_HANG_MS:
+            await asyncio.sleep(PROCESS_CHECK_MS / 1000)
+            fenced_ms = fenced_ms + PROCESS_CHECK_MS if self._failure_detector.is_fenced(self._kind, incarnation) else 0
+        self._log("process hangs", process=self._kind, for_ms=fenced_ms)
         child.kill()
 
     def _is_steady(self) -> bool:
-        return (self._world.clock.monotonic() - self._began_s) * 1000 >= PROCESS_STEADY_MS
+        return (self._env.clock.monotonic() - self._began_s) * 1000 >= PROCESS_STEADY_MS
 
     @property
     def is_crash_looping(self) -> bool:
@@ -94,7 +94,7 @@ class Supervisor:
     def status(self) -> dict[str, Any]:
         """For people. `why`: the last one ended, until one has run for long."""
         runs = self._child is not None
-        return {"runs": runs, "starts": self.starts, "why": "" if runs and self._is_steady() else self._why}
+        return {"runs": runs, "starts": self.starts, "why": "" if runs and self._is_steady() else self._reason}
 
     async def stop(self, grace_s: float) -> None:
         """Ask it to end, and wait for that; then it is ended."""
@@ -103,6 +103,6 @@ class Supervisor:
         if child is not None:
             child.stop()
             try:
-                await asyncio.wait_for(child.ended(), grace_s)
+                await asyncio.wait_for(child.wait(), grace_s)
             except TimeoutError:
                 child.kill()

@@ -2,7 +2,7 @@
 
 One connection carries all machines that the process follows, so its copies stand at one index. As in one process, with these
 differences:
-- Replies are asked for once and for all (`Followed.replies`), not by `Follower.wants`.
+- Replies are asked for once and for all (`Followed.replies`), not by `LogListener.wants`.
 - While the cell cannot be reached no leader is known, commands and barriers wait here, and notes are lost. What was sent when the
   connection broke has an unknown fate: `interrupted()`. After it stands again the state comes anew, is made beside the old one,
   and takes its place: `restored()`. It is never older than what was told before.
@@ -34,34 +34,34 @@ from loggos.base.limits import (
     REMOTE_RECONNECT_MS,
     REMOTE_STATE_TURN_MS,
 )
-from loggos.base.ports import Buffer, Follower, Urgency, World
+from loggos.base.ports import Buffer, LogListener, Priority, Environment
 from loggos.node.alarm import Alarm
-from loggos.node.barriers import Barriers
-from loggos.node.batch import LAPSING_LEVEL
-from loggos.node.levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, not_open, refuse_unknown_level
+from loggos.node.barriers import BarrierQueue
+from loggos.node.batch import EXPIRING_LEVEL
+from loggos.node.levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, level_not_active_error, check_level_known
 from loggos.node.outbox import Outbox
 from loggos.node.remote.codec import (
     CONTEXT,
     GRANT,
     LEADER,
-    PLACE,
+    POSITION,
     PROPOSE,
     PROTOCOL,
-    Item,
-    Open,
-    Type,
+    BatchItem,
+    OpenRequest,
+    RemoteFrameType,
     Welcome,
     decode_batch,
     decode_greeting,
     unpack,
 )
-from loggos.node.remote.copies import Chunks, Copies
-from loggos.node.remote.mirror import Followed
+from loggos.node.remote.copies import ChunkBuffer, MirrorSet
+from loggos.node.remote.mirror import FollowedMachine
 from loggos.node.wire import FrameReader, frame
 
-Answer = Callable[[Any], None]  # told what became of one command
+OutcomeCallback = Callable[[Any], None]  # told what became of one command
 
-_AFTER_STATE = (Type.BATCH, Type.LEADER, Type.NOTE)  # kept while the state is not whole yet
+_AFTER_STATE = (RemoteFrameType.BATCH, RemoteFrameType.LEADER, RemoteFrameType.PEER_MESSAGE)  # kept while the state is not whole yet
 
 
 class RemoteLog:
@@ -73,50 +73,50 @@ class RemoteLog:
 
     def __init__(
         self,
-        world: World,
+        env: Environment,
         path: str,
-        machines: Mapping[int, Followed],
+        machines: Mapping[int, FollowedMachine],
         *,
-        cell: str,
+        cluster: str,
         node: NodeId,
         name: str,
         log: Callable[..., Any],
         fatal: Callable[[BaseException], None],
     ) -> None:
-        self.world, self.node, self.log = world, node, log
-        self._copies = Copies(machines)
+        self.env, self.node, self.log = env, node, log
+        self._mirrors = MirrorSet(machines)
         self._path, self._fatal = path, fatal
         wanted = tuple(followed.wanted(machine) for machine, followed in machines.items())
-        self._open = Open(PROTOCOL, cell, name, wanted, 0)
-        self._opens_at = max(followed.level for followed in machines.values())
-        self._outboxes = {urgency: Outbox(node, 0, REMOTE_CREDIT_BYTES) for urgency in Urgency}
-        self._barriers = Barriers(BARRIER_TIMEOUT_MS / 1000)
-        self._asked: dict[int, None] = {}  # contexts on their way
-        self._leader, self._leader_cell_ms, self._leader_heard = NO_NODE, 0, 0.0
+        self._open = OpenRequest(PROTOCOL, cluster, name, wanted, 0)
+        self._required_level = max(followed.level for followed in machines.values())
+        self._outboxes = {priority: Outbox(node, 0, REMOTE_CREDIT_BYTES) for priority in Priority}
+        self._barriers = BarrierQueue(BARRIER_TIMEOUT_MS / 1000)
+        self._barriers_in_flight: dict[int, None] = {}  # contexts on their way
+        self._leader, self._leader_cluster_ms, self._leader_updated_s = NO_NODE, 0, 0.0
         self._stream: _Stream | None = None
         self._connection = self._epoch = 0
-        self._states = 0  # begun or given up: work on an earlier one ends
-        self._chunks: dict[int, Chunks] = {}
-        self._place = Index(0), Stamps(0, 0, NO_LEVEL)
-        self._backlog: deque[tuple[Type, bytes]] = deque()
+        self._sync_generation = 0  # begun or given up: work on an earlier one ends
+        self._chunks: dict[int, ChunkBuffer] = {}
+        self._position = Index(0), Stamps(0, 0, NO_LEVEL)
+        self._backlog: deque[tuple[RemoteFrameType, bytes]] = deque()
         self._backlog_bytes = 0
         self._flush_scheduled = self._stopped = False
-        self._alarm = Alarm(world.loop, self._tick)  # set only while a barrier, or a wait for free space, is pending
+        self._alarm = Alarm(env.loop, self._tick)  # set only while a barrier, or a wait for free space, is pending
         self._refused = ""
         self.synced = False  # the state is whole and up to date with the stream
-        self._moved = asyncio.Event()  # synced, refused, stopped, or at another feature level
+        self._changed = asyncio.Event()  # synced, refused, stopped, or at another feature level
         self._lost = asyncio.Event()
-        self._handlers: dict[Type, Callable[[bytes], None]] = {
-            Type.WELCOME: self._on_welcome,
-            Type.BEGIN: self._on_begin,
-            Type.CHUNK: self._on_chunk,
-            Type.END: self._on_end,
-            Type.BATCH: self._on_batch,
-            Type.INTERRUPTED: self._on_interrupted,
-            Type.LEADER: self._on_leader,
-            Type.NOTE: self._on_note,
-            Type.BARRIER_DONE: self._on_barrier_done,
-            Type.REFUSED: self._on_refused,
+        self._handlers: dict[RemoteFrameType, Callable[[bytes], None]] = {
+            RemoteFrameType.WELCOME: self._on_welcome,
+            RemoteFrameType.BEGIN: self._on_begin,
+            RemoteFrameType.CHUNK: self._on_chunk,
+            RemoteFrameType.END: self._on_end,
+            RemoteFrameType.BATCH: self._on_batch,
+            RemoteFrameType.INTERRUPTED: self._on_interrupted,
+            RemoteFrameType.LEADER: self._on_leader,
+            RemoteFrameType.PEER_MESSAGE: self._on_peer_message,
+            RemoteFrameType.BARRIER_DONE: self._on_barrier_done,
+            RemoteFrameType.REFUSED: self._on_refused,
         }
 
     # --- life ----------------------------------------------------------------------------------------------------------------
@@ -124,10 +124,10 @@ class RemoteLog:
     async def start(self) -> None:
         """Returns when the state is here and the cell has come to the feature level that brought the machines, however long that
         takes. ConfigError: it will never take this process."""
-        self.world.spawner.spawn(self._keep_connected(), "follow-log")
-        while not self._stopped and not (self.synced and self._is_open(self._opens_at)):
-            await self._moved.wait()
-            self._moved.clear()
+        self.env.spawner.spawn(self._keep_connected(), "follow-log")
+        while not self._stopped and not (self.synced and self._is_level_active(self._required_level)):
+            await self._changed.wait()
+            self._changed.clear()
             if self._refused:
                 self.stop()
                 raise ConfigError(f"the cell at {self._path} does not take this process: {self._refused}")
@@ -135,9 +135,9 @@ class RemoteLog:
     def stop(self) -> None:
         """No more calls to the followers."""
         self._stopped = True
-        self._states += 1
-        self._copies.followers = {}
-        self._moved.set()
+        self._sync_generation += 1
+        self._mirrors.listeners = {}
+        self._changed.set()
         self._lost.set()
         self._barriers.fail_all()
         if self._stream is not None:
@@ -147,7 +147,7 @@ class RemoteLog:
         while not self._stopped:
             self._lost.clear()
             try:
-                await self.world.network.connect_local(self._path, lambda: _Stream(self))
+                await self.env.network.connect_local(self._path, lambda: _Stream(self))
                 await self._lost.wait()
             except OSError:
                 pass  # not there yet, or no more
@@ -155,72 +155,72 @@ class RemoteLog:
 
     def _tick(self) -> None:
         if not self._stopped:
-            self._barriers.expire(self.world.clock.monotonic())
-            self._tell_room()
+            self._barriers.expire(self.env.clock.monotonic())
+            self._notify_writable()
             self._flush()
             if self._barriers.has_pending or any(outbox.has_waiters for outbox in self._outboxes.values()):
                 self._alarm.within(HEARTBEAT_MS)
 
     # --- the Log port --------------------------------------------------------------------------------------------------------
 
-    def _is_open(self, level: int) -> bool:
+    def _is_level_active(self, level: int) -> bool:
         """May a machine that came with this feature level be proposed for?"""
-        return level <= max(self._copies.stamps.level, OLDEST_LEVEL)
+        return level <= max(self._mirrors.stamps.level, OLDEST_LEVEL)
 
     def propose(
         self,
         machine: int,
         command: bytes,
-        answer: Answer | None = None,
+        answer: OutcomeCallback | None = None,
         *,
-        urgency: Urgency = Urgency.METADATA,
+        priority: Priority = Priority.METADATA,
         until_ms: int = 0,
     ) -> None:
         """As the port has it. `answer` is called once: with what the command did, when the followers here have been told of it
         (its code is LAPSED if it came after its end), or with None, for its fate is unknown."""
         assert len(command) <= COMMAND_BYTES_MAX, len(command)
-        level = self._copies.machines[machine].level
-        if not self._is_open(level):
-            raise not_open(f"machine {machine}", level, self._copies.stamps.level)
-        if until_ms and not self._is_open(LAPSING_LEVEL):
-            raise not_open("a command with an end", LAPSING_LEVEL, self._copies.stamps.level)
-        self._outboxes[urgency].put(machine, command, answer, until_ms=until_ms)
+        level = self._mirrors.machines[machine].level
+        if not self._is_level_active(level):
+            raise level_not_active_error(f"machine {machine}", level, self._mirrors.stamps.level)
+        if until_ms and not self._is_level_active(EXPIRING_LEVEL):
+            raise level_not_active_error("a command with an end", EXPIRING_LEVEL, self._mirrors.stamps.level)
+        self._outboxes[priority].put(machine, command, answer, until_ms=until_ms)
         self._schedule()
 
-    def when_room(self, then: Callable[[], None], urgency: Urgency = Urgency.METADATA) -> None:
-        self._outboxes[urgency].when_room(then)
+    def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
+        self._outboxes[priority].when_writable(callback)
         self._alarm.within(HEARTBEAT_MS)
 
-    def follow(self, machine: int, follower: Follower) -> None:
-        self._copies.follow(machine, follower)
+    def subscribe(self, machine: int, listener: LogListener) -> None:
+        self._mirrors.subscribe(machine, listener)
 
-    def tell(self, node: NodeId, machine: int, note: bytes) -> None:
-        assert machine in self._copies.machines, machine
+    def send_to_peer(self, node: NodeId, machine: int, message: bytes) -> None:
+        assert machine in self._mirrors.machines, machine
         if self.synced and self._stream is not None:
-            self._stream.send(frame(Type.TELL, bytes((node, machine)), note))
+            self._stream.send(frame(RemoteFrameType.SEND_TO_PEER, bytes((node, machine)), message))
 
     @property
     def index(self) -> Index:
-        return self._copies.index
+        return self._mirrors.index
 
     @property
     def level(self) -> int:
-        return self._copies.stamps.level
+        return self._mirrors.stamps.level
 
     @property
     def leader(self) -> NodeId:
         return self._leader
 
     @property
-    def cell_ms(self) -> int:
+    def cluster_ms(self) -> int:
         """Where this node leads: the cell's own clock, late by what the news of it took to arrive."""
-        applied_ms = self._copies.stamps.cell_ms
+        applied_ms = self._mirrors.stamps.cluster_ms
         if self._leader != self.node:
             return applied_ms
-        return max(applied_ms, self._leader_cell_ms + int((self.world.clock.monotonic() - self._leader_heard) * 1000))
+        return max(applied_ms, self._leader_cluster_ms + int((self.env.clock.monotonic() - self._leader_updated_s) * 1000))
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:
-        self._barriers.add(done, self.world.clock.monotonic())
+        self._barriers.add(done, self.env.clock.monotonic())
         self._alarm.within(HEARTBEAT_MS)
         self._schedule()
 
@@ -229,54 +229,54 @@ class RemoteLog:
     def _schedule(self) -> None:
         if not self._flush_scheduled:
             self._flush_scheduled = True
-            self.world.loop.call_soon(self._flush)
+            self.env.loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         self._flush_scheduled = False
         stream = self._stream
         if not self.synced or stream is None:
             return
-        for urgency, outbox in self._outboxes.items():
+        for priority, outbox in self._outboxes.items():
             while outbox.queue:
-                stream.send(frame(Type.PROPOSE, PROPOSE.pack(self._epoch, urgency), *outbox.take(BATCH_BYTES_MAX)))
-        if self._barriers.has_waiting and len(self._asked) < REMOTE_BARRIERS_MAX:
+                stream.send(frame(RemoteFrameType.PROPOSE, PROPOSE.pack(self._epoch, priority), *outbox.take(BATCH_BYTES_MAX)))
+        if self._barriers.has_waiting and len(self._barriers_in_flight) < REMOTE_BARRIERS_MAX:
             context = self._barriers.start()
-            self._asked[context] = None
-            stream.send(frame(Type.BARRIER, CONTEXT.pack(context)))
+            self._barriers_in_flight[context] = None
+            stream.send(frame(RemoteFrameType.BARRIER, CONTEXT.pack(context)))
 
-    def _tell_room(self) -> None:
+    def _notify_writable(self) -> None:
         for outbox in self._outboxes.values():
-            outbox.tell_room()
+            outbox.notify_writable()
 
     # --- the connection ------------------------------------------------------------------------------------------------------
 
     def connected(self, stream: _Stream) -> None:
         self._stream = stream
         self._connection = self._epoch = 0
-        stream.send(frame(Type.OPEN, msgspec.json.encode(msgspec.structs.replace(self._open, seen=self._copies.index))))
+        stream.send(frame(RemoteFrameType.OPEN, msgspec.json.encode(msgspec.structs.replace(self._open, seen=self._mirrors.index))))
 
     def disconnected(self, stream: _Stream) -> None:
         if stream is not self._stream:
             return
         self._stream = None
-        self._give_up_state()
+        self._reset_sync()
         self._backlog.clear()
         self._backlog_bytes = 0
-        for context in self._asked:
+        for context in self._barriers_in_flight:
             self._barriers.granted(context, Slot(-1))
-        self._asked = {}
+        self._barriers_in_flight = {}
         self._interrupt()
         self._set_leader(NO_NODE)
         self._lost.set()
 
-    def received(self, kind: Type, body: bytes) -> None:
+    def received(self, kind: RemoteFrameType, body: bytes) -> None:
         handler = self._handlers.get(kind)
         if handler is None:
             raise PeerError(f"the cell sent {kind.name}")
-        if not self._connection and kind not in (Type.WELCOME, Type.REFUSED):
+        if not self._connection and kind not in (RemoteFrameType.WELCOME, RemoteFrameType.REFUSED):
             raise PeerError(f"the cell sent {kind.name} before its welcome")
         if not self.synced and kind in _AFTER_STATE:
-            self._keep(kind, body)
+            self._add_to_backlog(kind, body)
         else:
             handler(body)
 
@@ -295,41 +295,41 @@ class RemoteLog:
             outbox.limit(welcome.credit_bytes)
 
     def _on_refused(self, body: bytes) -> None:
-        why = body[1:].decode(errors="replace")
-        self.log("log refused", why=why)
+        reason = body[1:].decode(errors="replace")
+        self.log("log refused", why=reason)
         if body[:1] == b"\x01":
-            self._refused = why
-            self._moved.set()
+            self._refused = reason
+            self._changed.set()
 
     # --- state ---------------------------------------------------------------------------------------------------------------
 
-    def _keep(self, kind: Type, body: bytes) -> None:
+    def _add_to_backlog(self, kind: RemoteFrameType, body: bytes) -> None:
         self._backlog.append((kind, body))
         self._backlog_bytes += len(body)
         if self._backlog_bytes > REMOTE_BACKLOG_BYTES_MAX:
             raise PeerError(f"{self._backlog_bytes} bytes of log came before the state was whole")
 
-    def _give_up_state(self) -> None:
+    def _reset_sync(self) -> None:
         self.synced = False
-        self._states += 1
-        self._chunks = {machine: Chunks() for machine in self._copies.machines}
-        self._copies.give_up_news()
+        self._sync_generation += 1
+        self._chunks = {machine: ChunkBuffer() for machine in self._mirrors.machines}
+        self._mirrors.drop_pending_events()
 
     def _on_begin(self, body: bytes) -> None:
         """The state comes anew: batches from before are in it, news stay."""
-        index, wall_ms, cell_ms, level = unpack(PLACE, body)
+        index, wall_ms, cluster_ms, level = unpack(POSITION, body)
         self._epoch += 1
-        self._place = Index(index), self._checked(Stamps(wall_ms, cell_ms, level))
-        self._give_up_state()
-        self._backlog = deque([(kind, kept) for kind, kept in self._backlog if kind is not Type.BATCH])
+        self._position = Index(index), self._checked(Stamps(wall_ms, cluster_ms, level))
+        self._reset_sync()
+        self._backlog = deque([(kind, kept) for kind, kept in self._backlog if kind is not RemoteFrameType.BATCH])
         self._backlog_bytes = sum([len(kept) for _, kept in self._backlog])
         self._interrupt()
 
     def _checked(self, stamps: Stamps) -> Stamps:
         """Rule 15. ConfigError: what the cell applies now is of a feature level that this process does not know."""
-        if stamps.level not in (NO_LEVEL, self._copies.stamps.level):
-            refuse_unknown_level(stamps.level, self.levels, "what the cell applies")
-            self._moved.set()
+        if stamps.level not in (NO_LEVEL, self._mirrors.stamps.level):
+            check_level_known(stamps.level, self.levels, "what the cell applies")
+            self._changed.set()
         return stamps
 
     def _on_chunk(self, body: bytes) -> None:
@@ -339,13 +339,13 @@ class RemoteLog:
 
     def _on_end(self, body: bytes) -> None:
         assert self._stream is not None
-        self.world.spawner.spawn(self._take_state(self._stream, self._states), "restore-state")
+        self.env.spawner.spawn(self._install_state(self._stream, self._sync_generation), "restore-state")
 
-    async def _take_state(self, stream: _Stream, state: int) -> None:
+    async def _install_state(self, stream: _Stream, state: int) -> None:
         """As much in one turn of the loop as may hold up others."""
-        clock, work = self.world.clock, self._taking_state()
+        clock, work = self.env.clock, self._install_steps()
         turn_s = clock.monotonic()
-        while state == self._states and stream.attempt(lambda: next(work, None)) and not self.synced:
+        while state == self._sync_generation and stream.attempt(lambda: next(work, None)) and not self.synced:
             if (clock.monotonic() - turn_s) * 1000 >= self.state_turn_ms:
                 await self.pause()
                 turn_s = clock.monotonic()
@@ -354,41 +354,41 @@ class RemoteLog:
         """Let others have their turn."""
         await asyncio.sleep(0)
 
-    def _taking_state(self) -> Iterator[None]:
+    def _install_steps(self) -> Iterator[None]:
         """Make the state beside the present one, put all of it in its place, then go through what came meanwhile."""
-        yield from self._copies.restoring(self._place, self._chunks)
+        yield from self._mirrors.restore_steps(self._position, self._chunks)
         while self._backlog:
             kind, body = self._backlog.popleft()
             self._backlog_bytes -= len(body)
             self._handlers[kind](body)
             yield
         self.synced = True
-        self._meet_barriers()
-        self._moved.set()
+        self._complete_barriers()
+        self._changed.set()
         self._schedule()
 
     # --- the log -------------------------------------------------------------------------------------------------------------
 
     def _on_batch(self, body: bytes) -> None:
         batch = decode_batch(body)
-        self._copies.stamps = self._checked(batch.stamps)
+        self._mirrors.stamps = self._checked(batch.stamps)
         for item in batch.items:
             is_own = item.owner == self._connection
-            answer = self._own_answer(item) if is_own else None
-            outcome = self._copies.take(item, is_own)
+            answer = self._own_callback(item) if is_own else None
+            outcome = self._mirrors.apply_item(item, is_own)
             if answer is not None:
                 answer(outcome)
         if batch.is_done:
-            self._copies.done(batch.applied)
-            self._meet_barriers()
-            self._tell_room()
+            self._mirrors.done(batch.applied)
+            self._complete_barriers()
+            self._notify_writable()
 
-    def _own_answer(self, item: Item) -> Answer | None:
+    def _own_callback(self, item: BatchItem) -> OutcomeCallback | None:
         """Who waits for a command of this process."""
-        outbox = self._outboxes.get(cast(Urgency, item.urgency))
+        outbox = self._outboxes.get(cast(Priority, item.priority))
         if outbox is None or not outbox.is_mine(self.node, outbox.epoch):
             raise PeerError(f"the cell says that this process proposed what took index {item.last}; it did not")
-        return cast(Answer | None, outbox.proposer)
+        return cast(OutcomeCallback | None, outbox.proposer)
 
     def _on_interrupted(self, body: bytes) -> None:
         self._epoch += 1
@@ -400,14 +400,14 @@ class RemoteLog:
         if any(outbox.interrupt(queued_too=leads) for outbox in outboxes):
             for outbox in outboxes:
                 outbox.interrupt(queued_too=True)  # what waits behind what is lost is lost with it
-            for follower in self._copies.followers.values():
-                follower.interrupted()
+            for listener in self._mirrors.listeners.values():
+                listener.interrupted()
             for answer in waiting if not self._stopped else ():
-                cast(Answer, answer)(None)
+                cast(OutcomeCallback, answer)(None)
 
     def _on_leader(self, body: bytes) -> None:
-        leader, _, cell_ms = unpack(LEADER, body)
-        self._leader_cell_ms, self._leader_heard = cell_ms, self.world.clock.monotonic()
+        leader, _, cluster_ms = unpack(LEADER, body)
+        self._leader_cluster_ms, self._leader_updated_s = cluster_ms, self.env.clock.monotonic()
         self._set_leader(NodeId(leader))
 
     def _set_leader(self, leader: NodeId) -> None:
@@ -415,25 +415,25 @@ class RemoteLog:
             self._interrupt()  # what it judged as leader, and has not sent yet
         changed, self._leader = leader != self._leader, leader
         if changed:
-            for follower in self._copies.followers.values():
-                follower.leader_changed(leader, leader == self.node)
+            for listener in self._mirrors.listeners.values():
+                listener.leader_changed(leader, leader == self.node)
 
-    def _on_note(self, body: bytes) -> None:
-        follower = self._copies.followers.get(body[0]) if len(body) >= 2 else None
-        if follower is not None:
-            follower.peer_note(NodeId(body[1]), body[2:])
+    def _on_peer_message(self, body: bytes) -> None:
+        listener = self._mirrors.listeners.get(body[0]) if len(body) >= 2 else None
+        if listener is not None:
+            listener.on_peer_message(NodeId(body[1]), body[2:])
 
     # --- barriers ------------------------------------------------------------------------------------------------------------
 
     def _on_barrier_done(self, body: bytes) -> None:
         """The cell's log had come to this index when it was asked: the barrier is met once the copies here have, too."""
         context, index = unpack(GRANT, body)
-        self._asked.pop(context, None)
+        self._barriers_in_flight.pop(context, None)
         self._barriers.granted(context, Slot(index))  # -1: its callers ask again, at a tick, until their deadline
-        self._meet_barriers()
+        self._complete_barriers()
 
-    def _meet_barriers(self) -> None:
-        self._barriers.met(Slot(self._copies.index), self._copies.index)
+    def _complete_barriers(self) -> None:
+        self._barriers.complete_applied(Slot(self._mirrors.index), self._mirrors.index)
 
 
 class _Stream(asyncio.Protocol):
@@ -441,7 +441,7 @@ class _Stream(asyncio.Protocol):
 
     def __init__(self, owner: RemoteLog) -> None:
         self._owner = owner
-        self._reader = FrameReader(self._frame, Type)
+        self._reader = FrameReader(self._frame, RemoteFrameType)
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -464,7 +464,7 @@ class _Stream(asyncio.Protocol):
             return True
         return False
 
-    def _frame(self, kind: Type, body: bytes) -> None:
+    def _frame(self, kind: RemoteFrameType, body: bytes) -> None:
         if self._transport is not None:
             self._owner.received(kind, body)
 

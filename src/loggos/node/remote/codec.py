@@ -41,18 +41,18 @@ from loggos.base.ports import Buffer
 PROTOCOL: Final = 4
 PROPOSE: Final = struct.Struct(">IB")  # epoch, urgency
 CONTEXT: Final = struct.Struct(">I")
-PLACE: Final = struct.Struct(">qqqB")  # index, wall_ms, cell_ms, level
+POSITION: Final = struct.Struct(">qqqB")  # index, wall_ms, cell_ms, level
 BATCH_HEAD: Final = struct.Struct(">qqBqB")  # wall_ms, cell_ms, level, index, done
 ITEM_HEAD: Final = struct.Struct(">BIBBqIII")  # kind, owner, urgency, machine, index, operations, command length, outcome length
 LEADER: Final = struct.Struct(">BBq")
 GRANT: Final = struct.Struct(">Iq")
 
 
-class Type(IntEnum):
+class RemoteFrameType(IntEnum):
     OPEN = 1
     PROPOSE = 2
     BARRIER = 3
-    TELL = 4
+    SEND_TO_PEER = 4
     WELCOME = 16
     BEGIN = 17
     CHUNK = 18
@@ -60,7 +60,7 @@ class Type(IntEnum):
     BATCH = 20
     INTERRUPTED = 21
     LEADER = 22
-    NOTE = 23
+    PEER_MESSAGE = 23
     BARRIER_DONE = 24
     REFUSED = 25
 
@@ -68,10 +68,10 @@ class Type(IntEnum):
 class ItemKind(IntEnum):
     COMMAND = 0
     EVENT = 1
-    LAPSED = 2
+    EXPIRED = 2
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class Subscription(msgspec.Struct, frozen=True):
     """One machine that a process follows."""
 
     machine: int
@@ -80,13 +80,13 @@ class Wanted(msgspec.Struct, frozen=True):
     hears: tuple[str, ...]  # the kinds of events that the process's copy hears (base/events.py, `signature`), sorted
 
 
-class Open(msgspec.Struct, frozen=True):
+class OpenRequest(msgspec.Struct, frozen=True):
     """Who follows, and what it wants."""
 
     protocol: int
     cell: str
     name: str  # for people
-    machines: tuple[Wanted, ...]
+    machines: tuple[Subscription, ...]
     seen: int  # the index that its copies have reached: nothing older is told
 
 
@@ -106,12 +106,12 @@ class OutcomeCodec(Protocol):
     def decode(self, data: bytes) -> Any: ...
 
 
-class Item(NamedTuple):
+class BatchItem(NamedTuple):
     """One applied command, or an event."""
 
     kind: int
     owner: int
-    urgency: int
+    priority: int
     machine: int
     last: Index  # of its operations
     operations: int
@@ -119,14 +119,14 @@ class Item(NamedTuple):
     outcome: bytes
 
 
-class Batch(NamedTuple):
+class AppliedBatch(NamedTuple):
     stamps: Stamps
     applied: Index  # as far as the log is, after it
     is_done: bool
-    items: list[Item]
+    items: list[BatchItem]
 
 
-S = TypeVar("S", Open, Welcome)
+S = TypeVar("S", OpenRequest, Welcome)
 
 
 def decode_greeting(body: bytes, kind: type[S]) -> S:
@@ -140,7 +140,7 @@ def decode_greeting(body: bytes, kind: type[S]) -> S:
     return greeting
 
 
-def encode_item(item: Item) -> list[Buffer]:
+def encode_item(item: BatchItem) -> list[Buffer]:
     head = ITEM_HEAD.pack(*item[:6], len(item.command), len(item.outcome))
     return [head, item.command, item.outcome]
 
@@ -149,21 +149,21 @@ def encode_batch_head(stamps: Stamps, index: Index, is_done: bool) -> bytes:
     return BATCH_HEAD.pack(*stamps, index, is_done)
 
 
-def decode_batch(body: bytes) -> Batch:
-    wall_ms, cell_ms, level, index, done = unpack(BATCH_HEAD, body)
-    return Batch(Stamps(wall_ms, cell_ms, level), Index(index), bool(done), list(_items(body, BATCH_HEAD.size)))
+def decode_batch(body: bytes) -> AppliedBatch:
+    wall_ms, cluster_ms, level, index, done = unpack(BATCH_HEAD, body)
+    return AppliedBatch(Stamps(wall_ms, cluster_ms, level), Index(index), bool(done), list(_items(body, BATCH_HEAD.size)))
 
 
-def _items(body: bytes, offset: int) -> Iterator[Item]:
+def _items(body: bytes, offset: int) -> Iterator[BatchItem]:
     end = len(body)
     while offset < end:
-        kind, owner, urgency, machine, index, operations, command_size, outcome_size = unpack(ITEM_HEAD, body, offset)
+        kind, owner, priority, machine, index, operations, command_size, outcome_size = unpack(ITEM_HEAD, body, offset)
         offset += ITEM_HEAD.size
         middle = offset + command_size
         if middle + outcome_size > end:
             raise PeerError(f"an item of {command_size} and {outcome_size} bytes passes its frame's end")
         command, outcome = body[offset:middle], body[middle : middle + outcome_size]
-        yield Item(kind, owner, urgency, machine, Index(index), operations, command, outcome)
+        yield BatchItem(kind, owner, priority, machine, Index(index), operations, command, outcome)
         offset = middle + outcome_size
 
 

@@ -14,16 +14,16 @@ import msgspec
 from loggos.base.errors import NotReadyError, PeerError
 from loggos.base.ids import Index, NodeId
 from loggos.base.limits import REMOTE_BARRIERS_MAX, REMOTE_OPEN_DEADLINE_MS, REMOTE_STALL_MS
-from loggos.base.ports import Buffer, Urgency
-from loggos.node.batch import LAPSING, RUN_HEADER, decode_lapsing, runs_of, whole_runs
+from loggos.base.ports import Buffer, Priority
+from loggos.node.batch import EXPIRING, RUN_HEADER, decode_expiring, parse_runs, count_valid_runs
 from loggos.node.remote.codec import (
     CONTEXT,
     GRANT,
     PROPOSE,
     PROTOCOL,
-    Open,
-    Type,
-    Wanted,
+    OpenRequest,
+    RemoteFrameType,
+    Subscription,
     Welcome,
     decode_greeting,
     size_of,
@@ -37,15 +37,15 @@ if TYPE_CHECKING:
 _WRITE_HIGH_BYTES: Final = 1 << 20  # a socket holds so much of a snapshot before the walk waits
 
 
-Command = tuple[int, int, bytes]  # machine, its end (0: none), command
+RemoteCommand = tuple[int, int, bytes]  # machine, its end (0: none), command
 
 
-class Proposed(NamedTuple):
+class RemoteProposal(NamedTuple):
     """A command that a connection has handed over; void once the connection's epoch moved on."""
 
-    connection: Connection
+    connection: RemoteConnection
     epoch: int
-    urgency: Urgency
+    priority: Priority
     size: int
 
     @property
@@ -53,41 +53,41 @@ class Proposed(NamedTuple):
         return not self.connection.closed and self.connection.epoch == self.epoch
 
 
-class Connection(asyncio.Protocol):
+class RemoteConnection(asyncio.Protocol):
     """One process."""
 
-    opened: Open  # what it said first
+    opened: OpenRequest  # what it said first
 
     def __init__(self, server: LogServer, number: int) -> None:
         self._server, self.number = server, number
-        self._reader = FrameReader(self._frame, Type)
+        self._reader = FrameReader(self._frame, RemoteFrameType)
         self._transport: asyncio.Transport | None = None
         self._outgoing: list[Buffer] = []
         self._outgoing_bytes = 0
         self._writable = asyncio.Event()
         self._writable.set()
         self._barriers = 0
-        self.machines: dict[int, Wanted] = {}  # that it follows; none before it has said which
-        self.copied: tuple[int, ...] = ()  # of those the ones that it has a copy of; of others it hears what its own commands did
+        self.machines: dict[int, Subscription] = {}  # that it follows; none before it has said which
+        self.mirrored: tuple[int, ...] = ()  # of those the ones that it has a copy of; of others it hears what its own commands did
         self.closed = False
         self.epoch = 0
-        self.outstanding_bytes = dict.fromkeys(Urgency, 0)  # each urgency has a credit of its own
+        self.outstanding_bytes = dict.fromkeys(Priority, 0)  # each urgency has a credit of its own
         self.outstanding: dict[int, int] = {}  # how many commands, by machine
-        self._handlers: dict[Type, Callable[[bytes], None]] = {
-            Type.PROPOSE: self._on_propose,
-            Type.BARRIER: self._on_barrier,
-            Type.TELL: self._on_tell,
+        self._handlers: dict[RemoteFrameType, Callable[[bytes], None]] = {
+            RemoteFrameType.PROPOSE: self._on_propose,
+            RemoteFrameType.BARRIER: self._on_barrier,
+            RemoteFrameType.SEND_TO_PEER: self._on_send_to_peer,
         }
 
-    def copies(self, machine: int) -> bool:
-        return machine in self.copied
+    def mirrors(self, machine: int) -> bool:
+        return machine in self.mirrored
 
-    def has_proposed(self, machine: int, urgency: Urgency, size: int) -> None:
-        self.outstanding_bytes[urgency] += size
+    def record_proposal(self, machine: int, priority: Priority, size: int) -> None:
+        self.outstanding_bytes[priority] += size
         self.outstanding[machine] = self.outstanding.get(machine, 0) + 1
 
-    def has_outcome(self, machine: int, urgency: Urgency, size: int) -> None:
-        self.outstanding_bytes[urgency] -= size
+    def record_outcome(self, machine: int, priority: Priority, size: int) -> None:
+        self.outstanding_bytes[priority] -= size
         self.outstanding[machine] -= 1
 
     # --- the socket ----------------------------------------------------------------------------------------------------------
@@ -95,11 +95,11 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
-        self._server.world.loop.call_later(REMOTE_OPEN_DEADLINE_MS / 1000, self._open_deadline)
+        self._server.env.loop.call_later(REMOTE_OPEN_DEADLINE_MS / 1000, self._open_deadline)
 
     def _open_deadline(self) -> None:
         if not self.machines:
-            self.cut_off("it did not say what it wants")
+            self.disconnect("it did not say what it wants")
 
     def data_received(self, data: bytes) -> None:
         if self.closed:
@@ -126,12 +126,12 @@ class Connection(asyncio.Protocol):
         if self.closed or self._transport is None:
             return
         if not self._outgoing:
-            self._server.world.loop.call_soon(self.flush)
+            self._server.env.loop.call_soon(self.flush)
         before = len(self._outgoing)
         self._outgoing.extend(buffers)
         self._outgoing_bytes += size_of(self._outgoing[before:])
         if self._outgoing_bytes + self._transport.get_write_buffer_size() > self._server.queue_bytes_max:
-            self.cut_off("it does not read")
+            self.disconnect("it does not read")
 
     def flush(self) -> None:
         if self._outgoing and self._transport is not None and not self.closed:
@@ -142,7 +142,7 @@ class Connection(asyncio.Protocol):
         """Is as much of a snapshot on its way as the socket holds?"""
         return self._outgoing_bytes >= _WRITE_HIGH_BYTES // 2
 
-    async def room(self) -> bool:
+    async def drain(self) -> bool:
         """Wait until it takes more; False: it takes nothing. A broken connection has room for what goes nowhere."""
         self.flush()
         if not self._writable.is_set():
@@ -154,18 +154,18 @@ class Connection(asyncio.Protocol):
             await asyncio.sleep(0)
         return True
 
-    def refuse(self, why: str, is_final: bool) -> None:
+    def refuse(self, reason: str, is_final: bool) -> None:
         """Say why, then close. `is_final`: trying again will not help."""
-        self.post(frame(Type.REFUSED, bytes((is_final,)), why.encode()))
+        self.post(frame(RemoteFrameType.REFUSED, bytes((is_final,)), reason.encode()))
         self.flush()
-        self._server.log("following process refused", connection=self.number, why=why)
+        self._server.log("following process refused", connection=self.number, why=reason)
         self._close()
         if self._transport is not None:
             self._transport.close()
 
-    def cut_off(self, why: str) -> None:
+    def disconnect(self, reason: str) -> None:
         if not self.closed:
-            self._server.log("following process cut off", connection=self.number, why=why)
+            self._server.log("following process cut off", connection=self.number, why=reason)
             self._close()
             if self._transport is not None:
                 self._transport.abort()
@@ -179,12 +179,12 @@ class Connection(asyncio.Protocol):
     def interrupt(self) -> None:
         """The fate of what it has out is unknown to it from now on."""
         self.epoch += 1
-        self.outstanding_bytes = dict.fromkeys(Urgency, 0)
+        self.outstanding_bytes = dict.fromkeys(Priority, 0)
         self.outstanding.clear()
 
     # --- in ------------------------------------------------------------------------------------------------------------------
 
-    def _frame(self, kind: Type, body: bytes) -> None:
+    def _frame(self, kind: RemoteFrameType, body: bytes) -> None:
         if not self.machines:
             self._open(kind, body)
             return
@@ -193,54 +193,54 @@ class Connection(asyncio.Protocol):
             raise PeerError(f"a following process sent {kind.name}")
         handler(body)
 
-    def _open(self, kind: Type, body: bytes) -> None:
-        if kind is not Type.OPEN:
+    def _open(self, kind: RemoteFrameType, body: bytes) -> None:
+        if kind is not RemoteFrameType.OPEN:
             raise PeerError("a connection that does not begin with what it wants")
-        opened, server = decode_greeting(body, Open), self._server
-        if opened.cell != server.cell:
-            raise PeerError(f"it is of cell {opened.cell!r}, this node of {server.cell!r}: check its configuration")
+        opened, server = decode_greeting(body, OpenRequest), self._server
+        if opened.cell != server.cluster:
+            raise PeerError(f"it is of cell {opened.cell!r}, this node of {server.cluster!r}: check its configuration")
         if not opened.machines:
             raise PeerError("it follows no machine")
-        for wanted in opened.machines:
-            self._check(wanted)
-        self.opened, self.machines = opened, {wanted.machine: wanted for wanted in opened.machines}
-        self.copied = tuple(sorted(wanted.machine for wanted in opened.machines if wanted.state))
+        for subscription in opened.machines:
+            self._check(subscription)
+        self.opened, self.machines = opened, {subscription.machine: subscription for subscription in opened.machines}
+        self.mirrored = tuple(sorted(subscription.machine for subscription in opened.machines if subscription.state))
         welcome = Welcome(PROTOCOL, self.number, server.replica.node, server.credit_bytes)
-        self.post(frame(Type.WELCOME, msgspec.json.encode(welcome)))
+        self.post(frame(RemoteFrameType.WELCOME, msgspec.json.encode(welcome)))
         server.sync(self)
         server.log("following process connected", connection=self.number, process=opened.name[:100], machines=[*self.machines])
 
-    def _check(self, wanted: Wanted) -> None:
+    def _check(self, subscription: Subscription) -> None:
         """Its copy of the machine must come to the same state as the cell's."""
-        hears = self._server.hears.get(wanted.machine)
-        if hears is None:
-            raise PeerError(f"it follows machine {wanted.machine}, which this node does not serve: run one version of Loggos")
-        if wanted.state and wanted.hears != hears:
-            differs = sorted({*wanted.hears} ^ {*hears})
-            raise PeerError(f"its machine {wanted.machine} does not hear the events of this node's: {differs}: run one version")
+        event_signatures = self._server.event_signatures.get(subscription.machine)
+        if event_signatures is None:
+            raise PeerError(f"it follows machine {subscription.machine}, which this node does not serve: run one version of Loggos")
+        if subscription.state and subscription.hears != event_signatures:
+            differs = sorted({*subscription.hears} ^ {*event_signatures})
+            raise PeerError(f"its machine {subscription.machine} does not hear the events of this node's: {differs}: run one version")
 
     def _on_propose(self, body: bytes) -> None:
-        epoch, urgency = unpack(PROPOSE, body)
+        epoch, priority = unpack(PROPOSE, body)
         if epoch > self.epoch:
             raise PeerError(f"commands of epoch {epoch}; this connection is at {self.epoch}")
-        if urgency not in self.outstanding_bytes:
-            raise PeerError(f"commands of urgency {urgency}, which nobody knows: run one version of Loggos")
+        if priority not in self.outstanding_bytes:
+            raise PeerError(f"commands of urgency {priority}, which nobody knows: run one version of Loggos")
         runs = body[PROPOSE.size :]
-        if whole_runs(runs, self.machines) < 0:
+        if count_valid_runs(runs, self.machines) < 0:
             raise PeerError("a proposal that is no run of commands for the machines that it follows")
         if epoch == self.epoch:
-            for machine, _, _, at, end in runs_of(runs):
+            for machine, _, _, at, end in parse_runs(runs):
                 command = runs[at:end]
                 self._propose(
-                    Urgency(urgency), decode_lapsing(command) if machine == LAPSING else (machine, 0, command), end - at
+                    Priority(priority), decode_expiring(command) if machine == EXPIRING else (machine, 0, command), end - at
                 )
 
-    def _propose(self, urgency: Urgency, command: Command, length: int) -> None:
-        size, outstanding = length + RUN_HEADER.size, self.outstanding_bytes[urgency]
+    def _propose(self, priority: Priority, command: RemoteCommand, length: int) -> None:
+        size, outstanding = length + RUN_HEADER.size, self.outstanding_bytes[priority]
         if outstanding and outstanding + size > self._server.credit_bytes:
             raise PeerError(f"{outstanding} bytes are with the log, and {size} more pass its credit")
         try:
-            self._server.propose(Proposed(self, self.epoch, urgency, size), command)
+            self._server.propose(RemoteProposal(self, self.epoch, priority, size), command)
         except NotReadyError as error:
             raise PeerError(str(error)) from None
 
@@ -254,17 +254,17 @@ class Connection(asyncio.Protocol):
     def _barrier_done(self, context: int, index: Index | None) -> None:
         self._barriers -= 1
         self._server.send_progress()
-        self.post(frame(Type.BARRIER_DONE, GRANT.pack(context, -1 if index is None else index)))
+        self.post(frame(RemoteFrameType.BARRIER_DONE, GRANT.pack(context, -1 if index is None else index)))
 
-    def _on_tell(self, body: bytes) -> None:
+    def _on_send_to_peer(self, body: bytes) -> None:
         if len(body) < 2:
             raise PeerError("a note to nobody")
         if body[1] not in self.machines:
             raise PeerError(f"a note for machine {body[1]}, which it does not follow")
-        self._server.replica.tell(NodeId(body[0]), body[1], body[2:])
+        self._server.replica.send_to_peer(NodeId(body[0]), body[1], body[2:])
 
 
-class Refusing(asyncio.Protocol):
+class RejectedConnection(asyncio.Protocol):
     """One connection too many."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -15,15 +15,15 @@ from loggos.base.errors import PeerError
 from loggos.base.events import Event
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import SNAPSHOT_SLICE_BYTES
-from loggos.base.machine import LAPSED, Outcome
-from loggos.base.ports import Follower, HearsEvents, HearsLapses
-from loggos.node.followers import each_of, joined
+from loggos.base.machine import EXPIRED, Outcome
+from loggos.base.ports import LogListener, EventListener, ExpiryListener
+from loggos.node.followers import flatten_listeners, combine_listeners
 from loggos.node.levels import NO_LEVEL
-from loggos.node.remote.codec import Item, ItemKind
-from loggos.node.remote.mirror import Followed
+from loggos.node.remote.codec import BatchItem, ItemKind
+from loggos.node.remote.mirror import FollowedMachine
 
 
-class Chunks:
+class ChunkBuffer:
     """Of one machine's state, until they are restored. Large ones wait in pages of their own, which go back to the system one
     chunk at a time: the heap would keep their place for good, half as much again as the state."""
 
@@ -38,94 +38,94 @@ class Chunks:
         pages.write(chunk)
         self._waiting.append(pages)
 
-    def taken(self) -> Iterator[bytes]:
+    def drain(self) -> Iterator[bytes]:
         while self._waiting:
             yield self._waiting.popleft()[:]
 
 
-class Copies:
+class MirrorSet:
     """`machines`: how each is followed, by its id."""
 
-    def __init__(self, machines: Mapping[int, Followed]) -> None:
+    def __init__(self, machines: Mapping[int, FollowedMachine]) -> None:
         self.machines = dict(machines)
         self.index = Index(0)
         self.stamps = Stamps(0, 0, NO_LEVEL)
-        self.followers: dict[int, Follower] = {}
-        self._heard: list[tuple[int, Index, Event]] = []  # by a copy, and not told yet: machine, index, event
+        self.listeners: dict[int, LogListener] = {}
+        self._pending_events: list[tuple[int, Index, Event]] = []  # by a copy, and not told yet: machine, index, event
 
-    def follow(self, machine: int, follower: Follower) -> None:
+    def subscribe(self, machine: int, listener: LogListener) -> None:
         assert machine in self.machines, machine
-        self.followers[machine] = joined(self.followers.get(machine), follower)
+        self.listeners[machine] = combine_listeners(self.listeners.get(machine), listener)
 
-    def restoring(self, place: tuple[Index, Stamps], chunks: Mapping[int, Chunks]) -> Iterator[None]:
+    def restore_steps(self, position: tuple[Index, Stamps], chunks: Mapping[int, ChunkBuffer]) -> Iterator[None]:
         """Make the state beside the present one in steps, then put all of it in its place. The chunks are used up."""
         replacements = []
         for machine, followed in self.machines.items():
             if followed.mirror is not None:
-                replacements.append((yield from followed.mirror.restoring(chunks[machine].taken())))
+                replacements.append((yield from followed.mirror.restore_steps(chunks[machine].drain())))
         for replace in replacements:
             replace()
-        self.index, self.stamps = place
-        for follower in self.followers.values():
-            follower.restored()
+        self.index, self.stamps = position
+        for listener in self.listeners.values():
+            listener.restored()
 
-    def give_up_news(self) -> None:
+    def drop_pending_events(self) -> None:
         """The state comes anew, and what was heard is in it."""
-        self._heard = []
+        self._pending_events = []
 
     # --- the log -------------------------------------------------------------------------------------------------------------
 
-    def take(self, item: Item, is_own: bool) -> Any:
+    def apply_item(self, item: BatchItem, is_own: bool) -> Any:
         """The next that the cell did; `is_own`: this process has proposed it. Gives the outcome, if it is a command."""
-        if self._heard and self._heard[0][1] != item.last:
-            self._tell_heard()
+        if self._pending_events and self._pending_events[0][1] != item.last:
+            self._notify_events()
         if item.kind == ItemKind.COMMAND:
             return self._apply(item)
         if item.kind == ItemKind.EVENT:
-            self._hear(item)
+            self._apply_event(item)
         elif is_own:
-            return self._lapse(item)
+            return self._notify_expired(item)
         return None
 
     def done(self, index: Index) -> None:
         """That was the whole batch; the log is at `index`."""
-        self._tell_heard()
+        self._notify_events()
         self.index = index
-        for follower in self.followers.values():
-            follower.batch_done(index)
+        for listener in self.listeners.values():
+            listener.batch_done(index)
 
-    def _apply(self, item: Item) -> Any:
+    def _apply(self, item: BatchItem) -> Any:
         followed = self._followed(item)
         outcome = followed.codec.decode(item.outcome)
         if followed.mirror is not None:
             followed.mirror.apply(Index(item.last - item.operations + 1), self.stamps, item.command, outcome)
         self.index = item.last
-        self._tell_heard()
-        follower = self.followers.get(item.machine)
-        if follower is not None:
-            follower.applied(item.last, item.command, outcome)
+        self._notify_events()
+        listener = self.listeners.get(item.machine)
+        if listener is not None:
+            listener.applied(item.last, item.command, outcome)
         return outcome
 
-    def _followed(self, item: Item) -> Followed:
+    def _followed(self, item: BatchItem) -> FollowedMachine:
         followed = self.machines.get(item.machine)
         if followed is None:
             raise PeerError(f"the cell sent what machine {item.machine} did, which this process does not follow")
         return followed
 
-    def _hear(self, item: Item) -> None:
+    def _apply_event(self, item: BatchItem) -> None:
         mirror = self._followed(item).mirror
         if mirror is not None:
-            self._heard.append((item.machine, item.last, mirror.hear(item.last, self.stamps, item.outcome)))
+            self._pending_events.append((item.machine, item.last, mirror.handle_event(item.last, self.stamps, item.outcome)))
 
-    def _lapse(self, item: Item) -> Outcome:
-        for follower in each_of(self.followers.get(item.machine)):
-            if isinstance(follower, HearsLapses):
-                follower.lapsed(item.command)
-        return Outcome([LAPSED], [LAPSED], "it came after its end")
+    def _notify_expired(self, item: BatchItem) -> Outcome:
+        for listener in flatten_listeners(self.listeners.get(item.machine)):
+            if isinstance(listener, ExpiryListener):
+                listener.on_expired(item.command)
+        return Outcome([EXPIRED], [EXPIRED], "it came after its end")
 
-    def _tell_heard(self) -> None:
-        heard, self._heard = self._heard, []
-        for machine, index, event in heard:
-            for follower in each_of(self.followers.get(machine)):
-                if isinstance(follower, HearsEvents):
-                    follower.heard(index, event)
+    def _notify_events(self) -> None:
+        events, self._pending_events = self._pending_events, []
+        for machine, index, event in events:
+            for listener in flatten_listeners(self.listeners.get(machine)):
+                if isinstance(listener, EventListener):
+                    listener.on_event(index, event)

@@ -34,109 +34,109 @@ from loggos.base.limits import (
     REMOTE_QUEUE_BYTES_MAX,
     REMOTE_STATE_TURN_MS,
 )
-from loggos.base.ports import Buffer, Server, Urgency, World
+from loggos.base.ports import Buffer, Server, Priority, Environment
 from loggos.node.alarm import Alarm
 from loggos.node.remote.codec import (
     LEADER,
-    PLACE,
-    Item,
+    POSITION,
+    BatchItem,
     ItemKind,
     OutcomeCodec,
-    Type,
+    RemoteFrameType,
     encode_batch_head,
     encode_item,
     size_of,
 )
-from loggos.node.remote.connection import Command, Connection, Proposed, Refusing
+from loggos.node.remote.connection import RemoteCommand, RemoteConnection, RemoteProposal, RejectedConnection
 from loggos.node.replica import Replica
 from loggos.node.wire import frame
 
 
-class _Hub:
+class _Relay:
     """One machine's Follower in the cell. What the log says to all followers alike, one hub hands on for all (`speaks`)."""
 
-    def __init__(self, server: LogServer, machine: int, speaks: bool) -> None:
-        self._server, self._machine, self._speaks = server, machine, speaks
-        self._applying: Proposed | None = None
+    def __init__(self, server: LogServer, machine: int, is_primary: bool) -> None:
+        self._server, self._machine, self._is_primary = server, machine, is_primary
+        self._applying: RemoteProposal | None = None
 
-    def _is_copied(self) -> bool:
-        return any(connection.copies(self._machine) for connection in self._server.following.values())
+    def _is_mirrored(self) -> bool:
+        return any(connection.mirrors(self._machine) for connection in self._server.subscribers.values())
 
-    def _proposed(self) -> Proposed | None:
+    def _proposed(self) -> RemoteProposal | None:
         """What this node's command that is being applied is to a process that waits for it."""
         proposed = self._server.replica.outbox.proposer
-        if not isinstance(proposed, Proposed) or not proposed.is_live:
+        if not isinstance(proposed, RemoteProposal) or not proposed.is_live:
             return None
-        proposed.connection.has_outcome(self._machine, proposed.urgency, proposed.size)
+        proposed.connection.record_outcome(self._machine, proposed.priority, proposed.size)
         return proposed
 
-    def wants(self, command: bytes) -> bool:
+    def wants_reply(self, command: bytes) -> bool:
         self._applying = self._proposed()
         return self._applying is not None and self._applying.connection.machines[self._machine].replies
 
-    def lapsed(self, command: bytes) -> None:
+    def on_expired(self, command: bytes) -> None:
         proposed = self._proposed()
         if proposed is not None:
             number, index = proposed.connection.number, self._server.replica.index
-            item = Item(ItemKind.LAPSED, number, proposed.urgency, self._machine, index, 0, command, b"")
+            item = BatchItem(ItemKind.EXPIRED, number, proposed.priority, self._machine, index, 0, command, b"")
             self._server.add(item, item)
 
-    def is_attended(self) -> bool:
-        return any(self._machine in connection.machines for connection in self._server.following.values())
+    def has_waiters(self) -> bool:
+        return any(self._machine in connection.machines for connection in self._server.subscribers.values())
 
-    def needs_all(self) -> bool:
+    def needs_every_command(self) -> bool:
         """Where a process has a copy of the machine, or waits for what its own command did."""
         machine = self._machine
-        for connection in self._server.following.values():  # asked for every write, so it spares a generator
-            if machine in connection.copied or connection.outstanding.get(machine):
+        for connection in self._server.subscribers.values():  # asked for every write, so it spares a generator
+            if machine in connection.mirrored or connection.outstanding.get(machine):
                 return True
         return False
 
-    def applied_plainly(self, index: Index, plain: object) -> None:
+    def applied_fast(self, index: Index, result: object) -> None:
         """A command of another service of this node: no process waits for it."""
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
         proposed, self._applying = self._applying, None
-        if proposed is None and not self._is_copied():
+        if proposed is None and not self._is_mirrored():
             return
         encode = self._server.codecs[self._machine].encode
-        item = Item(ItemKind.COMMAND, 0, 0, self._machine, index, len(outcome.codes), command, encode(outcome, False))
+        item = BatchItem(ItemKind.COMMAND, 0, 0, self._machine, index, len(outcome.codes), command, encode(outcome, False))
         if proposed is None:
             self._server.add(item)
             return
         owner = proposed.connection
-        item = item._replace(owner=owner.number, urgency=proposed.urgency)
+        item = item._replace(owner=owner.number, priority=proposed.priority)
         has_replies = owner.machines[self._machine].replies
         self._server.add(item, item._replace(outcome=encode(outcome, True)) if has_replies else item)
 
-    def heard(self, index: Index, event: Event) -> None:
-        if self._is_copied():
-            self._server.add(Item(ItemKind.EVENT, 0, 0, self._machine, index, 0, b"", encode_event(event)))
+    def on_event(self, index: Index, event: Event) -> None:
+        if self._is_mirrored():
+            self._server.add(BatchItem(ItemKind.EVENT, 0, 0, self._machine, index, 0, b"", encode_event(event)))
 
     def batch_done(self, index: Index) -> None:
-        if self._speaks:
+        if self._is_primary:
             self._server.batch_done()
 
     def interrupted(self) -> None:
-        if self._speaks:
+        if self._is_primary:
             self._server.end_epochs()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        if self._speaks:
+        if self._is_primary:
             self._server.leader_changed(is_self)
 
     def restored(self) -> None:
-        if self._speaks:
+        if self._is_primary:
             self._server.restored()
 
-    def forgotten(self) -> None:
+    def on_discarded(self) -> None:
         """The processes keep their copies until the next state comes."""
 
-    def peer_note(self, sender: NodeId, note: bytes) -> None:
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
         """A process without a copy of the machine only proposes to it, so a note would wake it for nothing."""
-        for connection in list(self._server.following.values()):
-            if connection.copies(self._machine):
-                connection.post(frame(Type.NOTE, bytes((self._machine, sender)), note))
+        for connection in list(self._server.subscribers.values()):
+            if connection.mirrors(self._machine):
+                connection.post(frame(RemoteFrameType.PEER_MESSAGE, bytes((self._machine, sender)), message))
 
 
 class LogServer:
@@ -149,71 +149,71 @@ class LogServer:
 
     def __init__(
         self,
-        world: World,
+        env: Environment,
         replica: Replica,
         machines: Iterable[int],
         codecs: Mapping[int, OutcomeCodec],
         *,
-        cell: str,
+        cluster: str,
         log: Callable[..., Any],
         credit_bytes: int = REMOTE_CREDIT_BYTES,
         queue_bytes_max: int = REMOTE_QUEUE_BYTES_MAX,
     ) -> None:
-        self.world, self.replica, self.codecs, self.cell, self.log = world, replica, dict(codecs), cell, log
+        self.env, self.replica, self.codecs, self.cluster, self.log = env, replica, dict(codecs), cluster, log
         self.credit_bytes, self.queue_bytes_max = credit_bytes, queue_bytes_max
-        self.hears: dict[int, tuple[str, ...]] = {}  # which kinds of events the machines that are served hear
-        self.following: dict[int, Connection] = {}  # by number: they hear everything, at least what comes after their state
+        self.event_signatures: dict[int, tuple[str, ...]] = {}  # which kinds of events the machines that are served hear
+        self.subscribers: dict[int, RemoteConnection] = {}  # by number: they hear everything, at least what comes after their state
         # the log was full: tried again when something was applied
-        self.held: dict[Urgency, deque[tuple[Proposed, Command]]] = {urgency: deque() for urgency in Urgency}
-        self._wanting: deque[Connection] = deque()  # connections that need the state, in order
-        self._wanted = asyncio.Event()
-        self._connections: dict[Connection, None] = {}
+        self.held: dict[Priority, deque[tuple[RemoteProposal, RemoteCommand]]] = {priority: deque() for priority in Priority}
+        self._sync_queue: deque[RemoteConnection] = deque()  # connections that need the state, in order
+        self._sync_requested = asyncio.Event()
+        self._connections: dict[RemoteConnection, None] = {}
         self._server: Server | None = None
         self._last_number = 0
-        self._led = False  # by this node, as far as the processes were told
-        self._items: list[tuple[Item, list[Buffer]]] = []  # of the batch that is being applied
+        self._was_leader = False  # by this node, as far as the processes were told
+        self._items: list[tuple[BatchItem, list[Buffer]]] = []  # of the batch that is being applied
         self._own: dict[int, dict[int, list[Buffer]]] = {}  # connection → place in the batch → the item with its replies
         self._items_bytes = 0
         self._is_batch_open = False  # a part of the batch that is being applied has been sent
         self._sent_level = 0  # the feature level of the last batch that was sent
-        self._progress_alarm = Alarm(world.loop, self._end_progress_pause)
+        self._progress_alarm = Alarm(env.loop, self._end_progress_pause)
         self._is_progress_paused = False
         self._has_unsent_progress = False
         for machine in machines:
             assert machine in self.codecs, f"machine {machine} has no codec for its outcomes"
-            replica.follow(machine, _Hub(self, machine, speaks=not self.hears))
-            self.hears[machine] = signatures(getattr(replica.registry.machines[machine], "HEARS", ()))
+            replica.subscribe(machine, _Relay(self, machine, is_primary=not self.event_signatures))
+            self.event_signatures[machine] = signatures(getattr(replica.registry.machines[machine], "HEARS", ()))
 
     async def start(self, path: str) -> None:
         """Serve at `path`. OSError when another process does, or the path is too long."""
-        self._server = await self.world.network.listen_local(path, self._accept)
-        self.world.spawner.spawn(self._keep_syncing(), "serve-state")
+        self._server = await self.env.network.listen_local(path, self._accept)
+        self.env.spawner.spawn(self._keep_syncing(), "serve-state")
 
     def stop(self) -> None:
         if self._server is not None:
             self._server.close()
         for connection in list(self._connections):
-            connection.cut_off("this node stops")
+            connection.disconnect("this node stops")
 
     def _accept(self) -> asyncio.BaseProtocol:
         self._last_number += 1
         if len(self._connections) >= REMOTE_CONNECTIONS_MAX:
             self.log("following process refused", connection=self._last_number, why="too many connections")
-            return Refusing()
-        connection = Connection(self, self._last_number)
+            return RejectedConnection()
+        connection = RemoteConnection(self, self._last_number)
         self._connections[connection] = None
         return connection
 
-    def closed(self, connection: Connection) -> None:
+    def closed(self, connection: RemoteConnection) -> None:
         """It hears nothing any more."""
-        self.following.pop(connection.number, None)
+        self.subscribers.pop(connection.number, None)
 
-    def forget(self, connection: Connection) -> None:
+    def forget(self, connection: RemoteConnection) -> None:
         self._connections.pop(connection, None)
 
     # --- to the processes ----------------------------------------------------------------------------------------------------
 
-    def add(self, item: Item, own: Item | None = None) -> None:
+    def add(self, item: BatchItem, own: BatchItem | None = None) -> None:
         """One more of the batch that is being applied; its owner is told `own` instead."""
         if own is not None:
             self._own.setdefault(own.owner, {})[len(self._items)] = encode_item(own)
@@ -232,35 +232,35 @@ class LogServer:
         owned, self._own = self._own, {}
         head = encode_batch_head(registry.stamps, registry.index, is_done)
         common: dict[tuple[int, ...], list[Buffer]] = {}  # by the machines that are copied
-        for connection in list(self.following.values()):
-            own, copied = owned.get(connection.number), connection.copied
-            if own is None and copied in common:
-                connection.post(common[copied])
+        for connection in list(self.subscribers.values()):
+            own, mirrored = owned.get(connection.number), connection.mirrored
+            if own is None and mirrored in common:
+                connection.post(common[mirrored])
                 continue
             parts = [
-                buffers if own is None else own.get(place, buffers)
-                for place, (item, buffers) in enumerate(items)
-                if item.machine in copied or item.owner == connection.number
+                buffers if own is None else own.get(position, buffers)
+                for position, (item, buffers) in enumerate(items)
+                if item.machine in mirrored or item.owner == connection.number
             ]
-            buffers = frame(Type.BATCH, head, *chain(*parts))
+            buffers = frame(RemoteFrameType.BATCH, head, *chain(*parts))
             if own is None:
-                common[copied] = buffers
+                common[mirrored] = buffers
             connection.post(buffers)
 
     def batch_done(self) -> None:
         if self._items or self._is_batch_open or self._sent_level != self.replica.level:
             self._emit(is_done=True)
-        elif self.following:
+        elif self.subscribers:
             self._has_unsent_progress = True
             if not self._is_progress_paused:
                 self._end_progress_pause()
         self._retry_held()
-        if self._wanting:
-            self._wanted.set()  # somebody may wait for this index
+        if self._sync_queue:
+            self._sync_requested.set()  # somebody may wait for this index
 
     def send_progress(self) -> None:
         """Bring every process up to this node's index. Must not be called while a batch is being applied."""
-        if self._has_unsent_progress and self.replica.registry.is_whole:
+        if self._has_unsent_progress and self.replica.registry.has_state:
             self._emit(is_done=True)
 
     def _end_progress_pause(self) -> None:
@@ -271,110 +271,110 @@ class LogServer:
 
     def leader_changed(self, is_self: bool) -> None:
         self.send_progress()
-        for connection in list(self.following.values()):
+        for connection in list(self.subscribers.values()):
             connection.post(self._leader_frame())
-        if self._led and not is_self:
+        if self._was_leader and not is_self:
             self.end_epochs()  # behind the news: what a process proposes under the next epoch it does not judge as leader
-        self._led = is_self
+        self._was_leader = is_self
 
     def end_epochs(self) -> None:
         """What processes judged while this node led is no other leader's to take, nor what is still on its way here (rule 13).
         What the log has, it may yet apply."""
         for held in self.held.values():
             held.clear()
-        for connection in list(self.following.values()):
+        for connection in list(self.subscribers.values()):
             connection.interrupt()
-            connection.post(frame(Type.INTERRUPTED))
+            connection.post(frame(RemoteFrameType.INTERRUPTED))
 
     def restored(self) -> None:
         """The state was replaced: every process needs it anew."""
         self._has_unsent_progress = False
-        for connection in list(self.following.values()):
+        for connection in list(self.subscribers.values()):
             self.sync(connection)
 
     def _leader_frame(self) -> list[Buffer]:
         replica = self.replica
-        return frame(Type.LEADER, LEADER.pack(replica.leader, replica.leader == replica.node, replica.cell_ms))
+        return frame(RemoteFrameType.LEADER, LEADER.pack(replica.leader, replica.leader == replica.node, replica.cluster_ms))
 
     # --- from the processes --------------------------------------------------------------------------------------------------
 
-    def propose(self, proposed: Proposed, command: Command) -> None:
+    def propose(self, proposed: RemoteProposal, command: RemoteCommand) -> None:
         """NotReadyError: its feature level is not in force."""
-        proposed.connection.has_proposed(command[0], proposed.urgency, proposed.size)
-        if self.held[proposed.urgency] or not self._hand_over(proposed, command):
-            self.held[proposed.urgency].append((proposed, command))
+        proposed.connection.record_proposal(command[0], proposed.priority, proposed.size)
+        if self.held[proposed.priority] or not self._try_propose(proposed, command):
+            self.held[proposed.priority].append((proposed, command))
 
-    def _hand_over(self, proposed: Proposed, command: Command) -> bool:
+    def _try_propose(self, proposed: RemoteProposal, command: RemoteCommand) -> bool:
         machine, until_ms, data = command
         try:
-            self.replica.propose(machine, data, proposed, urgency=proposed.urgency, until_ms=until_ms)
+            self.replica.propose(machine, data, proposed, priority=proposed.priority, until_ms=until_ms)
         except OverloadedError:
             return False
         return True
 
     def _retry_held(self) -> None:
         for held in self.held.values():
-            while held and (not held[0][0].is_live or self._hand_over(*held[0])):
+            while held and (not held[0][0].is_live or self._try_propose(*held[0])):
                 held.popleft()
 
     # --- state ---------------------------------------------------------------------------------------------------------------
 
-    def sync(self, connection: Connection) -> None:
+    def sync(self, connection: RemoteConnection) -> None:
         """It shall have the state; until then it hears nothing."""
-        self.following.pop(connection.number, None)
-        if connection not in self._wanting:
-            self._wanting.append(connection)
-        self._wanted.set()
+        self.subscribers.pop(connection.number, None)
+        if connection not in self._sync_queue:
+            self._sync_queue.append(connection)
+        self._sync_requested.set()
 
     async def _keep_syncing(self) -> None:
         """One connection after another: a machine's state is walked over by one at a time."""
         while True:
-            await self._wanted.wait()
-            self._wanted.clear()
-            while (connection := self._next_wanting()) is not None:
-                await self.replica.keeper.maker.rests()
+            await self._sync_requested.wait()
+            self._sync_requested.clear()
+            while (connection := self._next_to_sync()) is not None:
+                await self.replica.snapshots.creator.wait_until_idle()
                 if not connection.closed and not await self._send_state(connection):
                     self.sync(connection)
 
-    def _next_wanting(self) -> Connection | None:
+    def _next_to_sync(self) -> RemoteConnection | None:
         """The first that needs the state and has not seen more than this node; none while this node has no state itself."""
         registry = self.replica.registry
-        for connection in self._wanting if registry.is_whole else ():
+        for connection in self._sync_queue if registry.has_state else ():
             if connection.closed or connection.opened.seen <= registry.index:
-                self._wanting.remove(connection)
+                self._sync_queue.remove(connection)
                 return connection
         return None
 
-    async def _send_state(self, connection: Connection) -> bool:
+    async def _send_state(self, connection: RemoteConnection) -> bool:
         """From BEGIN on the connection hears everything. False: the walk was ended, the state must be sent again. As much leaves
         in one turn of the loop as may hold up others."""
-        registry, clock = self.replica.registry, self.world.clock
-        if not registry.is_whole:
+        registry, clock = self.replica.registry, self.env.clock
+        if not registry.has_state:
             return False
         assert not self._items, "a batch is being applied"
-        copied, restores = connection.copied, registry.restores
-        slices = registry.slices(copied)
-        walks = [registry.walks[machine] for machine in copied]
+        mirrored, restores = connection.mirrored, registry.restores
+        slices = registry.slices(mirrored)
+        walks = [registry.walks[machine] for machine in mirrored]
         self._begin(connection)
         turn_s = clock.monotonic()
         while not connection.closed:
-            if registry.restores != restores or [registry.walks[machine] for machine in copied] != walks:
+            if registry.restores != restores or [registry.walks[machine] for machine in mirrored] != walks:
                 return False
             piece = next(slices, None)
             if piece is None:
                 break
-            connection.post(frame(Type.CHUNK, bytes((piece[0],)), piece[1]))
+            connection.post(frame(RemoteFrameType.CHUNK, bytes((piece[0],)), piece[1]))
             if connection.is_full() or (clock.monotonic() - turn_s) * 1000 >= self.state_turn_ms:
-                if not await connection.room():
-                    connection.cut_off("it takes nothing of its snapshot")
+                if not await connection.drain():
+                    connection.disconnect("it takes nothing of its snapshot")
                     return True
                 turn_s = clock.monotonic()
-        connection.post(frame(Type.END))
+        connection.post(frame(RemoteFrameType.END))
         connection.post(self._leader_frame())
         return True
 
-    def _begin(self, connection: Connection) -> None:
+    def _begin(self, connection: RemoteConnection) -> None:
         registry = self.replica.registry
         connection.interrupt()
-        self.following[connection.number] = connection
-        connection.post(frame(Type.BEGIN, PLACE.pack(registry.index, *registry.stamps)))
+        self.subscribers[connection.number] = connection
+        connection.post(frame(RemoteFrameType.BEGIN, POSITION.pack(registry.index, *registry.stamps)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from loggos.base.ids import NodeId
-from loggos.node.snapshots.making import SnapshotMaker
+from loggos.node.snapshots.making import SnapshotCreator
 from loggos.node.snapshots.receiving import SnapshotReceiver
 from loggos.node.snapshots.sending import SnapshotSender
 from loggos.storage.journal import Journal
@@ -15,19 +15,19 @@ if TYPE_CHECKING:
     from loggos.node.replica import Replica
 
 
-class SnapshotKeeper:
+class SnapshotManager:
     """One per replica."""
 
     def __init__(self, replica: Replica, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
-        self.maker = SnapshotMaker(replica, journal, store, journal_bytes)
-        self.sender = SnapshotSender(replica, store, self.maker)
+        self.creator = SnapshotCreator(replica, journal, store, journal_bytes)
+        self.sender = SnapshotSender(replica, store, self.creator)
         self.receiver = self.make_receiver(replica, store)
 
     def make_receiver(self, replica: Replica, store: SnapshotStore) -> SnapshotReceiver:
         return SnapshotReceiver(replica, store)
 
     def tick(self) -> None:
-        self.maker.tick()
+        self.creator.tick()
         self.sender.tick()
         self.receiver.tick()
 
@@ -36,6 +36,6 @@ class SnapshotKeeper:
         self.receiver.peer_lost(node)
 
     def stop(self) -> None:
-        self.maker.stop()
+        self.creator.stop()
         self.sender.stop()
         self.receiver.stop()

@@ -15,22 +15,22 @@ from typing import TYPE_CHECKING
 from loggos.base.errors import OutOfSpaceError, PeerError
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.base.limits import SNAPSHOT_CHUNKS_AHEAD, SNAPSHOT_TRANSFER_STALL_MS, SNAPSHOT_YIELD_MS
-from loggos.base.steps import fed_steps
+from loggos.base.steps import run_steps_on_chunks
 from loggos.node.snapshots.meta import decode_meta
-from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, Type, frame
+from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, FrameType, frame
 from loggos.storage.snapshots import SnapshotStore, SnapshotWriter
 
 if TYPE_CHECKING:
     from loggos.node.replica import Replica
 
 
-class Arrival:
+class IncomingSnapshot:
     """A snapshot on its way to this node."""
 
     def __init__(self, sender: NodeId, slot: Slot, meta: bytes, now: float) -> None:
         self.sender, self.slot, self.meta = sender, slot, meta
-        self.heard_s = now
-        self.is_whole = False  # all chunks are here: what remains is this node's own work
+        self.last_chunk_s = now
+        self.is_complete = False  # all chunks are here: what remains is this node's own work
         self.queue: asyncio.Queue[bytes | None] = asyncio.Queue()
         self.taken = 0
         self.broken = False
@@ -39,25 +39,25 @@ class Arrival:
 class SnapshotReceiver:
     def __init__(self, replica: Replica, store: SnapshotStore) -> None:
         self._replica, self._store = replica, store
-        self.arrival: Arrival | None = None
+        self.incoming: IncomingSnapshot | None = None
         self._stopped = False
 
     def tick(self) -> None:
-        arrival = self.arrival
-        if arrival is not None and self._has_stalled(arrival, self._now(), SNAPSHOT_TRANSFER_STALL_MS):
-            self._replica.log("snapshot not received", peer=arrival.sender, slot=arrival.slot)
+        incoming = self.incoming
+        if incoming is not None and self._has_stalled(incoming, self._now(), SNAPSHOT_TRANSFER_STALL_MS):
+            self._replica.log("snapshot not received", peer=incoming.sender, slot=incoming.slot)
             self._replica.metrics.count("snapshots_stalled")
-            self._refuse(arrival)
+            self._refuse(incoming)
 
     def peer_lost(self, node: NodeId) -> None:
-        if self.arrival is not None and self.arrival.sender == node:
+        if self.incoming is not None and self.incoming.sender == node:
             self._drop()
 
     def stop(self) -> None:
         self._stopped = True
 
     def _now(self) -> float:
-        return self._replica.world.clock.monotonic()
+        return self._replica.env.clock.monotonic()
 
     # --- frames --------------------------------------------------------------------------------------------------------------
 
@@ -68,95 +68,95 @@ class SnapshotReceiver:
         if not self._replica.engine.snapshot_wanted(Slot(slot)):
             self._acknowledge(node, Slot(slot), SNAPSHOT_REFUSED)
             return
-        if self.arrival is not None:
-            if not self._gives_way(self.arrival, node):
+        if self.incoming is not None:
+            if not self._may_replace(self.incoming, node):
                 self._acknowledge(node, Slot(slot), SNAPSHOT_REFUSED)
                 return
             self._drop()
-        self.arrival = Arrival(node, Slot(slot), body[SLOT.size :], self._now())
-        self._replica.world.spawner.spawn(self._receive(self.arrival), f"receive-snapshot-{slot}")
+        self.incoming = IncomingSnapshot(node, Slot(slot), body[SLOT.size :], self._now())
+        self._replica.env.spawner.spawn(self._receive(self.incoming), f"receive-snapshot-{slot}")
 
-    def _gives_way(self, arrival: Arrival, node: NodeId) -> bool:
+    def _may_replace(self, incoming: IncomingSnapshot, node: NodeId) -> bool:
         """May a transfer from `node` take the place of the one under way? A sender's own may; the leader's, if that one halts."""
-        if arrival.sender == node:
+        if incoming.sender == node:
             return True
-        return node == self._replica.leader and self._has_stalled(arrival, self._now(), SNAPSHOT_YIELD_MS)
+        return node == self._replica.leader and self._has_stalled(incoming, self._now(), SNAPSHOT_YIELD_MS)
 
-    def _has_stalled(self, arrival: Arrival, now: float, bound_ms: int) -> bool:
-        return not arrival.is_whole and now - arrival.heard_s > bound_ms / 1000
+    def _has_stalled(self, incoming: IncomingSnapshot, now: float, bound_ms: int) -> bool:
+        return not incoming.is_complete and now - incoming.last_chunk_s > bound_ms / 1000
 
     def on_chunk(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        arrival = self.arrival
+        incoming = self.incoming
         slot, number = CHUNK.unpack_from(body)
-        if arrival is None or arrival.sender != node or arrival.slot != slot:
+        if incoming is None or incoming.sender != node or incoming.slot != slot:
             return
-        if number != arrival.taken or arrival.queue.qsize() > 2 * SNAPSHOT_CHUNKS_AHEAD:
-            self._refuse(arrival)
+        if number != incoming.taken or incoming.queue.qsize() > 2 * SNAPSHOT_CHUNKS_AHEAD:
+            self._refuse(incoming)
             return
-        arrival.taken += 1
-        arrival.heard_s = self._now()
+        incoming.taken += 1
+        incoming.last_chunk_s = self._now()
         self._replica.engine.snapshot_arriving()
-        arrival.queue.put_nowait(body[CHUNK.size :])
+        incoming.queue.put_nowait(body[CHUNK.size :])
 
     def on_end(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        arrival = self.arrival
+        incoming = self.incoming
         slot, count = CHUNK.unpack_from(body)
-        if arrival is not None and arrival.sender == node and arrival.slot == slot:
-            if count != arrival.taken:
-                self._refuse(arrival)
+        if incoming is not None and incoming.sender == node and incoming.slot == slot:
+            if count != incoming.taken:
+                self._refuse(incoming)
             else:
-                arrival.is_whole = True
-                arrival.queue.put_nowait(None)
+                incoming.is_complete = True
+                incoming.queue.put_nowait(None)
 
     def _acknowledge(self, sender: NodeId, slot: Slot, taken: int) -> None:
-        self._replica.mesh.post(sender, frame(Type.SNAPSHOT_ACK, CHUNK.pack(slot, taken)))
+        self._replica.mesh.post(sender, frame(FrameType.SNAPSHOT_ACK, CHUNK.pack(slot, taken)))
         self._replica.mesh.flush()
 
-    def _refuse(self, arrival: Arrival) -> None:
+    def _refuse(self, incoming: IncomingSnapshot) -> None:
         """Give it up, and tell its sender."""
-        assert arrival is self.arrival
-        self._acknowledge(arrival.sender, arrival.slot, SNAPSHOT_REFUSED)
+        assert incoming is self.incoming
+        self._acknowledge(incoming.sender, incoming.slot, SNAPSHOT_REFUSED)
         self._drop()
 
     def _drop(self) -> None:
-        arrival, self.arrival = self.arrival, None
-        if arrival is not None:
-            arrival.broken = True
-            arrival.queue.put_nowait(None)
+        incoming, self.incoming = self.incoming, None
+        if incoming is not None:
+            incoming.broken = True
+            incoming.queue.put_nowait(None)
 
     # --- to the disk ---------------------------------------------------------------------------------------------------------
 
-    async def _receive(self, arrival: Arrival) -> None:
+    async def _receive(self, incoming: IncomingSnapshot) -> None:
         try:
-            await self._receive_all(arrival)
+            await self._receive_all(incoming)
         except OutOfSpaceError as error:
             self._replica.log("snapshot not stored", why=str(error))
-            if self.arrival is arrival:
-                self._refuse(arrival)
+            if self.incoming is incoming:
+                self._refuse(incoming)
 
-    async def _receive_all(self, arrival: Arrival) -> None:
-        writer = await self._store.begin(arrival.slot)
-        stored = await self._store_chunks(arrival, writer)
+    async def _receive_all(self, incoming: IncomingSnapshot) -> None:
+        writer = await self._store.begin(incoming.slot)
+        stored = await self._store_chunks(incoming, writer)
         if not stored or self._stopped:
             await writer.abort()
             return
-        await writer.commit(arrival.meta)
-        await self._install(arrival)
-        self._acknowledge(arrival.sender, arrival.slot, arrival.taken + 1)
-        if self.arrival is arrival:
-            self.arrival = None
+        await writer.commit(incoming.meta)
+        await self._install(incoming)
+        self._acknowledge(incoming.sender, incoming.slot, incoming.taken + 1)
+        if self.incoming is incoming:
+            self.incoming = None
 
-    async def _store_chunks(self, arrival: Arrival, writer: SnapshotWriter) -> bool:
+    async def _store_chunks(self, incoming: IncomingSnapshot, writer: SnapshotWriter) -> bool:
         done = 0
-        while (chunk := await arrival.queue.get()) is not None:
+        while (chunk := await incoming.queue.get()) is not None:
             await writer.add(chunk)
             done += 1
-            self._acknowledge(arrival.sender, arrival.slot, done)
-        return not arrival.broken
+            self._acknowledge(incoming.sender, incoming.slot, done)
+        return not incoming.broken
 
     # --- into its place ------------------------------------------------------------------------------------------------------
 
-    async def _install(self, arrival: Arrival) -> None:
+    async def _install(self, incoming: IncomingSnapshot) -> None:
         """The newest stored snapshot becomes this node's state, unless the log has brought it further already. Its sender keeps
         what follows."""
         reader = await self._store.latest()
@@ -165,34 +165,34 @@ class SnapshotReceiver:
         meta, replica = decode_meta(reader.meta), self._replica
         if self._stopped or replica.registry.slot >= meta.slot:
             return
-        replica.leading.interrupt()  # what this node waits for may lie among the entries that it skips
-        replica.engine.hold(True)
+        replica.leader_tracker.interrupt()  # what this node waits for may lie among the entries that it skips
+        replica.engine.pause_apply(True)
         replica.schedule()  # services hear that they have no leader
-        restoring = partial(replica.registry.restoring, forget=True)
-        replace = await fed_steps(restoring, reader.chunks(), self._pauses(arrival))
+        restore_steps = partial(replica.registry.restore_steps, discard_first=True)
+        replace = await run_steps_on_chunks(restore_steps, reader.chunks(), self._make_pause(incoming))
         if self._stopped:
             return
         replace()
-        replica.tell_level()
+        replica.log_level_change()
         replica.tail.reset()
         origin = Ballot(meta.origin_applied)
-        replica.engine.snapshot_installed(Slot(meta.slot), meta.decode_membership(), origin, arrival.sender)
-        replica.engine.hold(False)
+        replica.engine.snapshot_installed(Slot(meta.slot), meta.decode_membership(), origin, incoming.sender)
+        replica.engine.pause_apply(False)
         replica.metrics.count("snapshots_installed")
         replica.log("snapshot installed", slot=meta.slot, index=meta.index)
         replica.schedule()
 
-    def _pauses(self, arrival: Arrival) -> Callable[[], Awaitable[None]]:
+    def _make_pause(self, incoming: IncomingSnapshot) -> Callable[[], Awaitable[None]]:
         """What is done between two steps. Nothing is asked for that the snapshot brings, and its sender hears now and then that
         it is not in vain to keep what follows."""
-        told_s = self._now()
+        acknowledged_s = self._now()
 
         async def pause() -> None:
-            nonlocal told_s
+            nonlocal acknowledged_s
             self._replica.engine.snapshot_arriving()
-            if (self._now() - told_s) * 1000 > SNAPSHOT_YIELD_MS:
-                told_s = self._now()
-                self._acknowledge(arrival.sender, arrival.slot, arrival.taken)
+            if (self._now() - acknowledged_s) * 1000 > SNAPSHOT_YIELD_MS:
+                acknowledged_s = self._now()
+                self._acknowledge(incoming.sender, incoming.slot, incoming.taken)
             await self.pause()
 
         return pause

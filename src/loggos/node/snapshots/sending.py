@@ -17,8 +17,8 @@ from loggos.base.limits import (
     SNAPSHOT_TRANSFER_STALL_MS,
     SNAPSHOT_TRIES_MAX,
 )
-from loggos.node.snapshots.making import SnapshotMaker
-from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, Type, frame
+from loggos.node.snapshots.making import SnapshotCreator
+from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, FrameType, frame
 from loggos.storage.snapshots import SnapshotReader, SnapshotStore
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ class _Transfer:
     def __init__(self) -> None:
         self.slot = Slot(0)
         self.acknowledged = 0
-        self.moved = asyncio.Event()
+        self.progressed = asyncio.Event()
         self.broken = False
 
 
@@ -40,14 +40,14 @@ class _CatchingUp:
 
     def __init__(self, now: float) -> None:
         self.chosen = Slot(0)
-        self.moved_s = now
+        self.progressed_s = now
 
 
 class SnapshotSender:
     """Sends to each peer one at a time."""
 
-    def __init__(self, replica: Replica, store: SnapshotStore, maker: SnapshotMaker) -> None:
-        self._replica, self._store, self._maker = replica, store, maker
+    def __init__(self, replica: Replica, store: SnapshotStore, creator: SnapshotCreator) -> None:
+        self._replica, self._store, self._creator = replica, store, creator
         self._transfers: dict[NodeId, _Transfer] = {}
         self._catching_up: dict[NodeId, _CatchingUp] = {}
         self._stopped = False
@@ -55,17 +55,17 @@ class SnapshotSender:
     def send(self, node: NodeId) -> None:
         if node not in self._transfers and not self._stopped:
             self._transfers[node] = _Transfer()
-            self._replica.world.spawner.spawn(self._send(node, self._transfers[node]), f"send-snapshot-{node}")
+            self._replica.env.spawner.spawn(self._send(node, self._transfers[node]), f"send-snapshot-{node}")
 
     def tick(self) -> None:
         if self._catching_up:
-            self._let_log_go(self._now())
+            self._unpin_caught_up(self._now())
 
     def peer_lost(self, node: NodeId) -> None:
         transfer = self._transfers.get(node)
         if transfer is not None:
             transfer.broken = True
-            transfer.moved.set()
+            transfer.progressed.set()
 
     def stop(self) -> None:
         self._stopped = True
@@ -79,10 +79,10 @@ class SnapshotSender:
             transfer.broken = True
         else:
             transfer.acknowledged = max(transfer.acknowledged, taken)
-        transfer.moved.set()
+        transfer.progressed.set()
 
     def _now(self) -> float:
-        return self._replica.world.clock.monotonic()
+        return self._replica.env.clock.monotonic()
 
     # --- one transfer --------------------------------------------------------------------------------------------------------
 
@@ -90,7 +90,7 @@ class SnapshotSender:
         slot, ok = Slot(0), False
         self._catching_up.pop(node, None)
         try:
-            reader = await self._joining(node)
+            reader = await self._usable_snapshot(node)
             if reader is not None:
                 slot = reader.slot
                 ok = await self._stream(node, transfer, reader)
@@ -105,10 +105,10 @@ class SnapshotSender:
                 self._replica.engine.snapshot_sent(node, slot, ok)
                 self._replica.schedule()
 
-    async def _joining(self, node: NodeId) -> SnapshotReader | None:
+    async def _usable_snapshot(self, node: NodeId) -> SnapshotReader | None:
         """The newest snapshot, if the log in memory joins on to it, or else one that is made now; the log after it is kept for
         `node`. None: there is no room, or more was written meanwhile than may be kept."""
-        self._keep_log(node)
+        self._pin_log(node)
         for tries in range(SNAPSHOT_TRIES_MAX + 1):
             reader = await self._store.latest()
             if reader is not None and reader.slot + 1 >= self._replica.engine.status().first:
@@ -116,52 +116,52 @@ class SnapshotSender:
                 return reader
             if self._stopped or tries == SNAPSHOT_TRIES_MAX:
                 break
-            await self._maker.begin()  # perhaps one that began before the log was kept
+            await self._creator.begin()  # perhaps one that began before the log was kept
         return None
 
     async def _stream(self, node: NodeId, transfer: _Transfer, reader: SnapshotReader) -> bool:
         slot, mesh = reader.slot, self._replica.mesh
         transfer.slot = slot
-        mesh.post(node, frame(Type.SNAPSHOT_BEGIN, SLOT.pack(slot), reader.meta))
+        mesh.post(node, frame(FrameType.SNAPSHOT_BEGIN, SLOT.pack(slot), reader.meta))
         number = 0
         async for chunk in reader.chunks():
-            if len(chunk) + 64 > PEER_FRAME_BYTES_MAX or not await self._room(node, transfer, number):
+            if len(chunk) + 64 > PEER_FRAME_BYTES_MAX or not await self._wait_for_window(node, transfer, number):
                 return False
-            mesh.post(node, frame(Type.SNAPSHOT_CHUNK, CHUNK.pack(slot, number), chunk))
+            mesh.post(node, frame(FrameType.SNAPSHOT_CHUNK, CHUNK.pack(slot, number), chunk))
             mesh.flush()
             number += 1
-        mesh.post(node, frame(Type.SNAPSHOT_END, CHUNK.pack(slot, number)))
+        mesh.post(node, frame(FrameType.SNAPSHOT_END, CHUNK.pack(slot, number)))
         mesh.flush()
-        return await self._moved(transfer, number + 1)
+        return await self._wait_for_acks(transfer, number + 1)
 
-    async def _room(self, node: NodeId, transfer: _Transfer, number: int) -> bool:
-        if not await self._moved(transfer, number - SNAPSHOT_CHUNKS_AHEAD):
+    async def _wait_for_window(self, node: NodeId, transfer: _Transfer, number: int) -> bool:
+        if not await self._wait_for_acks(transfer, number - SNAPSHOT_CHUNKS_AHEAD):
             return False
         return await self._replica.mesh.links[node].drained()
 
-    async def _moved(self, transfer: _Transfer, wanted: int) -> bool:
+    async def _wait_for_acks(self, transfer: _Transfer, wanted: int) -> bool:
         """Wait until the peer has acknowledged `wanted` chunks; False when it breaks or stalls."""
         while transfer.acknowledged < wanted and not transfer.broken and not self._stopped:
-            transfer.moved.clear()
+            transfer.progressed.clear()
             try:
-                await asyncio.wait_for(transfer.moved.wait(), SNAPSHOT_TRANSFER_STALL_MS / 1000)
+                await asyncio.wait_for(transfer.progressed.wait(), SNAPSHOT_TRANSFER_STALL_MS / 1000)
             except TimeoutError:
                 return False
         return not transfer.broken and not self._stopped
 
     # --- the log behind it ---------------------------------------------------------------------------------------------------
 
-    def _keep_log(self, node: NodeId) -> None:
+    def _pin_log(self, node: NodeId) -> None:
         """Before the snapshot is made: from now on nothing after it goes."""
         self._replica.tail.pin(node, Slot(self._replica.engine.status().first - 1))
 
-    def _let_log_go(self, now: float) -> None:
+    def _unpin_caught_up(self, now: float) -> None:
         """What a peer has fetched need not be kept, and nothing once it is near or stands still."""
         tail = self._replica.tail
         for node, peer in list(self._catching_up.items()):
             chosen = self._replica.engine.peer_chosen(node)
             if chosen > peer.chosen:
-                peer.chosen, peer.moved_s = chosen, now
-            if tail.is_near(chosen) or now - peer.moved_s > LOG_PIN_IDLE_MS / 1000:
+                peer.chosen, peer.progressed_s = chosen, now
+            if tail.is_near(chosen) or now - peer.progressed_s > LOG_PIN_IDLE_MS / 1000:
                 del self._catching_up[node]
                 tail.unpin(node)

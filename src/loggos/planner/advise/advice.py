@@ -12,19 +12,19 @@ from typing import Final, Literal
 
 from loggos.planner.advise import regions
 from loggos.planner.advise.needs import Needs, check
-from loggos.planner.advise.regions import Layout
-from loggos.planner.advise.rules import RULES, WANTED_BY, Situation
-from loggos.planner.advise.services import SERVICES, Service
+from loggos.planner.advise.regions import VoterLayout
+from loggos.planner.advise.rules import RULES, USES_BY_SERVICE, RuleContext
+from loggos.planner.advise.services import SERVICES, CatalogEntry
 
 Answer = Literal["use it", "use it when it is built", "use something else"]
-KINDS: Final = ("why", "configure", "give up", "limit", "measure")
+RULE_KINDS: Final = ("why", "configure", "give up", "limit", "measure")
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class ServiceVerdict:
     """What is said of one service."""
 
-    service: Service
+    service: CatalogEntry
     answer: Answer
     why: tuple[str, ...]
     configure: tuple[str, ...]
@@ -46,8 +46,8 @@ class Advice:
     survives and is available as asked."""
 
     needs: Needs
-    verdicts: tuple[Verdict, ...]
-    layouts: tuple[Layout, ...]
+    verdicts: tuple[ServiceVerdict, ...]
+    layouts: tuple[VoterLayout, ...]
     meets: bool
 
     @property
@@ -59,14 +59,14 @@ class Advice:
     def summary(self) -> str:
         """The answer in a sentence or two."""
         by_answer = {answer: [v for v in self.verdicts if v.answer == answer] for answer in ANSWERS}
-        said = []
+        parts = []
         for answer, verdicts in by_answer.items():
             if verdicts:
-                named = [f"{v.service.name} ({v.instead} today)" if v.instead else v.service.name for v in verdicts]
-                said.append(f"{ANSWERS[answer]} {', '.join(named)}")
-        text = "; ".join(said)
+                names = [f"{v.service.name} ({v.instead} today)" if v.instead else v.service.name for v in verdicts]
+                parts.append(f"{ANSWERS[answer]} {', '.join(names)}")
+        text = "; ".join(parts)
         if not self.meets:
-            why = regions.lacking(self.needs)
+            why = regions.explain_infeasible(self.needs)
             text += f". {why[:1].upper()}{why[1:]}" if why else ". No layout of voters survives and is available as asked"
             text += "; the layouts below are what nearly does"
         return text[:1].upper() + text[1:] + "."
@@ -82,24 +82,24 @@ ANSWERS: Final[dict[Answer, str]] = {
 def advise(needs: Needs) -> Advice:
     """Advice for these needs; InputError if they contradict themselves."""
     check(needs)
-    found = regions.layouts(needs)
-    situation = Situation(needs, found[0])
-    wanted = [service for service in SERVICES if needs.any_of(*WANTED_BY[service.name])]
-    verdicts = tuple(verdict(service, situation) for service in wanted)
-    celled = any(v.service.name == "coordination" for v in verdicts)
-    shown = tuple(regions.worth_showing(needs, found)) if celled else ()
-    return Advice(needs, verdicts, shown, not celled or regions.good(needs, found[0]))
+    found = regions.ranked_layouts(needs)
+    situation = RuleContext(needs, found[0])
+    wanted = [service for service in SERVICES if needs.uses_any(*USES_BY_SERVICE[service.name])]
+    verdicts = tuple(evaluate_service(service, situation) for service in wanted)
+    needs_cluster = any(v.service.name == "coordination" for v in verdicts)
+    shown = tuple(regions.select_alternatives(needs, found)) if needs_cluster else ()
+    return Advice(needs, verdicts, shown, not needs_cluster or regions.meets_needs(needs, found[0]))
 
 
-def verdict(service: Service, situation: Situation) -> Verdict:
+def evaluate_service(service: CatalogEntry, situation: RuleContext) -> ServiceVerdict:
     """Every rule of the service that applies."""
-    said: dict[str, list[str]] = {kind: [] for kind in KINDS}
+    parts: dict[str, list[str]] = {kind: [] for kind in RULE_KINDS}
     for rule in RULES:
         if rule.service == service.name and rule.when(situation):
-            said[rule.kind].append(rule.words(situation))
+            parts[rule.kind].append(rule.text(situation))
     answer: Answer = "use it"
-    if said["limit"]:
+    if parts["limit"]:
         answer = "use something else"
     elif service.state == "planned":
         answer = "use it when it is built"
-    return Verdict(service, answer, *(tuple(said[kind]) for kind in KINDS))
+    return ServiceVerdict(service, answer, *(tuple(parts[kind]) for kind in RULE_KINDS))

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Meta
 
 from loggos.base.errors import InputError
-from loggos.planner.plan.reading import place, read
+from loggos.planner.plan.reading import locate, read
 
 Use = Literal["locks", "election", "configuration", "membership", "events", "files", "batch", "services", "requests"]
 USES: Final[Mapping[Use, str]] = {
@@ -29,10 +29,10 @@ USES: Final[Mapping[Use, str]] = {
     "requests": "requests that are spread over several servers",
 }
 WAN_MS: Final = (40.0, 80.0, 120.0)  # low, usual and high round trip between regions, where it was not measured
-NEAR_MS: Final = 1.0  # between zones of one region, where it was not measured
+ZONE_RTT_MS: Final = 1.0  # between zones of one region, where it was not measured
 
 Rate = Annotated[float, Meta(ge=0)]
-Some = Annotated[float, Meta(gt=0)]
+Positive = Annotated[float, Meta(gt=0)]
 
 
 class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -47,10 +47,10 @@ class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     mode: Literal["online", "batch", "both"] = "online"
     writes_per_s: Rate = 100.0
     reads_per_s: Rate = 1_000.0
-    item_kb: Some = 1.0
-    data_gb: Some = 0.1
+    item_kb: Positive = 1.0
+    data_gb: Positive = 0.1
     clients: Annotated[int, Meta(ge=1)] = 10
-    latency_ms: Some = 50.0
+    latency_ms: Positive = 50.0
     availability: Annotated[float, Meta(gt=0, lt=1)] = 0.999
     survive: Literal["nothing", "node", "zone", "region"] = "node"
     zones: Annotated[int, Meta(ge=1, le=20)] = 1  # in each region
@@ -69,16 +69,16 @@ class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def write_mb_per_s(self) -> float:
         return self.writes_per_s * self.item_kb / 1000
 
-    def any_of(self, *uses: Use) -> bool:
+    def uses_any(self, *uses: Use) -> bool:
         return any(use in self.uses for use in uses)
 
     def rtt(self, one: str, other: str) -> float:
         """The round trip in ms: as given, or the usual one."""
         if one == other:
-            return self.rtt_ms.get(f"{one}-{one}", NEAR_MS if self.zones > 1 else NEAR_MS / 2)
+            return self.rtt_ms.get(f"{one}-{one}", ZONE_RTT_MS if self.zones > 1 else ZONE_RTT_MS / 2)
         return self.rtt_ms.get(f"{one}-{other}", self.rtt_ms.get(f"{other}-{one}", WAN_MS[1]))
 
-    def assumed(self) -> list[tuple[str, str]]:
+    def assumed_rtt_pairs(self) -> list[tuple[str, str]]:
         """Pairs of regions whose round trip was not given."""
         pairs = combinations(self.regions, 2)
         return [pair for pair in pairs if f"{pair[0]}-{pair[1]}" not in self.rtt_ms and f"{pair[1]}-{pair[0]}" not in self.rtt_ms]
@@ -93,23 +93,23 @@ def parse(text: str, where: str = "needs") -> Needs:
             raise
         what = f'write for example uses = ["locks", "events"]; it can hold {", ".join(USES)}'
         raise InputError(f"{where} does not say what the application shares: {what}") from None
-    for key, problem in problems(needs):
-        raise InputError(f"{place(text, where, (key,))}: {problem}")
+    for key, problem in find_problems(needs):
+        raise InputError(f"{locate(text, where, (key,))}: {problem}")
     return needs
 
 
 def check(needs: Needs, where: str = "needs") -> Needs:
     """The same for needs that were built by code or answers."""
-    for _, problem in problems(needs):
+    for _, problem in find_problems(needs):
         raise InputError(f"{where}: {problem}")
     return needs
 
 
-def problems(needs: Needs) -> list[tuple[str, str]]:
+def find_problems(needs: Needs) -> list[tuple[str, str]]:
     """What types and ranges cannot say: (key, what is wrong and what to write)."""
     found: list[tuple[str, str]] = []
-    if repeated(needs.regions):
-        found.append(("regions", f"regions names {repeated(needs.regions)!r} twice: name each once"))
+    if first_duplicate(needs.regions):
+        found.append(("regions", f"regions names {first_duplicate(needs.regions)!r} twice: name each once"))
     if needs.home and needs.home not in needs.regions:
         found.append(("home", f"home is {needs.home!r}, which is none of the regions: write one of {', '.join(needs.regions)}"))
     known = [f"{a}-{b}" for a in needs.regions for b in needs.regions]
@@ -123,5 +123,5 @@ def problems(needs: Needs) -> list[tuple[str, str]]:
     return found
 
 
-def repeated(names: Sequence[str]) -> str:
+def first_duplicate(names: Sequence[str]) -> str:
     return next((name for number, name in enumerate(names) if name in names[:number]), "")

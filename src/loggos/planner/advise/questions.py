@@ -28,7 +28,7 @@ class Question(NamedTuple):
     when: Callable[[Answers], bool] = lambda answers: True
 
 
-def several(answers: Answers) -> bool:
+def has_several_regions(answers: Answers) -> bool:
     return "," in answers.get("regions", "")
 
 
@@ -58,7 +58,7 @@ QUESTIONS: Final = (
     Question("latency_ms", "What most writes may take, in ms", "50"),
     Question("availability", "Share of time in which it must work (0.999: 8.8 hours a year without)", "0.999"),
     Question("regions", "Regions, with commas between", "here"),
-    Question("home", "Region where most writes come from (empty: the first)", "", when=several),
+    Question("home", "Region where most writes come from (empty: the first)", "", when=has_several_regions),
     Question("zones", "Zones (rooms, racks with their own power) in each region", "1"),
     Question("survive", "The largest loss that it must survive", "node", ("nothing", "node", "zone", "region")),
 )
@@ -66,9 +66,9 @@ NUMBERS: Final = ("writes_per_s", "reads_per_s", "item_kb", "data_gb", "latency_
 COUNTS: Final = ("clients", "zones")
 
 
-def value(question: Question, said: str) -> Any:
+def parse_answer(question: Question, answer: str) -> Any:
     """The answer as Needs keeps it; InputError says what is expected."""
-    text = said.strip()
+    text = answer.strip()
     parts = [part.strip() for part in text.split(",") if part.strip()]
     for part in parts if question.many else [text]:
         if question.choices and part not in question.choices:
@@ -85,9 +85,9 @@ def value(question: Question, said: str) -> Any:
         raise InputError(f"{question.key}: {text!r} is no number: write for example {question.default}") from None
 
 
-def needs_of(answers: Answers) -> Needs:
+def needs_from_answers(answers: Answers) -> Needs:
     """Needs from answers by key; questions without an answer keep their default. InputError if they make no sense."""
-    data = {question.key: value(question, answers.get(question.key, question.default)) for question in QUESTIONS}
+    data = {question.key: parse_answer(question, answers.get(question.key, question.default)) for question in QUESTIONS}
     try:
         return check(msgspec.convert(data, Needs), "answers")
     except msgspec.ValidationError as error:

@@ -7,32 +7,32 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
-State = Literal["works today", "a library today", "planned"]
+ServiceState = Literal["works today", "a library today", "planned"]
 
 
-class Service(NamedTuple):
+class CatalogEntry(NamedTuple):
     """`instead`: the well-known system for what Loggos does not do yet. `beyond`: for needs that no system of its kind meets."""
 
     name: str
     what: str
-    state: State
+    state: ServiceState
     instead: str
     beyond: str = ""
 
 
 SERVICES: Final = (
-    Service(
+    CatalogEntry(
         "coordination",
         "locks, elections, configuration, membership (as ZooKeeper)",
         "works today",
         "Apache ZooKeeper",
         "a database, or an object store",
     ),
-    Service("streams", "topics and consumer groups (Kafka's protocol)", "works today", "Apache Kafka or Redpanda"),
-    Service("files", "replicated files (WebHDFS)", "works today", "HDFS, or an object store such as S3"),
-    Service("jobs", "MapReduce jobs on one machine or on Dask", "works today", "Dask or Apache Spark"),
-    Service("fleet", "placing processes on machines", "planned", "Nomad or Kubernetes"),
-    Service("balance", "spreading requests over servers", "a library today", "HAProxy or Envoy"),
+    CatalogEntry("streams", "topics and consumer groups (Kafka's protocol)", "works today", "Apache Kafka or Redpanda"),
+    CatalogEntry("files", "replicated files (WebHDFS)", "works today", "HDFS, or an object store such as S3"),
+    CatalogEntry("jobs", "MapReduce jobs on one machine or on Dask", "works today", "Dask or Apache Spark"),
+    CatalogEntry("fleet", "placing processes on machines", "planned", "Nomad or Kubernetes"),
+    CatalogEntry("balance", "spreading requests over servers", "a library today", "HAProxy or Envoy"),
 )
 
 # Three nodes on one machine with 2 cores, 100-byte values, fdatasync by a quorum before every acknowledgement: bench/RESULTS.md.

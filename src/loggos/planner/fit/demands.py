@@ -18,7 +18,7 @@ from scipy import optimize
 
 from loggos.base.errors import InputError
 from loggos.planner.fit.fit import RANGE_FACTOR, SIGNAL_MIN
-from loggos.planner.fit.regress import margin
+from loggos.planner.fit.regress import t_multiplier
 from loggos.planner.maths import checks
 from loggos.planner.types import Estimate, Floats
 
@@ -26,7 +26,7 @@ CONDITION_MAX: Final = 1e3  # of the throughputs, each scaled to length 1: beyon
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Demands:
+class ServiceDemands:
     """Seconds of service a request of each class takes at one station, and the busy servers that no request accounts for."""
 
     demands_s: dict[str, Estimate]
@@ -43,7 +43,7 @@ class Demands:
 
         InputError if a class is missing or beyond twice its largest measured throughput, unless `force`d.
         """
-        _same_names(list(self.demands_s), list(throughput_per_s))
+        _check_class_names(list(self.demands_s), list(throughput_per_s))
         for name, rate in throughput_per_s.items():
             checks.not_negative(f"throughput of {name}", rate)
             largest = RANGE_FACTOR * self.throughput_max[name]
@@ -56,58 +56,58 @@ class Demands:
         values = np.array([self.background.value, *(demand.value for demand in self.demands_s.values())])
         busy = float(row @ values)
         spread = math.sqrt(self.residual_standard_error**2 + float(row @ self.covariance @ row))
-        reach = margin(self.background.level, self.degrees_of_freedom) * spread
+        half_width = t_multiplier(self.background.level, self.degrees_of_freedom) * spread
         return Estimate(
-            busy / self.servers, max(0.0, busy - reach) / self.servers, (busy + reach) / self.servers, self.background.level
+            busy / self.servers, max(0.0, busy - half_width) / self.servers, (busy + half_width) / self.servers, self.background.level
         )
 
 
-def fit_demands(throughputs_per_s: Mapping[str, Floats], utilisation: Floats, servers: int = 1, level: float = 0.95) -> Demands:
+def fit_demands(throughputs_per_s: Mapping[str, Floats], utilisation: Floats, servers: int = 1, level: float = 0.95) -> ServiceDemands:
     """Demands of each class at a station; `utilisation` (0 to 1, mean of its servers) and throughputs of the same intervals.
 
     InputError for too few intervals, for classes that rise and fall together, for noise larger than signal.
     """
     names = list(throughputs_per_s)
     checks.count("servers", servers)
-    busy = servers * _column("utilisation", utilisation, utilisation.size)
+    busy = servers * _checked_column("utilisation", utilisation, utilisation.size)
     if (utilisation > 1).any():
-        place = int(np.flatnonzero(utilisation > 1)[0])
-        raise InputError(f"utilisation {utilisation[place]:g} in interval {place + 1}: give shares of time, 0 to 1, not per cent")
-    table = np.column_stack([np.ones(busy.size), *(_column(name, throughputs_per_s[name], busy.size) for name in names)])
-    freedom = busy.size - table.shape[1]
-    if not names or freedom < 1:
+        index = int(np.flatnonzero(utilisation > 1)[0])
+        raise InputError(f"utilisation {utilisation[index]:g} in interval {index + 1}: give shares of time, 0 to 1, not per cent")
+    table = np.column_stack([np.ones(busy.size), *(_checked_column(name, throughputs_per_s[name], busy.size) for name in names)])
+    dof = busy.size - table.shape[1]
+    if not names or dof < 1:
         raise InputError(f"{busy.size} intervals are too few for {len(names)} classes: measure {len(names) + 2} or more")
-    inverse = _inverse(table, names)
-    values, missed = optimize.nnls(table, busy)
-    variance = missed**2 / freedom
+    inverse = _gram_inverse(table, names)
+    values, residual_norm = optimize.nnls(table, busy)
+    variance = residual_norm**2 / dof
     spread = float(((busy - busy.mean()) ** 2).sum())
-    explained = 1 - missed**2 / spread if spread > 0 else 0.0
+    explained = 1 - residual_norm**2 / spread if spread > 0 else 0.0
     if spread == 0 or 1 - variance / (spread / (busy.size - 1)) < SIGNAL_MIN:
         raise InputError(
             f"noise is larger than signal: throughputs explain {max(0.0, explained):.0%} of the variation of utilisation; measure"
             " longer intervals, at loads further apart"
         )
-    reach = margin(level, freedom) * np.sqrt(variance * np.diag(inverse))
-    estimates = [Estimate(float(v), max(0.0, float(v - w)), float(v + w), level) for v, w in zip(values, reach, strict=True)]
-    return Demands(
+    half_width = t_multiplier(level, dof) * np.sqrt(variance * np.diag(inverse))
+    estimates = [Estimate(float(v), max(0.0, float(v - w)), float(v + w), level) for v, w in zip(values, half_width, strict=True)]
+    return ServiceDemands(
         demands_s=dict(zip(names, estimates[1:], strict=True)),
         background=estimates[0],
         servers=servers,
         r_squared=explained,
         residual_standard_error=math.sqrt(variance),
-        degrees_of_freedom=freedom,
+        degrees_of_freedom=dof,
         covariance=variance * inverse,
         throughput_max={name: float(throughputs_per_s[name].max()) for name in names},
     )
 
 
-def _column(name: str, values: Floats, size: int) -> Floats:
+def _checked_column(name: str, values: Floats, size: int) -> Floats:
     if values.size != size:
         raise InputError(f"{name} has {values.size} values and utilisation {size}: give one of each for every interval")
     return checks.vector(name, values)
 
 
-def _inverse(table: Floats, names: list[str]) -> Floats:
+def _gram_inverse(table: Floats, names: list[str]) -> Floats:
     """(X'X)^-1, or the classes that cannot be told apart."""
     lengths = np.linalg.norm(table, axis=0)
     for name, length in zip(names, lengths[1:], strict=True):
@@ -125,7 +125,7 @@ def _inverse(table: Floats, names: list[str]) -> Floats:
     return inverse
 
 
-def _same_names(wanted: list[str], given: list[str]) -> None:
+def _check_class_names(wanted: list[str], given: list[str]) -> None:
     for name in wanted:
         if name not in given:
             raise InputError(f"throughput of {name} is missing: give one for each of {', '.join(wanted)}")

@@ -20,19 +20,19 @@ from loggos.base.errors import InputError
 from loggos.base.limits import PLANNER_FOLDS_MAX
 from loggos.planner.fit import models as known
 from loggos.planner.fit import regress
-from loggos.planner.fit.models import Model
+from loggos.planner.fit.models import CurveModel
 from loggos.planner.fit.points import Points
 from loggos.planner.maths import usl
 from loggos.planner.types import Estimate, Floats
 
 RANGE_FACTOR: Final = 2.0  # times the largest measured load: the raytracer data fitted up to 20 err by 53 % at 64
-TIE: Final = 1.01  # a model whose held-back error is within this of the best may win by having fewer parameters
+TIE_FACTOR: Final = 1.01  # a model whose held-back error is within this of the best may win by having fewer parameters
 SIGNAL_MIN: Final = 0.5  # adjusted R^2 below which noise is larger than signal
 
 Status = Literal["measured", "extrapolated", "out of range"]
 
 
-class Rival(NamedTuple):
+class Candidate(NamedTuple):
     """A model that was tried. `held_back_error` in units of the value, or as a share of it if relative; inf if there is none."""
 
     name: str
@@ -45,14 +45,14 @@ class Rival(NamedTuple):
 class Fit:
     """A fitted model. `words` say why it was chosen and how far it holds; `rivals` holds all that were tried, best first."""
 
-    model: Model
+    model: CurveModel
     points: Points
     parameters: dict[str, Estimate]
     standard_errors: dict[str, float]
     r_squared: float
     residual_standard_error: float
     held_back_error: float
-    rivals: tuple[Rival, ...]
+    rivals: tuple[Candidate, ...]
     words: str
     level: float
     relative: bool
@@ -61,7 +61,7 @@ class Fit:
     @property
     def valid_range(self) -> tuple[float, float]:
         """Loads for which `predict` answers without being forced."""
-        end = self.model.ends(self.regression.parameters)
+        end = self.model.saturation_load(self.regression.parameters)
         return (0.0, min(RANGE_FACTOR * float(self.points.load.max()), end))
 
     def status(self, load: float) -> Status:
@@ -79,38 +79,38 @@ class Fit:
 
         InputError beyond the valid range, unless `force`d, and at loads that the model says cannot be carried.
         """
-        return self._at(load, force, noise=self.residual_standard_error)
+        return self._estimate_at(load, force, noise=self.residual_standard_error)
 
     def mean(self, load: float, force: bool = False) -> Estimate:
         """What many measurements at this load would give on average: a confidence interval. Errors as `predict`."""
-        return self._at(load, force, noise=0.0)
+        return self._estimate_at(load, force, noise=0.0)
 
     def derive(self, function: Callable[[Floats], float]) -> Estimate:
         """What follows from the parameters (an array in the model's order), with an interval by the delta method."""
         value = function(self.regression.parameters)
-        reach = self._margin() * self._spread(lambda parameters: np.array([function(parameters)]))
-        return Estimate(value, value - reach, value + reach, self.level)
+        half_width = self._t_multiplier() * self._standard_error(lambda parameters: np.array([function(parameters)]))
+        return Estimate(value, value - half_width, value + half_width, self.level)
 
-    def _at(self, load: float, force: bool, noise: float) -> Estimate:
-        self._in_range(load, force)
+    def _estimate_at(self, load: float, force: bool, noise: float) -> Estimate:
+        self._check_in_range(load, force)
         value = float(self.values([load])[0])
         noise *= value if self.relative else 1.0
-        reach = self._margin() * math.hypot(
-            noise, self._spread(lambda parameters: self.model.curve(np.array([load]), parameters))
+        half_width = self._t_multiplier() * math.hypot(
+            noise, self._standard_error(lambda parameters: self.model.curve(np.array([load]), parameters))
         )
-        return Estimate(value, max(0.0, value - reach), value + reach, self.level)
+        return Estimate(value, max(0.0, value - half_width), value + half_width, self.level)
 
-    def _spread(self, function: Callable[[Floats], Floats]) -> float:
+    def _standard_error(self, function: Callable[[Floats], Floats]) -> float:
         """The standard error of what follows from the parameters: delta method."""
         at, low, high = self.regression.parameters, np.array(self.model.low), np.array(self.model.high(self.points))
         slope = regress.jacobian(function, at, low, high, np.sqrt(np.diag(self.regression.covariance)))[0]
         variance = float(slope @ self.regression.covariance @ slope) if np.isfinite(slope).all() else math.inf
         return math.sqrt(max(0.0, variance))
 
-    def _in_range(self, load: float, force: bool) -> None:
+    def _check_in_range(self, load: float, force: bool) -> None:
         if not (math.isfinite(load) and load >= 0):
             raise InputError(f"a load of {load:g}: give a finite number, 0 or above")
-        end = self.model.ends(self.regression.parameters)
+        end = self.model.saturation_load(self.regression.parameters)
         if load >= end:
             raise InputError(f"{self.model.name} saturates at {end:.4g} {self.points.load_name}: it cannot carry {load:g}")
         if self.status(load) == "out of range" and not force:
@@ -120,11 +120,11 @@ class Fit:
                 " more, or force the answer"
             )
 
-    def _margin(self) -> float:
-        return regress.margin(self.level, self.regression.degrees_of_freedom)
+    def _t_multiplier(self) -> float:
+        return regress.t_multiplier(self.level, self.regression.degrees_of_freedom)
 
 
-def fit(models: Model | Sequence[Model], points: Points, *, relative: bool = False, level: float = 0.95) -> Fit:
+def fit(models: CurveModel | Sequence[CurveModel], points: Points, *, relative: bool = False, level: float = 0.95) -> Fit:
     """Fit each model and keep the one with the smallest held-back error.
 
     `relative`: errors grow with the value, as those of response times do. InputError if no model fits: too few points, a
@@ -132,34 +132,34 @@ def fit(models: Model | Sequence[Model], points: Points, *, relative: bool = Fal
     """
     if not 0 < level < 1:
         raise InputError(f"level is {level:g}: the probability of an interval lies between 0 and 1")
-    candidates = [models] if isinstance(models, Model) else list(models)
+    candidates = [models] if isinstance(models, CurveModel) else list(models)
     if not candidates:
         raise InputError("no model to fit: name one at least")
     if len(points) and np.ptp(points.load) == 0:
         raise InputError(
-            f"{points.where}{points.load_name} is {points.load[0]:g} at all {len(points)} points: measure at other loads"
+            f"{points.message_prefix}{points.load_name} is {points.load[0]:g} at all {len(points)} points: measure at other loads"
             " too, from a tenth of the expected peak up to saturation"
         )
-    rivals, fitted, first_trouble = [], {}, None
+    rivals, fitted, first_error = [], {}, None
     for model in candidates:
         try:
-            found = _significant(model, points, regress.regress(model, points, relative))
+            found = _require_signal(model, points, regress.regress(model, points, relative))
             fitted[model.name] = model, found
-            missed = held_back_error(model, points, relative, near=found.parameters)
-            rivals.append(Rival(model.name, missed, len(model.parameters)))
+            cv_error = held_back_error(model, points, relative, near=found.parameters)
+            rivals.append(Candidate(model.name, cv_error, len(model.parameters)))
         except InputError as trouble:
-            first_trouble = first_trouble or trouble
-            rivals.append(Rival(model.name, math.inf, len(model.parameters), str(trouble)))
+            first_error = first_error or trouble
+            rivals.append(Candidate(model.name, math.inf, len(model.parameters), str(trouble)))
     if not fitted:
-        assert first_trouble is not None
-        raise first_trouble
-    rivals.sort(key=lambda rival: (rival.name not in fitted, rival.held_back_error))
+        assert first_error is not None
+        raise first_error
+    rivals.sort(key=lambda candidate: (candidate.name not in fitted, candidate.held_back_error))
     best = rivals[0].held_back_error
-    chosen = min((r for r in rivals if r.name in fitted and r.held_back_error <= best * TIE), key=lambda r: r.parameters)
-    return _finish(*fitted[chosen.name], points, chosen, tuple(rivals), relative, level)
+    chosen = min((r for r in rivals if r.name in fitted and r.held_back_error <= best * TIE_FACTOR), key=lambda r: r.parameters)
+    return _build_fit(*fitted[chosen.name], points, chosen, tuple(rivals), relative, level)
 
 
-def held_back_error(model: Model, points: Points, relative: bool = False, near: Floats | None = None) -> float:
+def held_back_error(model: CurveModel, points: Points, relative: bool = False, near: Floats | None = None) -> float:
     """Root mean square of the errors at points that the model was not fitted to; inf if it cannot do without them.
 
     `near`: where searches start, the parameters fitted to all points; it only saves time.
@@ -167,12 +167,12 @@ def held_back_error(model: Model, points: Points, relative: bool = False, near: 
     squares: list[float] = []
     for train, test in _folds(points, len(model.parameters)):
         try:
-            parameters, _ = regress.solve(model, points.only(train), relative, near)
+            parameters, _ = regress.solve(model, points.subset(train), relative, near)
         except InputError:
             return math.inf
-        held = points.only(test)
-        misses = (model.curve(held.load, parameters) - held.value) / regress.weights_of(held, relative)
-        squares.extend(float(miss) ** 2 for miss in misses)
+        held = points.subset(test)
+        residuals = (model.curve(held.load, parameters) - held.value) / regress.residual_scales(held, relative)
+        squares.extend(float(miss) ** 2 for miss in residuals)
     return math.sqrt(sum(squares) / len(squares)) if squares else math.inf
 
 
@@ -193,16 +193,16 @@ def usl_peak(fitted: Fit) -> tuple[Estimate, Estimate]:
     return Estimate(load, low, high, fitted.level), Estimate(throughput, max(0.0, most.low), most.high, fitted.level)
 
 
-def _with_beta(beta: float) -> Model:
+def _with_beta(beta: float) -> CurveModel:
     """The scalability law with its coherency given."""
     amdahl = known.AMDAHL
     return replace(amdahl, name="usl", curve=lambda loads, p: usl.curve(loads, p[0], beta, p[1]))
 
 
-def _significant(model: Model, points: Points, found: regress.Regression) -> regress.Regression:
+def _require_signal(model: CurveModel, points: Points, found: regress.Regression) -> regress.Regression:
     if found.adjusted_r_squared < SIGNAL_MIN:
         raise InputError(
-            f"{points.where}noise is larger than signal for {model.name}: it explains {max(0.0, found.adjusted_r_squared):.0%}"
+            f"{points.message_prefix}noise is larger than signal for {model.name}: it explains {max(0.0, found.adjusted_r_squared):.0%}"
             f" of the variation of {points.value_name}, and points scatter by {found.residual_standard_error:.3g} around it;"
             f" measure each load longer or more often, and loads beyond {points.load.min():g} to {points.load.max():g}, up to"
             " saturation"
@@ -210,10 +210,10 @@ def _significant(model: Model, points: Points, found: regress.Regression) -> reg
     return found
 
 
-def _folds(points: Points, unknown: int) -> Iterator[tuple[list[int], list[int]]]:
+def _folds(points: Points, parameter_count: int) -> Iterator[tuple[list[int], list[int]]]:
     """Rows to fit to, and rows to judge by."""
     if points.ordered:
-        first = max(unknown + 1, len(points) // 2)
+        first = max(parameter_count + 1, len(points) // 2)
         origins = sorted({first + (len(points) - first) * part // PLANNER_FOLDS_MAX for part in range(PLANNER_FOLDS_MAX)})
         for origin, end in zip(origins, [*origins[1:], len(points)], strict=True):
             if origin < end:
@@ -224,24 +224,24 @@ def _folds(points: Points, unknown: int) -> Iterator[tuple[list[int], list[int]]
     turn = np.searchsorted(loads, points.load) % parts
     for part in range(parts):
         train = np.flatnonzero(turn != part).tolist()
-        if np.unique(points.load[train]).size >= unknown:
+        if np.unique(points.load[train]).size >= parameter_count:
             yield train, np.flatnonzero(turn == part).tolist()
 
 
-def _finish(
-    model: Model,
+def _build_fit(
+    model: CurveModel,
     found: regress.Regression,
     points: Points,
-    chosen: Rival,
-    rivals: tuple[Rival, ...],
+    chosen: Candidate,
+    rivals: tuple[Candidate, ...],
     relative: bool,
     level: float,
 ) -> Fit:
     errors = np.sqrt(np.diag(found.covariance))
-    reach = regress.margin(level, found.degrees_of_freedom) * errors
+    half_width = regress.t_multiplier(level, found.degrees_of_freedom) * errors
     parameters = {}
     for name, value, width, low, high in zip(
-        model.parameters, found.parameters, reach, model.low, model.high(points), strict=True
+        model.parameters, found.parameters, half_width, model.low, model.high(points), strict=True
     ):
         parameters[name] = Estimate(float(value), max(low, float(value - width)), min(high, float(value + width)), level)
     return Fit(
@@ -261,32 +261,32 @@ def _finish(
 
 
 def _explain(
-    model: Model, found: regress.Regression, points: Points, chosen: Rival, rivals: tuple[Rival, ...], relative: bool
+    model: CurveModel, found: regress.Regression, points: Points, chosen: Candidate, rivals: tuple[Candidate, ...], relative: bool
 ) -> str:
     """Why this model, in words."""
 
     def size(error: float) -> str:
         return f"{error:.1%}" if relative else f"{error:.4g}"
 
-    others = [rival for rival in rivals if rival.name != chosen.name]
+    others = [candidate for candidate in rivals if candidate.name != chosen.name]
     way = "each was predicted from those before it" if points.ordered else "some were held back and predicted from the others"
-    sentences = [f"{model.name} is {model.words}."]
+    sentences = [f"{model.name} is {model.description}."]
     if math.isfinite(chosen.held_back_error):
         sentences.append(
             f"It was fitted to {len(points)} points; when {way}, it missed by {size(chosen.held_back_error)} (root mean square)."
         )
-    for rival in others:
-        if rival.trouble:
-            sentences.append(f"{rival.name} could not be fitted: {rival.trouble.split(';')[0]}.")
-        elif rival.held_back_error < chosen.held_back_error:
-            sentences.append(f"{rival.name} missed by {size(rival.held_back_error)}, no less to speak of, with more parameters.")
+    for candidate in others:
+        if candidate.trouble:
+            sentences.append(f"{candidate.name} could not be fitted: {candidate.trouble.split(';')[0]}.")
+        elif candidate.held_back_error < chosen.held_back_error:
+            sentences.append(f"{candidate.name} missed by {size(candidate.held_back_error)}, no less to speak of, with more parameters.")
         else:
-            sentences.append(f"{rival.name} missed by {size(rival.held_back_error)}.")
+            sentences.append(f"{candidate.name} missed by {size(candidate.held_back_error)}.")
     sentences.append(
         f"It explains {found.r_squared:.1%} of the variation, points scatter by {size(found.residual_standard_error)} around it,"
         f" and it holds up to {RANGE_FACTOR:g} times the largest measured {points.load_name}, {points.load.max():g}."
     )
-    end = model.ends(found.parameters)
+    end = model.saturation_load(found.parameters)
     if math.isfinite(end):
         sentences.append(f"It saturates at {end:.4g}.")
     return " ".join(sentences)

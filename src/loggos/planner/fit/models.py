@@ -20,42 +20,42 @@ from loggos.planner.types import Floats
 
 
 @dataclass(frozen=True, slots=True)
-class Model:
+class CurveModel:
     """A curve of one variable. `curve(loads, parameters)`, `starts(points)`: guesses, `low` and `high(points)`: bounds.
 
     `ends(parameters)` is the load at which the curve has no value any more (saturation), inf for most.
     """
 
     name: str
-    words: str
+    description: str
     parameters: tuple[str, ...]
     curve: Callable[[Floats, Floats], Floats]
     starts: Callable[[Points], list[Floats]]
     low: tuple[float, ...]
     high: Callable[[Points], tuple[float, ...]]
-    ends: Callable[[Floats], float] = lambda parameters: float("inf")
+    saturation_load: Callable[[Floats], float] = lambda parameters: float("inf")
 
 
 def _usl_starts(points: Points) -> list[Floats]:
-    rate = _slope(points)
+    rate = _steepest_slope(points)
     return [np.array([alpha, beta, rate]) for alpha, beta in ((0.01, 1e-4), (0.1, 1e-3), (1e-3, 1e-6), (0.5, 0.01))]
 
 
-def _slope(points: Points) -> float:
+def _steepest_slope(points: Points) -> float:
     """The steepest rise from zero to a measured point: above 0, so that a search can start there."""
     above = points.load > 0
     return max(float((points.value[above] / points.load[above]).max(initial=0.0)), 1e-12)
 
 
 def _line_starts(points: Points) -> list[Floats]:
-    return [np.array([float(points.value.mean()), _slope(points)])]
+    return [np.array([float(points.value.mean()), _steepest_slope(points)])]
 
 
-def _free(points: Points) -> tuple[float, ...]:
+def _unbounded(points: Points) -> tuple[float, ...]:
     return (np.inf, np.inf)
 
 
-USL: Final = Model(
+USL: Final = CurveModel(
     "usl",
     "the universal scalability law: contention (alpha) levels throughput off, coherency (beta) bends it down",
     ("alpha", "beta", "gamma"),
@@ -64,7 +64,7 @@ USL: Final = Model(
     (0.0, 0.0, 0.0),
     lambda points: (1.0, 1.0, np.inf),
 )
-AMDAHL: Final = Model(
+AMDAHL: Final = CurveModel(
     "amdahl",
     "Amdahl's law: contention (alpha) levels throughput off",
     ("alpha", "gamma"),
@@ -73,45 +73,45 @@ AMDAHL: Final = Model(
     (0.0, 0.0),
     lambda points: (1.0, np.inf),
 )
-LINEAR: Final = Model(
+LINEAR: Final = CurveModel(
     "linear",
     "a straight line: every unit of load adds the same",
     ("intercept", "slope"),
     lambda loads, p: p[0] + p[1] * loads,
     _line_starts,
     (-np.inf, -np.inf),
-    _free,
+    _unbounded,
 )
-POWER: Final = Model(
+POWER: Final = CurveModel(
     "power",
     "a power law: every doubling of load multiplies by the same",
     ("scale", "exponent"),
     lambda loads, p: p[0] * loads ** p[1],
-    lambda points: [np.array([_slope(points), exponent]) for exponent in (1.0, 0.5)],
+    lambda points: [np.array([_steepest_slope(points), exponent]) for exponent in (1.0, 0.5)],
     (0.0, 0.0),
-    _free,
+    _unbounded,
 )
 
 
-def demand(servers: int = 1) -> Model:
+def demand(servers: int = 1) -> CurveModel:
     """Utilisation (0 to 1, mean of the servers) against throughput: a demand per request, on top of a constant background."""
     checks.count("servers", servers)
-    return Model(
+    return CurveModel(
         f"demand on {servers}" if servers > 1 else "demand",
         "the utilisation law: every request takes the same seconds of service, on top of a constant background",
         ("background", "demand_s"),
         lambda loads, p: p[0] + p[1] * loads / servers,
-        lambda points: [np.array([0.01, _slope(points) * servers])],
+        lambda points: [np.array([0.01, _steepest_slope(points) * servers])],
         (0.0, 0.0),
-        _free,
+        _unbounded,
         lambda p: servers * (1 - p[0]) / p[1] if p[1] > 0 else float("inf"),
     )
 
 
-def queue_response(servers: int = 1) -> Model:
+def queue_response(servers: int = 1) -> CurveModel:
     """Mean response time (seconds) against arrivals per second: M/M/c with a fitted service time."""
     checks.count("servers", servers)
-    return Model(
+    return CurveModel(
         f"M/M/{servers}",
         f"a queue with {servers} server{'s' if servers > 1 else ''}, Poisson arrivals and exponential service",
         ("service_s",),
@@ -123,10 +123,10 @@ def queue_response(servers: int = 1) -> Model:
     )
 
 
-def general_response(servers: int = 1) -> Model:
+def general_response(servers: int = 1) -> CurveModel:
     """As `queue_response`, G/G/c by Allen and Cunneen: `variability` is (cv2 of arrivals + cv2 of service) / 2, 1 for M/M/c."""
     checks.count("servers", servers)
-    return Model(
+    return CurveModel(
         f"G/G/{servers}",
         f"a queue with {servers} server{'s' if servers > 1 else ''}, arrivals and service as variable as measured",
         ("service_s", "variability"),
@@ -159,5 +159,5 @@ def _longest_service(points: Points, servers: int) -> float:
     """The service time that would saturate at the largest measured load: it must be shorter, since that load was carried."""
     largest = float(points.load.max())
     if largest <= 0:
-        raise InputError(f"{points.where}every load is 0: measure under load, in arrivals per second")
+        raise InputError(f"{points.message_prefix}every load is 0: measure under load, in arrivals per second")
     return servers / largest * (1 - 1e-9)

@@ -28,16 +28,16 @@ class Points:
 
     def __post_init__(self) -> None:
         if self.load.ndim != 1 or self.load.shape != self.value.shape:
-            raise InputError(f"{self.where}{self.load.size} loads and {self.value.size} values: give one value for each load")
-        for place, (load, value) in enumerate(zip(self.load, self.value, strict=True)):
+            raise InputError(f"{self.message_prefix}{self.load.size} loads and {self.value.size} values: give one value for each load")
+        for index, (load, value) in enumerate(zip(self.load, self.value, strict=True)):
             for name, number in ((self.load_name, load), (self.value_name, value)):
                 if not np.isfinite(number):
                     raise InputError(
-                        f"{self.where}point {place + 1}: {name} is {number}: leave the point out or measure it again"
+                        f"{self.message_prefix}point {index + 1}: {name} is {number}: leave the point out or measure it again"
                     )
                 if number < 0:
                     raise InputError(
-                        f"{self.where}point {place + 1}: {name} is {number:g}, below 0: if it is a rate of a counter, the"
+                        f"{self.message_prefix}point {index + 1}: {name} is {number:g}, below 0: if it is a rate of a counter, the"
                         " counter was reset; leave the point out or measure it again"
                     )
 
@@ -45,10 +45,10 @@ class Points:
         return int(self.load.size)
 
     @property
-    def where(self) -> str:
+    def message_prefix(self) -> str:
         return f"{self.source}: " if self.source else ""
 
-    def only(self, rows: Sequence[int] | Floats) -> Points:
+    def subset(self, rows: Sequence[int] | Floats) -> Points:
         """The same measurements, fewer of them."""
         chosen = np.asarray(rows, dtype=np.intp)
         return Points(self.load[chosen], self.value[chosen], self.load_name, self.value_name, self.ordered, self.source)
@@ -59,7 +59,7 @@ def points(load: Sequence[float] | Floats, value: Sequence[float] | Floats, valu
     return Points(np.asarray(load, dtype=np.float64), np.asarray(value, dtype=np.float64), value_name=value_name)
 
 
-def of_series(load: Series, value: Series) -> Points:
+def points_from_series(load: Series, value: Series) -> Points:
     """Points from two series, at the times that both have; ordered in time. InputError if they share none."""
     _, here, there = np.intersect1d(load.times_s, value.times_s, assume_unique=True, return_indices=True)
     source = load.source if load.source == value.source else f"{load.source} and {value.source}"
@@ -77,20 +77,20 @@ def rate(counter: Series) -> Series:
     if steps.size == 0:
         raise InputError(f"{counter.source or counter.name}: a rate needs two samples of a counter or more; measure longer")
     if not np.isfinite(counter.values).all():
-        place = int(np.flatnonzero(~np.isfinite(counter.values))[0])
-        raise InputError(f"{counter.source or counter.name}: sample {place + 1} is {counter.values[place]}: leave it out")
+        index = int(np.flatnonzero(~np.isfinite(counter.values))[0])
+        raise InputError(f"{counter.source or counter.name}: sample {index + 1} is {counter.values[index]}: leave it out")
     if (steps < 0).any():
-        place = int(np.flatnonzero(steps < 0)[0])
+        index = int(np.flatnonzero(steps < 0)[0])
         raise InputError(
-            f"{counter.source or counter.name}: counter {counter.name} falls from {counter.values[place]:g} to"
-            f" {counter.values[place + 1]:g} at {counter.times_s[place + 1]:.0f} s: it was reset; measure between resets, or give"
+            f"{counter.source or counter.name}: counter {counter.name} falls from {counter.values[index]:g} to"
+            f" {counter.values[index + 1]:g} at {counter.times_s[index + 1]:.0f} s: it was reset; measure between resets, or give"
             " rates instead of the counter"
         )
     gaps = np.diff(counter.times_s)
     if (gaps <= 0).any():
-        place = int(np.flatnonzero(gaps <= 0)[0])
+        index = int(np.flatnonzero(gaps <= 0)[0])
         raise InputError(
-            f"{counter.source or counter.name}: the clock goes from {counter.times_s[place]:.0f} s to"
-            f" {counter.times_s[place + 1]:.0f} s: sort the samples and leave out repeated ones"
+            f"{counter.source or counter.name}: the clock goes from {counter.times_s[index]:.0f} s to"
+            f" {counter.times_s[index + 1]:.0f} s: sort the samples and leave out repeated ones"
         )
     return Series(counter.name, f"{counter.unit}/s", counter.times_s[1:], steps / gaps, counter.labels, counter.source)

@@ -12,7 +12,7 @@ from pathlib import PurePath
 import numpy as np
 
 from loggos.base.errors import InputError
-from loggos.planner.observe.findings import Kind, Ledger, Severity
+from loggos.planner.observe.findings import FindingKind, FindingLog, Severity
 from loggos.planner.types import Floats, Series
 
 _PERCENT_UNITS = ("%", "percent", "pct")
@@ -28,7 +28,7 @@ _ROUNDING = 1.005  # exporters report a saturated resource as 100.2 %
 _SATURATED_SHARE = 0.05  # of the paths: if more reach the bound, a finding says so
 
 
-def upper_bound(series: Series, given: float | None, ledger: Ledger) -> float:
+def upper_bound(series: Series, given: float | None, finding_log: FindingLog) -> float:
     """Return the bound that was `given`, or else the one that the unit or the name implies; infinity if there is none.
 
     InputError: the history exceeds the given bound."""
@@ -37,15 +37,15 @@ def upper_bound(series: Series, given: float | None, ledger: Ledger) -> float:
         if not given >= highest:
             raise InputError(f"the upper bound {given:g} is below {highest:g}, the highest value of {series.name}; raise --max")
         return given
-    bound = _implied(series)
+    bound = _implied_bound(series)
     if highest > bound * _ROUNDING or bound == math.inf:
         return math.inf
     what = f"by its unit or name, {series.name} cannot exceed {bound:g}: the forecast stays within that"
-    ledger.add(Kind.FORMAT, Severity.NOTE, what, advice="`plan forecast --max` sets another bound, or none with inf")
+    finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, advice="`plan forecast --max` sets another bound, or none with inf")
     return bound
 
 
-def _implied(series: Series) -> float:
+def _implied_bound(series: Series) -> float:
     unit = series.unit.strip().lower()
     if unit in _PERCENT_UNITS:
         return 100.0
@@ -61,20 +61,20 @@ def _implied(series: Series) -> float:
     return 100.0 if words & _SHARE_WORDS and not words & _AMOUNT_WORDS else math.inf
 
 
-def warn_of_fraction(series: Series, hold: float, given: float | None, ledger: Ledger) -> None:
+def warn_if_fraction(series: Series, hold: float, given: float | None, finding_log: FindingLog) -> None:
     """Warn if a series that was taken for a percentage may be a fraction of 1, and the capacity to hold exceeds 1."""
-    is_percent_by_name = given is None and series.unit in ("", "1") and _implied(series) == 100
+    is_percent_by_name = given is None and series.unit in ("", "1") and _implied_bound(series) == 100
     if is_percent_by_name and hold > 1 and np.nanmax(series.values) <= 1:
         what = f"{series.name} never exceeded 1, but its forecast does: its name was taken to mean a percentage"
-        ledger.add(Kind.FORMAT, Severity.WARNING, what, advice="if it is a fraction of 1, use `plan forecast --max 1`")
+        finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, advice="if it is a fraction of 1, use `plan forecast --max 1`")
 
 
-def keep_within(futures: Floats, bound: float, ledger: Ledger) -> None:
+def clip_to_bound(futures: Floats, bound: float, finding_log: FindingLog) -> None:
     """Cut paths (paths × steps, changed in place) off at the bound, and warn if the load may well reach it."""
     if bound == math.inf:
         return
     if float((futures.max(axis=1) >= bound).mean()) > _SATURATED_SHARE:
         what = f"the forecast reaches its upper bound of {bound:g}: demand beyond that cannot be seen in this series"
         advice = "forecast the request rate to size the capacity; if the series has no such bound, use `plan forecast --max inf`"
-        ledger.add(Kind.SATURATED, Severity.WARNING, what, advice=advice)
+        finding_log.add(FindingKind.SATURATED, Severity.WARNING, what, advice=advice)
     np.minimum(futures, bound, out=futures)

@@ -2,7 +2,7 @@
 
 The models assume that the future is drawn like the past. Real loads change their level, and their record peaks are broken more
 often and by more than resampled noise allows. The constants here were chosen on the tuning half of the series of
-bench/forecast_calibration.py. `MEASURED` is the result on the other half: measure it again when a model or a constant changes.
+bench/forecast_calibration.py. `MEASURED_COVERAGE` is the result on the other half: measure it again when a model or a constant changes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _RECENT_HORIZONS = 5  # the recent record is the highest value of this many hori
 _BLOCKS = 40  # stand for days in a history of less than 4 days, or of steps of a day or more
 
 
-class Measured(NamedTuple):
+class MeasuredCoverage(NamedTuple):
     """Of `cuts` forecasts of real series, the share whose `hold` at `percentile` was not exceeded."""
 
     percentile: float
@@ -36,7 +36,7 @@ class Measured(NamedTuple):
     cuts: int
 
 
-MEASURED = Measured(percentile=0.95, held=78 / 88, cuts=88)
+MEASURED_COVERAGE = MeasuredCoverage(percentile=0.95, held=78 / 88, cuts=88)
 
 
 def add_drift(futures: Floats, median: Floats, history: Floats, season: int, rng: np.random.Generator) -> None:
@@ -50,15 +50,15 @@ def add_drift(futures: Floats, median: Floats, history: Floats, season: int, rng
         np.add(path, draw * scale, out=path, where=path >= idle)
 
 
-def raise_records(futures: Floats, history: Floats, day: int, yearly_factor: float = 1.0) -> None:
+def raise_record_peaks(futures: Floats, history: Floats, day: int, yearly_factor: float = 1.0) -> None:
     """Raise the peak of the upper half of the paths (paths × steps, changed in place) to a Pareto tail.
 
     The tail starts at the median peak, and passes the recent record plus a margin at the 95th percentile. `history` has no
     yearly season, and `yearly_factor` is the highest factor of that season within the paths."""
     count, steps = futures.shape
     rows = np.arange(count)
-    places = futures.argmax(axis=1)
-    peaks = futures[rows, places]
+    positions = futures.argmax(axis=1)
+    peaks = futures[rows, positions]
     usual = float(np.median(peaks))
     if usual <= 0:
         return
@@ -67,7 +67,7 @@ def raise_records(futures: Floats, history: Floats, day: int, yearly_factor: flo
     share_above = 1 - (np.argsort(np.argsort(peaks)) + 0.5) / count
     rarity = np.minimum(np.log10(0.5 / share_above), _MARGINS_MAX)  # 0 at the median, 1 at the 95th percentile
     tail = usual * (record / usual) ** np.minimum(rarity, 1.0) * np.exp(margin * rarity)
-    futures[rows, places] = np.where(rarity > 0, np.maximum(peaks, tail), peaks)
+    futures[rows, positions] = np.where(rarity > 0, np.maximum(peaks, tail), peaks)
 
 
 def tail_index(history: Floats, day: int) -> float:

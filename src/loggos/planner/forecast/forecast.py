@@ -21,24 +21,24 @@ import numpy as np
 from loggos.base.errors import InputError
 from loggos.base.limits import FORECAST_SIMULATED_MAX
 from loggos.planner.forecast.backtest import Backtest, Score, backtest
-from loggos.planner.forecast.bounds import keep_within, upper_bound, warn_of_fraction
-from loggos.planner.forecast.calibration import MEASURED, Measured, add_drift, raise_records
-from loggos.planner.forecast.check import unlike
-from loggos.planner.forecast.history import COARSER_S, History, every, history_of
-from loggos.planner.forecast.models import NAIVE, WHOLE_DAYS, Generator, Training, fit_whole_days, training_of
-from loggos.planner.forecast.peaks import lift_peaks
-from loggos.planner.forecast.seasons import level_shifts, note_shifts, seasons_of, without_shifts
+from loggos.planner.forecast.bounds import clip_to_bound, upper_bound, warn_if_fraction
+from loggos.planner.forecast.calibration import MEASURED_COVERAGE, MeasuredCoverage, add_drift, raise_record_peaks
+from loggos.planner.forecast.check import find_implausibility
+from loggos.planner.forecast.history import COARSER_S, History, every_option, prepare_history
+from loggos.planner.forecast.models import NAIVE, WHOLE_DAYS, Generator, TrainingData, fit_whole_days, prepare_training
+from loggos.planner.forecast.peaks import extrapolate_peaks
+from loggos.planner.forecast.seasons import find_level_shifts, note_shifts, find_seasons, remove_shifts
 from loggos.planner.forecast.year import YEAR, YEAR_S, repeat_yearly_peaks, yearly_factors
-from loggos.planner.observe.findings import Finding, Kind, Ledger, Severity, duration_text, time_text
+from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Severity, format_duration, format_time
 from loggos.planner.types import Estimate, Floats, Series
 
 PATHS = 1_000
 _PATHS_MIN = 100
-_BEYOND = 2.0  # horizons longer than this many histories are refused
+_HORIZON_FACTOR_MAX = 2.0  # horizons longer than this many histories are refused
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class GrowthEvent:
     """Growth that history cannot know: from `at_s` on, the load is `factor` times what it would be.
 
     `factor` may be an Estimate: then paths differ in it. `ramp_s`: how long it takes to grow in; `until_s`: when it is over.
@@ -52,7 +52,7 @@ class Event:
 
 
 @dataclass(frozen=True, slots=True)
-class Peak:
+class PeakForecast:
     """The highest value over a span. `hold`: the capacity that is enough in the share `percentile` of the
     simulated paths, with the interval that comes from the number of paths; `range`: the median peak and its prediction interval;
     `at_s`: when it is likeliest."""
@@ -73,8 +73,8 @@ class Forecast:
 
     median: Series
     intervals: dict[float, tuple[Series, Series]]
-    peak: Peak
-    peak_until_arrival: Peak | None
+    peak: PeakForecast
+    peak_until_arrival: PeakForecast | None
     model: str
     beats_naive: bool
     scores: tuple[Score, ...]
@@ -87,26 +87,26 @@ class Forecast:
         """The value that is not exceeded at each time with probability q. InputError: q outside 0 to 1."""
         if not 0 <= q <= 1:
             raise InputError(f"a quantile of {q}; it must lie between 0 and 1")
-        return _series(self.median, f"quantile {q:g}", np.quantile(self.paths, q, axis=0))
+        return _derived_series(self.median, f"quantile {q:g}", np.quantile(self.paths, q, axis=0))
 
-    def exceeded(self, capacity: float) -> Series:
+    def exceedance_probability(self, capacity: float) -> Series:
         """The probability that the load has exceeded a capacity by each time; never falls."""
         so_far = np.maximum.accumulate(self.paths, axis=1)
-        return _series(self.median, f"exceeds {capacity:g}", (so_far > capacity).mean(axis=0), "1")
+        return _derived_series(self.median, f"exceeds {capacity:g}", (so_far > capacity).mean(axis=0), "1")
 
-    def runs_out_s(self, capacity: float, risk: float = 0.05) -> float | None:
+    def exhaustion_time_s(self, capacity: float, risk: float = 0.05) -> float | None:
         """When the probability that the load has exceeded a capacity passes `risk`; None: not within the horizon. Order that much
         earlier as delivery takes."""
-        over = np.flatnonzero(self.exceeded(capacity).values > risk)
+        over = np.flatnonzero(self.exceedance_probability(capacity).values > risk)
         return float(self.median.times_s[int(over[0])]) if len(over) else None
 
     @property
-    def measured(self) -> Measured | None:
+    def measured(self) -> MeasuredCoverage | None:
         """How often a capacity like `peak.hold` was enough on real series. None for a forecast unlike those that were measured:
         another percentile, a forced horizon, or a history too short to test a model on."""
         kinds = {finding.kind for finding in self.findings if finding.severity is Severity.SERIOUS}
-        is_untested = bool(kinds & {Kind.HORIZON, Kind.MODEL})
-        return MEASURED if self.peak.percentile == MEASURED.percentile and not is_untested else None
+        is_untested = bool(kinds & {FindingKind.HORIZON, FindingKind.MODEL})
+        return MEASURED_COVERAGE if self.peak.percentile == MEASURED_COVERAGE.percentile and not is_untested else None
 
     def summary(self) -> str:
         """One line: the model, how it was tested, the peak."""
@@ -130,7 +130,7 @@ def forecast(
     *,
     seed: int,
     lead_s: float = 0.0,
-    events: Sequence[Event] = (),
+    events: Sequence[GrowthEvent] = (),
     seasons: Sequence[str | float] | None = None,
     levels: Sequence[float] = (0.8, 0.95),
     percentile: float = 0.95,
@@ -146,55 +146,55 @@ def forecast(
     highest value that the series can take; by default 100 for a percentage and 1 for a ratio.
     InputError: a history that cannot be used (see history.history_of), or an impossible horizon, level, percentile or event.
     """
-    _check(horizon_s, lead_s, levels, percentile, paths)
-    ledger = Ledger()
-    history = history_of(series, ledger, allow_negative)
-    steps, lead = _steps(history, horizon_s, lead_s, ledger, force)
-    _check_events(events, history, steps, ledger)
-    bound = upper_bound(series, maximum, ledger)
+    _check_arguments(horizon_s, lead_s, levels, percentile, paths)
+    finding_log = FindingLog()
+    history = prepare_history(series, finding_log, allow_negative)
+    steps, lead = _count_steps(history, horizon_s, lead_s, finding_log, force)
+    _check_events(events, history, steps, finding_log)
+    bound = upper_bound(series, maximum, finding_log)
     with_year = history
     has_year = seasons is None or YEAR in seasons
-    factors = yearly_factors(history, steps, ledger, is_required=seasons is not None) if has_year else None
+    factors = yearly_factors(history, steps, finding_log, is_required=seasons is not None) if has_year else None
     if factors is not None:
         history = replace(history, values=history.values / factors.past)
     shorter_seasons = None if seasons is None else [season for season in seasons if season != YEAR]
-    periods, history = _understood(history, shorter_seasons, ledger)
+    periods, history = _detect_seasons_and_shifts(history, shorter_seasons, finding_log)
     rng = np.random.default_rng(seed)
     tested = backtest(history, periods, steps, rng)
-    training = training_of(history.values, periods, history.day)
-    _note_training(training, history, ledger)
+    training = prepare_training(history.values, periods, history.day)
+    _note_training(training, history, finding_log)
     count = max(_PATHS_MIN, min(paths, FORECAST_SIMULATED_MAX // steps))
-    model, median, futures = _futures(tested, training, steps, count, rng, allow_negative, ledger)
-    lift_peaks(futures, len(history.values), history.day, rng)
+    model, median, futures = _simulate_best_model(tested, training, steps, count, rng, allow_negative, finding_log)
+    extrapolate_peaks(futures, len(history.values), history.day, rng)
     add_drift(futures, median, history.values, training.season, rng)
     yearly = np.ones(steps) if factors is None else factors.future
     futures *= yearly
     median = median * yearly
     if has_year:
         repeat_yearly_peaks(futures, median, with_year, rng)
-    _raise_records(futures, lead, history, yearly)
+    _raise_record_peaks(futures, lead, history, yearly)
     if not allow_negative:
         np.maximum(futures, 0.0, out=futures)
-    _note_backtest(tested, model, history, steps, ledger)
+    _note_backtest(tested, model, history, steps, finding_log)
     times = history.start_s + history.step_s * (len(history.values) + np.arange(steps, dtype=np.float64))
     for event in events:
-        growth = _growth(event, times, count, rng)
+        growth = _event_multipliers(event, times, count, rng)
         futures *= growth
         median = median * np.median(growth, axis=0)
-    keep_within(futures, bound, ledger)
-    warn_of_fraction(series, float(np.quantile(futures.max(axis=1), percentile)), maximum, ledger)
+    clip_to_bound(futures, bound, finding_log)
+    warn_if_fraction(series, float(np.quantile(futures.max(axis=1), percentile)), maximum, finding_log)
     median = np.minimum(median, bound)
-    made = _result(series, times, median, futures, lead, levels, percentile, tested, model, periods, history, ledger)
+    made = _build_forecast(series, times, median, futures, lead, levels, percentile, tested, model, periods, history, finding_log)
     return made if factors is None else replace(made, seasons_s=(*made.seasons_s, YEAR_S))
 
 
-def _raise_records(futures: Floats, lead: int, history: History, yearly: Floats) -> None:
+def _raise_record_peaks(futures: Floats, lead: int, history: History, yearly: Floats) -> None:
     """Calibrate the peak of the lead time and the peak of the horizon separately, because each is reported."""
     for span in (slice(0, lead), slice(lead, None)) if lead else (slice(None),):
-        raise_records(futures[:, span], history.values, history.day, float(yearly[span].max()))
+        raise_record_peaks(futures[:, span], history.values, history.day, float(yearly[span].max()))
 
 
-def _check(horizon_s: float, lead_s: float, levels: Sequence[float], percentile: float, paths: int) -> None:
+def _check_arguments(horizon_s: float, lead_s: float, levels: Sequence[float], percentile: float, paths: int) -> None:
     if not (math.isfinite(horizon_s) and horizon_s > 0 and math.isfinite(lead_s) and lead_s >= 0):
         raise InputError(f"a horizon of {horizon_s} s after a lead time of {lead_s} s; one must be above 0, the other not below")
     for level in (*levels, percentile):
@@ -204,29 +204,29 @@ def _check(horizon_s: float, lead_s: float, levels: Sequence[float], percentile:
         raise InputError(f"{paths} paths; an interval needs {_PATHS_MIN} at least")
 
 
-def _steps(history: History, horizon_s: float, lead_s: float, ledger: Ledger, force: bool) -> tuple[int, int]:
+def _count_steps(history: History, horizon_s: float, lead_s: float, finding_log: FindingLog, force: bool) -> tuple[int, int]:
     """How many steps to forecast, and how many of them are the lead time."""
     lead = math.ceil(lead_s / history.step_s - 1e-9)
     wanted = lead_s + horizon_s
     size = len(history.values)
     if wanted / history.step_s > FORECAST_SIMULATED_MAX / _PATHS_MIN:
         coarser = next((wide for wide in COARSER_S if wanted / wide <= FORECAST_SIMULATED_MAX / _PATHS_MIN), None)
-        advice = "shorten the horizon" if coarser is None else f"take coarser ones: {every(coarser, 'max')}"
-        raise InputError(f"{duration_text(wanted)} are too many steps of {duration_text(history.step_s)}; {advice}")
+        advice = "shorten the horizon" if coarser is None else f"take coarser ones: {every_option(coarser, 'max')}"
+        raise InputError(f"{format_duration(wanted)} are too many steps of {format_duration(history.step_s)}; {advice}")
     steps = lead + max(1, math.ceil(horizon_s / history.step_s - 1e-9))
-    have = duration_text(size * history.step_s)
-    if steps > _BEYOND * size:
+    have = format_duration(size * history.step_s)
+    if steps > _HORIZON_FACTOR_MAX * size:
         if not force:
             raise InputError(
-                f"{duration_text(wanted)} ahead of {have} of history: beyond twice the history nothing can be tested; "
+                f"{format_duration(wanted)} ahead of {have} of history: beyond twice the history nothing can be tested; "
                 "measure longer, shorten the horizon, or force it"
             )
-        what = f"{duration_text(wanted)} ahead of {have} of history, by force: the intervals are guesses"
-        ledger.add(Kind.HORIZON, Severity.SERIOUS, what)
+        what = f"{format_duration(wanted)} ahead of {have} of history, by force: the intervals are guesses"
+        finding_log.add(FindingKind.HORIZON, Severity.SERIOUS, what)
     return steps, lead
 
 
-def _check_events(events: Sequence[Event], history: History, steps: int, ledger: Ledger) -> None:
+def _check_events(events: Sequence[GrowthEvent], history: History, steps: int, finding_log: FindingLog) -> None:
     end_s, last_s = history.time_s(len(history.values) - 1), history.time_s(len(history.values) + steps)
     for event in events:
         factors = event.factor if isinstance(event.factor, Estimate) else (event.factor,)
@@ -236,20 +236,20 @@ def _check_events(events: Sequence[Event], history: History, steps: int, ledger:
             raise InputError(f"event {event.name}: its factor {event.factor} lies outside its own interval")
         if event.at_s <= end_s:
             raise InputError(
-                f"event {event.name} at {time_text(event.at_s)} is not after the history, which ends at {time_text(end_s)}: "
+                f"event {event.name} at {format_time(event.at_s)} is not after the history, which ends at {format_time(end_s)}: "
                 "what it did is in the history already"
             )
         if event.until_s <= event.at_s:
-            raise InputError(f"event {event.name} ends at {time_text(event.until_s)}, before it begins")
+            raise InputError(f"event {event.name} ends at {format_time(event.until_s)}, before it begins")
         if event.at_s > last_s:
             what = f"event {event.name} is after the horizon and changes nothing"
-            ledger.add(Kind.EVENT, Severity.WARNING, what, time_text(event.at_s), "lengthen the horizon")
+            finding_log.add(FindingKind.EVENT, Severity.WARNING, what, format_time(event.at_s), "lengthen the horizon")
         else:
             what = f"event {event.name} multiplies the load by {event.factor}, as given; nothing in the history supports it"
-            ledger.add(Kind.EVENT, Severity.NOTE, what, time_text(event.at_s))
+            finding_log.add(FindingKind.EVENT, Severity.NOTE, what, format_time(event.at_s))
 
 
-def _growth(event: Event, times: Floats, count: int, rng: Generator) -> Floats:
+def _event_multipliers(event: GrowthEvent, times: Floats, count: int, rng: Generator) -> Floats:
     """What the load is multiplied by: paths × steps, or 1 × steps for a factor without an interval."""
     if isinstance(event.factor, Estimate):
         reach = NormalDist().inv_cdf((1 + min(event.factor.level, 0.999)) / 2)
@@ -264,28 +264,28 @@ def _growth(event: Event, times: Floats, count: int, rng: Generator) -> Floats:
     return growth
 
 
-def _understood(history: History, wanted: Sequence[str | float] | None, ledger: Ledger) -> tuple[tuple[int, ...], History]:
+def _detect_seasons_and_shifts(history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog) -> tuple[tuple[int, ...], History]:
     """The seasons, and the history as if it had always had today's level: no model can know a step before it comes, so none is
     judged on that. A step may hide a season, so where there was one they are looked for again."""
-    said = Ledger()
-    periods = seasons_of(history, wanted, said)
-    shifts = level_shifts(history.values, periods)
+    season_log = FindingLog()
+    periods = find_seasons(history, wanted, season_log)
+    shifts = find_level_shifts(history.values, periods)
     if shifts:
-        history = replace(history, values=without_shifts(history.values, shifts))
-        said = Ledger()
-        periods = seasons_of(history, wanted, said)
-    ledger.extend(said.findings())
-    note_shifts(history, shifts, ledger)
+        history = replace(history, values=remove_shifts(history.values, shifts))
+        season_log = FindingLog()
+        periods = find_seasons(history, wanted, season_log)
+    finding_log.extend(season_log.findings())
+    note_shifts(history, shifts, finding_log)
     return periods, history
 
 
-def _futures(
-    tested: Backtest, training: Training, steps: int, count: int, rng: Generator, allow_negative: bool, ledger: Ledger
+def _simulate_best_model(
+    tested: Backtest, training: TrainingData, steps: int, count: int, rng: Generator, allow_negative: bool, finding_log: FindingLog
 ) -> tuple[str, Floats, Floats]:
     """The best model on all of the history whose futures are like that, its median and its paths; whole days where none is."""
-    refused: dict[str, str] = {}
+    rejected: dict[str, str] = {}
     best = [score.model for score in sorted(tested.scores, key=lambda score: score.mase)]
-    spreads = [(name, spread) for name in dict.fromkeys((tested.chosen, *best)) for spread in _spreads(tested.score(name))]
+    spreads = [(name, spread) for name in dict.fromkeys((tested.chosen, *best)) for spread in _spread_factors(tested.score(name))]
     for name, spread in [*spreads, (WHOLE_DAYS, 1.0)]:
         fitted = fit_whole_days(training) if name == WHOLE_DAYS else tested.fits[name](training)
         if fitted is None:
@@ -294,51 +294,51 @@ def _futures(
         if allow_negative:
             break
         median, futures = np.maximum(median, 0.0), np.maximum(futures, 0.0)
-        why = unlike(futures, training.raw)
-        if why is None or name == WHOLE_DAYS:
+        reason = find_implausibility(futures, training.raw)
+        if reason is None or name == WHOLE_DAYS:
             break
-        refused.setdefault(name, why)
-    if refused:
-        first, why = next(iter(refused.items()))
-        what = f"{first} did well on the past, but foresees {why}: {name} is used instead"
+        rejected.setdefault(name, reason)
+    if rejected:
+        first, reason = next(iter(rejected.items()))
+        what = f"{first} did well on the past, but foresees {reason}: {name} is used instead"
         if first == name:
-            what = f"{name} with intervals as wide as its past errors ask for foresees {why}: they are narrower"
-        ledger.add(Kind.MODEL, Severity.WARNING, what, advice="growth that is planned is added as events")
+            what = f"{name} with intervals as wide as its past errors ask for foresees {reason}: they are narrower"
+        finding_log.add(FindingKind.MODEL, Severity.WARNING, what, advice="growth that is planned is added as events")
     return name, median, futures
 
 
-def _spreads(score: Score | None) -> tuple[float, ...]:
+def _spread_factors(score: Score | None) -> tuple[float, ...]:
     """What a model's intervals are scaled by: as the backtest asks for; not at all, if that goes too far."""
     return (1.0,) if score is None else (score.spread, 1.0) if score.spread > 1 else (score.spread,)
 
 
-def _note_backtest(tested: Backtest, model: str, history: History, steps: int, ledger: Ledger) -> None:
+def _note_backtest(tested: Backtest, model: str, history: History, steps: int, finding_log: FindingLog) -> None:
     if not tested.scores:
         what = f"the history is too short to test any model: {model} is used, its intervals are untested"
-        ledger.add(Kind.MODEL, Severity.SERIOUS, what, advice="measure at least twice as long")
+        finding_log.add(FindingKind.MODEL, Severity.SERIOUS, what, advice="measure at least twice as long")
     elif model == tested.chosen == NAIVE:
         what = "no model beats the seasonal naive forecast on the past beyond chance: the last season is repeated"
-        ledger.add(Kind.MODEL, Severity.NOTE, what, advice="planned growth is added as events")
-    if 0 < tested.stretch_steps < steps:
-        span, ahead = duration_text(tested.stretch_steps * history.step_s), duration_text(steps * history.step_s)
+        finding_log.add(FindingKind.MODEL, Severity.NOTE, what, advice="planned growth is added as events")
+    if 0 < tested.test_steps < steps:
+        span, ahead = format_duration(tested.test_steps * history.step_s), format_duration(steps * history.step_s)
         what = f"models were tested {span} ahead, the forecast goes {ahead} ahead: beyond, its intervals are untested"
-        ledger.add(Kind.HORIZON, Severity.WARNING, what, advice="shorten the horizon, or measure longer")
+        finding_log.add(FindingKind.HORIZON, Severity.WARNING, what, advice="shorten the horizon, or measure longer")
 
 
-def _note_training(training: Training, history: History, ledger: Ledger) -> None:
+def _note_training(training: TrainingData, history: History, finding_log: FindingLog) -> None:
     spikes = np.flatnonzero(training.spikes != 0.0)
     if len(spikes):
         worst = int(np.abs(training.spikes).argmax())
         what = f"{len(spikes):,} of {len(training.raw):,} values are outliers, the largest {training.raw[worst]:,.4g}"
         advice = "they do not move the trend, and may come again in the peak; if they were faults, take them out"
-        ledger.add(Kind.OUTLIER, Severity.NOTE, what, time_text(history.time_s(worst)), advice)
+        finding_log.add(FindingKind.OUTLIER, Severity.NOTE, what, format_time(history.time_s(worst)), advice)
     if history.step_s >= 300 and not history.highest:
-        what = f"each value stands for {duration_text(history.step_s)}: unless it is the highest, peaks within are not seen"
-        advice = f"export finer steps and take {every(history.step_s, 'max')}, or leave headroom for bursts"
-        ledger.add(Kind.RESAMPLED, Severity.NOTE, what, advice=advice)
+        what = f"each value stands for {format_duration(history.step_s)}: unless it is the highest, peaks within are not seen"
+        advice = f"export finer steps and take {every_option(history.step_s, 'max')}, or leave headroom for bursts"
+        finding_log.add(FindingKind.RESAMPLED, Severity.NOTE, what, advice=advice)
 
 
-def peak_of(paths: Floats, times: Floats, percentile: float, level: float = 0.95) -> Peak:
+def estimate_peak(paths: Floats, times: Floats, percentile: float, level: float = 0.95) -> PeakForecast:
     """The peak of simulated futures. The interval of `hold` is that of an order statistic of so many paths, at `level`."""
     peaks = np.sort(paths.max(axis=1))
     count = len(peaks)
@@ -347,16 +347,16 @@ def peak_of(paths: Floats, times: Floats, percentile: float, level: float = 0.95
     hold = Estimate(float(np.quantile(peaks, percentile)), float(peaks[low]), float(peaks[high]), level)
     outer = np.quantile(peaks, [0.5, (1 - level) / 2, (1 + level) / 2])
     when = np.bincount(paths.argmax(axis=1), minlength=len(times))
-    return Peak(
+    return PeakForecast(
         percentile, hold, Estimate(float(outer[0]), float(outer[1]), float(outer[2]), level), float(times[int(when.argmax())])
     )
 
 
-def _series(like: Series, what: str, values: Floats, unit: str | None = None) -> Series:
+def _derived_series(like: Series, what: str, values: Floats, unit: str | None = None) -> Series:
     return Series(f"{like.name} {what}", like.unit if unit is None else unit, like.times_s, values, like.labels, like.source)
 
 
-def _result(
+def _build_forecast(
     series: Series,
     times: Floats,
     median: Floats,
@@ -368,23 +368,23 @@ def _result(
     model: str,
     periods: tuple[int, ...],
     history: History,
-    ledger: Ledger,
+    finding_log: FindingLog,
 ) -> Forecast:
     middle = Series(series.name, series.unit, times, median, series.labels, series.source)
     intervals = {}
     for level in levels:
         low, high = np.quantile(futures, [(1 - level) / 2, (1 + level) / 2], axis=0)
-        intervals[level] = (_series(middle, f"low {level:.0%}", low), _series(middle, f"high {level:.0%}", high))
+        intervals[level] = (_derived_series(middle, f"low {level:.0%}", low), _derived_series(middle, f"high {level:.0%}", high))
     return Forecast(
         middle,
         intervals,
-        peak_of(futures[:, lead:], times[lead:], percentile),
-        peak_of(futures[:, :lead], times[:lead], percentile) if lead else None,
+        estimate_peak(futures[:, lead:], times[lead:], percentile),
+        estimate_peak(futures[:, :lead], times[:lead], percentile) if lead else None,
         model,
         tested.beats_naive(model),
         tested.scores,
         tuple(period * history.step_s for period in periods),
-        tested.stretch_steps * history.step_s,
-        ledger.findings(),
+        tested.test_steps * history.step_s,
+        finding_log.findings(),
         futures,
     )

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from loggos.base.errors import InputError
 from loggos.base.limits import FORECAST_FINE_POINTS_MAX, FORECAST_PERIOD_MAX, FORECAST_POINTS_MAX
-from loggos.planner.observe.findings import Kind, Ledger, Severity, described, duration_text, time_text
+from loggos.planner.observe.findings import FindingKind, FindingLog, Severity, series_label, format_duration, format_time
 from loggos.planner.types import Floats, Series
 
 POINTS_MIN = 12
@@ -51,11 +51,11 @@ class History:
         return self.start_s + index * self.step_s
 
 
-def history_of(series: Series, ledger: Ledger, allow_negative: bool = False) -> History:
+def prepare_history(series: Series, finding_log: FindingLog, allow_negative: bool = False) -> History:
     """The history to forecast from. InputError: too short, uneven, negative, constant, full of holes, larger than the limit."""
-    name = described(series.name, series.labels)
-    there = np.isfinite(series.values) & np.isfinite(series.times_s)
-    times, values = series.times_s[there], series.values[there]
+    name = series_label(series.name, series.labels)
+    is_finite = np.isfinite(series.values) & np.isfinite(series.times_s)
+    times, values = series.times_s[is_finite], series.values[is_finite]
     if len(values) < POINTS_MIN:
         raise InputError(
             f"{name} has {len(values)} point(s) with a value; a forecast needs {POINTS_MIN} at least, "
@@ -63,24 +63,24 @@ def history_of(series: Series, ledger: Ledger, allow_negative: bool = False) -> 
         )
     steps = np.diff(times)
     if (steps <= 0).any():
-        at = time_text(float(times[int(np.argmax(steps <= 0))]))
+        at = format_time(float(times[int(np.argmax(steps <= 0))]))
         raise InputError(f"{name}: times do not increase after {at}; sort its rows by time first")
     _check_values(name, times, values, allow_negative)
-    start_s, step_s, grid, highest = _gridded(name, times, values, ledger)
+    start_s, step_s, grid, highest = _to_grid(name, times, values, finding_log)
     size, measured = len(grid), np.isfinite(grid)
     if (missing := size - int(measured.sum())) > MISSING_SHARE_MAX * size:
-        wider = next((every(wide_s, "max") for wide_s in COARSER_S if wide_s >= 2 * step_s), "longer ones")
+        wider = next((every_option(wide_s, "max") for wide_s in COARSER_S if wide_s >= 2 * step_s), "longer ones")
         raise InputError(f"{name}: {missing:,} of {size:,} steps have no value; take {wider}, or the part without gaps")
     if missing:
-        grid = _completed(grid, step_s)
+        grid = _fill_gaps(grid, step_s)
         what = f"{name}: {missing:,} of {size:,} steps have no value: filled from the same time of near days, and not judged on"
-        ledger.add(Kind.FILLED, Severity.WARNING if missing > 0.05 * size else Severity.NOTE, what)
+        finding_log.add(FindingKind.FILLED, Severity.WARNING if missing > 0.05 * size else Severity.NOTE, what)
     return History(series.name, series.unit, start_s, step_s, grid, measured, highest)
 
 
-def every(step_s: float, rule: str) -> str:
+def every_option(step_s: float, rule: str) -> str:
     """The option that brings a load to such steps, as it is typed."""
-    return f"--every {duration_text(step_s).replace(' ', '')}:{rule}"
+    return f"--every {format_duration(step_s).replace(' ', '')}:{rule}"
 
 
 class _Grid(NamedTuple):
@@ -90,20 +90,20 @@ class _Grid(NamedTuple):
     highest: bool = False
 
 
-def _gridded(name: str, times: Floats, values: Floats, ledger: Ledger) -> _Grid:
+def _to_grid(name: str, times: Floats, values: Floats, finding_log: FindingLog) -> _Grid:
     """The values on a grid: as they are if their times fit one that is not too fine."""
     step_s, span_s = float(np.median(np.diff(times))), float(times[-1] - times[0])
     if step_s >= _MONTH_S_MIN:  # calendar months differ in length, so the median step does not divide the span
         step_s = span_s / float(np.maximum(np.round(np.diff(times) / step_s), 1).sum())
     step_s = span_s / round(span_s / step_s)
     if span_s / step_s >= _points_max(step_s):
-        return _coarser(name, times, values, step_s, ledger)
-    places = np.round((times - times[0]) / step_s)
-    off = np.abs((times - times[0]) / step_s - places)
-    if off.max() > JITTER_STEPS_MAX or (np.diff(places) == 0).any():
-        return _evened(name, times, values, step_s, ledger)
-    grid = np.full(int(places[-1]) + 1, np.nan)
-    grid[places.astype(np.int64)] = values
+        return _downsample(name, times, values, step_s, finding_log)
+    positions = np.round((times - times[0]) / step_s)
+    off = np.abs((times - times[0]) / step_s - positions)
+    if off.max() > JITTER_STEPS_MAX or (np.diff(positions) == 0).any():
+        return _regularise(name, times, values, step_s, finding_log)
+    grid = np.full(int(positions[-1]) + 1, np.nan)
+    grid[positions.astype(np.int64)] = values
     return _Grid(float(times[0]), step_s, grid)
 
 
@@ -111,50 +111,50 @@ def _points_max(step_s: float) -> int:
     return FORECAST_POINTS_MAX if step_s >= HOUR_S else FORECAST_FINE_POINTS_MAX
 
 
-def _coarser(name: str, times: Floats, values: Floats, step_s: float, ledger: Ledger) -> _Grid:
+def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding_log: FindingLog) -> _Grid:
     """The highest value of each minute, five minutes, hour or day: the finest of them that can be forecast."""
     span_s = float(times[-1] - times[0])
     wide_s = next((wide_s for wide_s in COARSER_S if wide_s > step_s and span_s / wide_s < _points_max(wide_s) - 1), None)
     if wide_s is None:
         raise InputError(
-            f"{name} spans {duration_text(span_s)}, from {time_text(float(times[0]))} to {time_text(float(times[-1]))}: "
+            f"{name} spans {format_duration(span_s)}, from {format_time(float(times[0]))} to {format_time(float(times[-1]))}: "
             f"more than {FORECAST_POINTS_MAX:,} days; is a time wrong?"
         )
-    grid = _highest(times, values, wide_s)
+    grid = _max_per_step(times, values, wide_s)
     more = float(np.nanmean(grid.values)) / max(float(values.mean()), 1e-300) - 1
     what = (
-        f"{name}: {len(values):,} values, {duration_text(step_s)} apart, are too many to forecast: "
-        f"the highest of each {duration_text(wide_s)} is taken"
+        f"{name}: {len(values):,} values, {format_duration(step_s)} apart, are too many to forecast: "
+        f"the highest of each {format_duration(wide_s)} is taken"
     )
-    advice = f"peaks are kept, and the mean is {more:.0%} higher: for means take {every(wide_s, 'mean')}"
-    ledger.add(Kind.RESAMPLED, Severity.NOTE, what, advice=advice)
+    advice = f"peaks are kept, and the mean is {more:.0%} higher: for means take {every_option(wide_s, 'mean')}"
+    finding_log.add(FindingKind.RESAMPLED, Severity.NOTE, what, advice=advice)
     return grid
 
 
-def _evened(name: str, times: Floats, values: Floats, usual_s: float, ledger: Ledger) -> _Grid:
+def _regularise(name: str, times: Floats, values: Floats, usual_s: float, finding_log: FindingLog) -> _Grid:
     """An uneven series at its usual step, or the nearest that divides a day. A step between two points that are near enough has a
     value on the line between them."""
     in_day = round(DAY_S / usual_s)
     step_s = DAY_S / in_day if in_day and abs(DAY_S / in_day - usual_s) <= 0.1 * usual_s else usual_s
-    grid = _highest(times, values, step_s)
+    grid = _max_per_step(times, values, step_s)
     middles = grid.start_s + step_s * (np.arange(len(grid.values)) + 0.5)
     after = np.clip(np.searchsorted(times, middles), 1, len(times) - 1)
     near = times[after] - times[after - 1] <= _BRIDGED_STEPS * step_s
     empty = np.isnan(grid.values) & near
     grid.values[empty] = np.interp(middles[empty], times, values)
-    what = f"{name} is unevenly sampled: it is brought to steps of {duration_text(step_s)}, the highest value of each"
+    what = f"{name} is unevenly sampled: it is brought to steps of {format_duration(step_s)}, the highest value of each"
     advice = f"{int(empty.sum()):,} of {len(empty):,} steps had none, and lie on the line between their neighbours"
-    ledger.add(Kind.IRREGULAR, Severity.WARNING, what, advice=advice)
+    finding_log.add(FindingKind.IRREGULAR, Severity.WARNING, what, advice=advice)
     return grid
 
 
-def _highest(times: Floats, values: Floats, step_s: float) -> _Grid:
+def _max_per_step(times: Floats, values: Floats, step_s: float) -> _Grid:
     """The highest value of each step, NaN where there is none. Steps begin at multiples of their length."""
-    places = np.floor(times / step_s).astype(np.int64)
-    places -= (first := int(places[0]))
-    starts = np.flatnonzero(np.concatenate(([True], np.diff(places) > 0)))
-    grid = np.full(int(places[-1]) + 1, np.nan)
-    grid[places[starts]] = np.maximum.reduceat(values, starts)
+    positions = np.floor(times / step_s).astype(np.int64)
+    positions -= (first := int(positions[0]))
+    starts = np.flatnonzero(np.concatenate(([True], np.diff(positions) > 0)))
+    grid = np.full(int(positions[-1]) + 1, np.nan)
+    grid[positions[starts]] = np.maximum.reduceat(values, starts)
     return _Grid(first * step_s, step_s, grid, highest=True)
 
 
@@ -162,7 +162,7 @@ def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool
     lowest = int(values.argmin())
     if values[lowest] < 0 and not allow_negative:
         raise InputError(
-            f"{name} is {values[lowest]:,.6g} at {time_text(float(times[lowest]))}; a load is never below 0: "
+            f"{name} is {values[lowest]:,.6g} at {format_time(float(times[lowest]))}; a load is never below 0: "
             "was a counter taken as it is? Give its rate; if it is a fault of the measurement, leave that row out"
         )
     if values.max() == values.min():
@@ -172,7 +172,7 @@ def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool
         )
 
 
-def _completed(grid: Floats, step_s: float) -> Floats:
+def _fill_gaps(grid: Floats, step_s: float) -> Floats:
     """Missing steps from the same time a week or a day before and after, whichever is there; on a line where none is."""
     done = grid.copy()
     for span_s in (WEEK_S, DAY_S):
@@ -185,6 +185,6 @@ def _completed(grid: Floats, step_s: float) -> Floats:
         done = np.where(np.isnan(done), both, done)
     left = np.isnan(done)
     if left.any():
-        places = np.arange(len(done), dtype=np.float64)
-        done[left] = np.interp(places[left], places[~left], done[~left])
+        positions = np.arange(len(done), dtype=np.float64)
+        done[left] = np.interp(positions[left], positions[~left], done[~left])
     return done

@@ -26,24 +26,24 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import median_filter
 
-from loggos.planner.forecast.seasons import deviation, moving_average, phase_levels, phase_medians
+from loggos.planner.forecast.seasons import robust_std, moving_average, phase_levels, phase_medians
 from loggos.planner.types import Floats
 
 Generator = np.random.Generator
-Places = NDArray[np.int64]
+Indices = NDArray[np.int64]
 
 _BLOCKS_MAX = 400  # a line is fitted through the medians of this many blocks: 80,000 slopes
 _OUTLIER_DEVIATIONS = 6.0
 _SEASONS_DRAWN = 5  # of fewer, whole seasons would be the same again and again: their days are drawn
 _NEIGHBOURS = 9  # steps: an outlier lasts for less than half of them
-_WANDER_OF_SLOPE_MAX = 0.99  # beyond, a slope says nothing
+_AR_COEFFICIENT_MAX = 0.99  # beyond, a slope says nothing
 _SMOOTHING = (0.0, 0.03, 0.1, 0.3, 0.6, 1.0)  # the share of a surprise that stays in the level
-_OFF = 0.02  # of the mean: a load below it is off; a load that is off for this share of the time is switched:
-_OFF_SHARE = 0.02
+_IDLE_OF_MEAN = 0.02  # of the mean: a load below it is off; a load that is off for this share of the time is switched:
+_IDLE_SHARE = 0.02
 _FLOOR = 1e-9  # of positive loads relative to their median, where a logarithm is taken
 
 
-class Fitted(Protocol):
+class FittedModel(Protocol):
     """A model that knows its training window."""
 
     def median(self, steps: int) -> Floats: ...
@@ -53,7 +53,7 @@ class Fitted(Protocol):
         those come as high as they came."""
 
 
-class Training(NamedTuple):
+class TrainingData(NamedTuple):
     """A window as it was (`raw`), and without outliers (`clean`); `spikes`: what was taken off; `day`: its steps, 1 if the step
     does not divide it."""
 
@@ -69,43 +69,43 @@ class Training(NamedTuple):
         return self.periods[-1] if self.periods else 1
 
 
-Fit = Callable[[Training], Fitted | None]
+ModelFitter = Callable[[TrainingData], FittedModel | None]
 
 
-def training_of(values: Floats, periods: tuple[int, ...], day: int = 1) -> Training:
+def prepare_training(values: Floats, periods: tuple[int, ...], day: int = 1) -> TrainingData:
     """A window made ready: outliers are what lies far off a moving average and the season; off the median of its neighbours,
     where there is no season."""
     season = periods[-1] if periods else 1
     flat = values - (moving_average(values, season) if season > 1 else median_filter(values, _NEIGHBOURS, mode="nearest"))
     usual = np.resize(phase_medians(flat, season), len(flat)) if season > 1 and len(flat) >= 2 * season else np.zeros(len(flat))
     rest = flat - usual
-    bound = _OUTLIER_DEVIATIONS * max(deviation(rest), 1e-12)
+    bound = _OUTLIER_DEVIATIONS * max(robust_std(rest), 1e-12)
     off = rest - float(np.median(rest))
     spikes = np.where(np.abs(off) > bound, off, 0.0)
-    return Training(values, values - spikes, spikes, periods, day)
+    return TrainingData(values, values - spikes, spikes, periods, day)
 
 
-class Runs(NamedTuple):
+class BootstrapBlocks(NamedTuple):
     """Where in a window the runs of each path begin."""
 
-    starts: Places
+    starts: Indices
     width: int
     steps: int
 
-    def of(self, values: Floats) -> Floats:
+    def take(self, values: Floats) -> Floats:
         """What lies there, as paths × steps."""
         runs = np.lib.stride_tricks.sliding_window_view(values, self.width)[self.starts]
         return runs.reshape(len(runs), -1)[:, : self.steps]
 
 
-def drawn_runs(size: int, width: int, steps: int, count: int, rng: Generator, day: int = 1) -> Runs:
+def draw_blocks(size: int, width: int, steps: int, count: int, rng: Generator, day: int = 1) -> BootstrapBlocks:
     """Runs of `width` from a window of `size`, so that what belongs together stays together. Where the window holds two days, a
     run is whole days, and each step has the time of the day that it had."""
     day = day if size >= 2 * day else 1
     width = max(1, min(-(-width // day) * day, size // day * day))
     blocks = -(-steps // width)
     starts = size - width - day * rng.integers(0, (size - width) // day + 1, size=(count, blocks))
-    return Runs(starts, width, steps)
+    return BootstrapBlocks(starts, width, steps)
 
 
 # --- seasonal naive ---
@@ -116,7 +116,7 @@ class SeasonalNaive:
     """What every other model must beat."""
 
     last: Floats
-    calm: Floats  # the last season without outliers
+    last_clean: Floats  # the last season without outliers
     differences: Floats  # from one season to the next, at each step
     levels: Floats  # their mean over the season that begins there: how the level changed
     spikes: Floats
@@ -129,16 +129,16 @@ class SeasonalNaive:
         season = len(self.last)
         cycles = -(-steps // season)
         width = season if len(self.levels) >= _SEASONS_DRAWN * season else min(season, self.day)
-        runs = drawn_runs(len(self.levels), width, cycles * season, count, rng, self.day)
-        changes = runs.of(self.levels)[:, ::season]
-        done = np.repeat(np.cumsum(changes, axis=1) - changes, season, axis=1)[:, :steps]
-        done *= spread
-        done += runs.of(spread * self.differences + self.spikes)[:, :steps]
-        done += np.resize(self.calm, steps)
-        return done
+        runs = draw_blocks(len(self.levels), width, cycles * season, count, rng, self.day)
+        changes = runs.take(self.levels)[:, ::season]
+        result = np.repeat(np.cumsum(changes, axis=1) - changes, season, axis=1)[:, :steps]
+        result *= spread
+        result += runs.take(spread * self.differences + self.spikes)[:, :steps]
+        result += np.resize(self.last_clean, steps)
+        return result
 
 
-def fit_seasonal_naive(training: Training) -> Fitted:
+def fit_seasonal_naive(training: TrainingData) -> FittedModel:
     season, clean = training.season, training.clean
     differences = clean[season:] - clean[:-season]
     differences = differences - float(np.median(differences))
@@ -163,10 +163,10 @@ class WholeDays:
         return np.resize(self.usual, steps)
 
     def paths(self, steps: int, count: int, rng: Generator, spread: float = 1.0) -> Floats:
-        return drawn_runs(len(self.raw), len(self.usual), steps, count, rng, self.day).of(self.raw)
+        return draw_blocks(len(self.raw), len(self.usual), steps, count, rng, self.day).take(self.raw)
 
 
-def fit_whole_days(training: Training) -> Fitted:
+def fit_whole_days(training: TrainingData) -> FittedModel:
     """Always fits."""
     raw = training.raw
     period = max(training.season, training.day)
@@ -188,8 +188,8 @@ class TheilSen:
     slope_error: float
     season: Floats  # starting with the phase of the first step to come
     block: int
-    wander: float  # AR(1) coefficient of blocks
-    now: float  # how far the last block lies off the line
+    ar_coefficient: float  # AR(1) coefficient of blocks
+    last_residual: float  # how far the last block lies off the line
     innovations: Floats  # of blocks
     noise: Floats  # of steps, around their block
     spikes: Floats  # at the same steps
@@ -197,8 +197,8 @@ class TheilSen:
 
     def median(self, steps: int) -> Floats:
         ahead = np.arange(1, steps + 1, dtype=np.float64)
-        decay = self.wander ** (np.ceil(ahead / self.block))
-        line: Floats = self.level + self.slope * ahead + self.now * decay + np.resize(self.season, steps)
+        decay = self.ar_coefficient ** (np.ceil(ahead / self.block))
+        line: Floats = self.level + self.slope * ahead + self.last_residual * decay + np.resize(self.season, steps)
         return np.asarray(np.exp(np.minimum(line, 700.0))) if self.logarithmic else line
 
     def paths(self, steps: int, count: int, rng: Generator, spread: float = 1.0) -> Floats:
@@ -206,50 +206,50 @@ class TheilSen:
         blocks = -(-steps // self.block)
         shocks = self.innovations[rng.integers(0, len(self.innovations), size=(count, blocks))]
         levels = np.empty((count, blocks))
-        level = np.full(count, self.now)
+        level = np.full(count, self.last_residual)
         for i in range(blocks):
-            level = self.wander * level + shocks[:, i]
+            level = self.ar_coefficient * level + shocks[:, i]
             levels[:, i] = level
         off = spread * self.slope_error * rng.standard_normal(count)
-        expected = self.now * self.wander ** np.arange(1, blocks + 1)
+        expected = self.last_residual * self.ar_coefficient ** np.arange(1, blocks + 1)
         levels = expected + spread * (levels - expected)
-        done = np.repeat(levels, self.block, axis=1)[:, :steps]
-        done += self.level + self.slope * ahead + np.resize(self.season, steps)
+        result = np.repeat(levels, self.block, axis=1)[:, :steps]
+        result += self.level + self.slope * ahead + np.resize(self.season, steps)
         if self.slope_error:
-            done += np.outer(off, ahead)
-        runs = drawn_runs(len(self.noise), self.block, steps, count, rng, self.day)
+            result += np.outer(off, ahead)
+        runs = draw_blocks(len(self.noise), self.block, steps, count, rng, self.day)
         if not self.logarithmic:
-            done += runs.of(spread * self.noise + self.spikes)
-            return done
-        done += runs.of(spread * self.noise)
-        np.exp(np.minimum(done, 700.0, out=done), out=done)
+            result += runs.take(spread * self.noise + self.spikes)
+            return result
+        result += runs.take(spread * self.noise)
+        np.exp(np.minimum(result, 700.0, out=result), out=result)
         if self.spikes.any():
-            done += runs.of(self.spikes)
-        return done
+            result += runs.take(self.spikes)
+        return result
 
 
-def fit_theil_sen(training: Training) -> Fitted | None:
+def fit_theil_sen(training: TrainingData) -> FittedModel | None:
     return _theil_sen(training, training.clean, logarithmic=False)
 
 
-def fit_steady(training: Training) -> Fitted | None:
+def fit_level_and_season(training: TrainingData) -> FittedModel | None:
     """No trend: the usual season around the level of today, which is smoothed as foretold the next block best."""
     values, season, size = training.clean, training.season, len(training.clean)
     block = _block_steps(training.periods, size)
     if size < max(2 * season, 6 * block):
         return None
     profile = phase_levels(values - moving_average(values, season), season) if season > 1 else np.zeros(1)
-    plain = values - np.resize(profile, size)
-    blocks = _block_medians(plain, block)
+    deseasonalised = values - np.resize(profile, size)
+    blocks = _block_medians(deseasonalised, block)
     shares = np.array(_SMOOTHING)
     before = np.empty((len(blocks), len(shares)))  # the level that each of them knew when a block came
     level = np.full(len(shares), float(np.median(blocks)))
-    for i, came in enumerate(blocks):
+    for i, actual in enumerate(blocks):
         before[i] = level
-        level = level + shares * (came - level)
+        level = level + shares * (actual - level)
     errors = blocks[:, None] - before
     best = int(np.abs(errors).mean(axis=0).argmin())
-    noise = plain[-len(blocks) * block :] - np.repeat(before[:, best], block)
+    noise = deseasonalised[-len(blocks) * block :] - np.repeat(before[:, best], block)
     innovations = shares[best] * errors[:, best]
     return TheilSen(
         logarithmic=False,
@@ -258,51 +258,51 @@ def fit_steady(training: Training) -> Fitted | None:
         slope_error=0.0,
         season=np.roll(profile, -(size % season)),
         block=block,
-        wander=1.0,
-        now=0.0,
+        ar_coefficient=1.0,
+        last_residual=0.0,
         innovations=innovations - float(innovations.mean()),
-        noise=_as_unseen(noise, size, season),
+        noise=_out_of_sample_noise(noise, size, season),
         spikes=training.spikes[-len(noise) :],
         day=training.day,
     )
 
 
-def fit_theil_sen_log(training: Training) -> Fitted | None:
+def fit_theil_sen_log(training: TrainingData) -> FittedModel | None:
     """None where not all of the load is positive, or where it is switched off at times."""
-    if not _grows_in_percent(training):
+    if not _allows_log_model(training):
         return None
     floor = _FLOOR * float(np.median(training.raw))
     return _theil_sen(training, np.log(np.maximum(training.clean, floor)), logarithmic=True)
 
 
-def _grows_in_percent(training: Training) -> bool:
+def _allows_log_model(training: TrainingData) -> bool:
     """From next to nothing to full load is no growth: in logarithms it would come again on top of the full load."""
-    return bool(training.raw.min() > 0 and np.quantile(training.raw, _OFF_SHARE) > _OFF * float(training.raw.mean()))
+    return bool(training.raw.min() > 0 and np.quantile(training.raw, _IDLE_SHARE) > _IDLE_OF_MEAN * float(training.raw.mean()))
 
 
-def _theil_sen(training: Training, values: Floats, logarithmic: bool) -> Fitted | None:
+def _theil_sen(training: TrainingData, values: Floats, logarithmic: bool) -> FittedModel | None:
     size, season = len(values), training.season
     block = _block_steps(training.periods, size)
     if size < max(2 * season, 6 * block):
         return None
     flat = values - moving_average(values, season) if season > 1 else np.zeros(size)
     profile = phase_medians(flat, season) if season > 1 else np.zeros(1)
-    plain = values - np.resize(profile, size)
-    slope, _ = _line(plain, block)
+    deseasonalised = values - np.resize(profile, size)
+    slope, _ = _theil_sen_slope(deseasonalised, block)
     # the moving average is flat at both ends: the profile once more, from what the line leaves
     ahead = np.arange(size, dtype=np.float64)
     profile = phase_levels(values - slope * ahead, season) if season > 1 else np.zeros(1)
-    plain = values - np.resize(profile, size)
-    slope, off = _line(plain, block)
+    deseasonalised = values - np.resize(profile, size)
+    slope, off = _theil_sen_slope(deseasonalised, block)
     line = slope * (ahead - (size - 1))
-    level = float(np.median(plain - line))
-    rest = plain - line - level
+    level = float(np.median(deseasonalised - line))
+    rest = deseasonalised - line - level
     blocks = off - float(np.median(off))
-    lag = _lag_one(blocks)
-    wander = float(np.clip(lag + (2 + 4 * lag) / len(blocks), 0.0, 1.0))  # Kendall's correction: short windows show less
-    innovations = blocks[1:] - wander * blocks[:-1]
+    lag = _lag_one_autocorrelation(blocks)
+    ar_coefficient = float(np.clip(lag + (2 + 4 * lag) / len(blocks), 0.0, 1.0))  # Kendall's correction: short windows show less
+    innovations = blocks[1:] - ar_coefficient * blocks[:-1]
     noise = rest[-len(blocks) * block :] - np.repeat(blocks, block)
-    error = _slope_error(blocks, block) * math.sqrt((1 + wander) / (1 - min(wander, _WANDER_OF_SLOPE_MAX)))
+    error = _slope_error(blocks, block) * math.sqrt((1 + ar_coefficient) / (1 - min(ar_coefficient, _AR_COEFFICIENT_MAX)))
     return TheilSen(
         logarithmic,
         level,
@@ -310,25 +310,25 @@ def _theil_sen(training: Training, values: Floats, logarithmic: bool) -> Fitted 
         error,
         np.roll(profile, -(size % season)),
         block,
-        wander,
+        ar_coefficient,
         float(blocks[-1]),
         innovations - float(innovations.mean()),
-        _as_unseen(noise, size, season),
+        _out_of_sample_noise(noise, size, season),
         training.spikes[-len(noise) :],
         training.day,
     )
 
 
-def _as_unseen(noise: Floats, size: int, season: int) -> Floats:
+def _out_of_sample_noise(noise: Floats, size: int, season: int) -> Floats:
     """Around nothing, and as wide as around a season that was not fitted to it: a mean of few seasons lies near each of them."""
     cycles = max(size / season, 2.0)
     wider = math.sqrt((cycles + 1) / (cycles - 1)) if season > 1 else 1.0
     return wider * (noise - float(np.median(noise)))
 
 
-def _block_medians(plain: Floats, block: int) -> Floats:
-    count = len(plain) // block
-    medians: Floats = np.median(plain[len(plain) - count * block :].reshape(count, block), axis=1)
+def _block_medians(deseasonalised: Floats, block: int) -> Floats:
+    count = len(deseasonalised) // block
+    medians: Floats = np.median(deseasonalised[len(deseasonalised) - count * block :].reshape(count, block), axis=1)
     return medians
 
 
@@ -338,16 +338,16 @@ def _block_steps(periods: tuple[int, ...], size: int) -> int:
     return unit * max(1, -(-size // (unit * _BLOCKS_MAX)))
 
 
-def _line(plain: Floats, block: int) -> tuple[float, Floats]:
+def _theil_sen_slope(deseasonalised: Floats, block: int) -> tuple[float, Floats]:
     """The Theil-Sen slope per step, and how far the median of each block lies off a line of that slope."""
-    medians = _block_medians(plain, block)
+    medians = _block_medians(deseasonalised, block)
     count = len(medians)
     i, j = np.triu_indices(count, 1)
     slope = float(np.median((medians[j] - medians[i]) / (j - i))) / block
     return slope, medians - slope * block * np.arange(count)
 
 
-def _lag_one(values: Floats) -> float:
+def _lag_one_autocorrelation(values: Floats) -> float:
     centred = values - values.mean()
     power = float(centred @ centred)
     return float(centred[1:] @ centred[:-1]) / power if power > 0 else 0.0
@@ -356,13 +356,13 @@ def _lag_one(values: Floats) -> float:
 def _slope_error(blocks: Floats, block: int) -> float:
     """The standard error of a line's slope per step through independent blocks; Theil-Sen loses 5 % against least squares."""
     count = len(blocks)
-    spread = deviation(blocks) or float(blocks.std())
+    spread = robust_std(blocks) or float(blocks.std())
     return spread * math.sqrt(12.0 / count**3) / math.sqrt(0.95) / block
 
 
 USUAL = "usual season"
-MODELS: tuple[tuple[str, Fit], ...] = (
-    (USUAL, fit_steady),
+MODELS: tuple[tuple[str, ModelFitter], ...] = (
+    (USUAL, fit_level_and_season),
     ("Theil-Sen", fit_theil_sen),
     ("Theil-Sen of logarithms", fit_theil_sen_log),
 )

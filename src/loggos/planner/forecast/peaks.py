@@ -19,7 +19,7 @@ _SHAPE = -0.2  # of the tail: between that of normal noise and of loads that hav
 _STEPS = 12  # stand for a day where the step does not divide one
 
 
-def lift_peaks(futures: Floats, size: int, day: int, rng: np.random.Generator) -> None:
+def extrapolate_peaks(futures: Floats, size: int, day: int, rng: np.random.Generator) -> None:
     """Move the highest step of the highest days of each path (paths × steps, changed in place). `size`: steps of the history;
     `day`: steps of a day, 1 if the step does not divide it."""
     count, steps = futures.shape
@@ -27,14 +27,14 @@ def lift_peaks(futures: Floats, size: int, day: int, rng: np.random.Generator) -
     known = max(2, size // day)
     upper = max(2, round(math.sqrt(known)))  # days that show the tail
     above = max(2, round(count * min(upper / known, 0.5)))  # paths that are in it
-    unsure = 2 * upper / rng.gamma(np.full(count, 2.0 * upper))  # as if twice as many had shown it: its shape is given
+    scale_uncertainty = 2 * upper / rng.gamma(np.full(count, 2.0 * upper))  # as if twice as many had shown it: its shape is given
     rows = np.arange(count)
     for start in range(0, steps, day):
         part = futures[:, start : start + day]
-        places = part.argmax(axis=1)
-        rise = part[rows, places] - part.mean(axis=1)
+        positions = part.argmax(axis=1)
+        rise = part[rows, positions] - part.mean(axis=1)
         order = np.argsort(rise)
-        held, high = float(rise[order[-above - 1]]), order[-above:]
-        scale = (1 - _SHAPE) * (float(rise[high].mean()) - held) * unsure[high]
-        drawn = held + scale * (rng.random(above) ** -_SHAPE - 1) / _SHAPE
-        part[high, places[high]] += drawn - rise[high]
+        threshold, high = float(rise[order[-above - 1]]), order[-above:]
+        scale = (1 - _SHAPE) * (float(rise[high].mean()) - threshold) * scale_uncertainty[high]
+        drawn = threshold + scale * (rng.random(above) ** -_SHAPE - 1) / _SHAPE
+        part[high, positions[high]] += drawn - rise[high]

@@ -18,25 +18,25 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.limits import FORECAST_PERIOD_MAX
-from loggos.planner.forecast.history import History, every
-from loggos.planner.observe.findings import Kind, Ledger, Severity, duration_text, time_text
+from loggos.planner.forecast.history import History, every_option
+from loggos.planner.observe.findings import FindingKind, FindingLog, Severity, format_duration, format_time
 from loggos.planner.types import Floats
 
 NAMED_S = {"hour": 3_600.0, "day": 86_400.0, "week": 604_800.0}
 DETECTED = ("hour", "day", "week")
 CYCLES_MIN = 3  # of a season that is to be detected; a named one needs two, and so does one that cannot be overlooked
 _STRENGTH_MIN = 0.1
-_PLAIN = 0.3  # the strength of a season that two cycles show
+_OBVIOUS_STRENGTH = 0.3  # the strength of a season that two cycles show
 _CONTROLS = (0.79, 0.88, 1.13, 1.23)  # lengths that no load has, against which the expected ones are judged
 _PARTS = {"hour": 12, "day": 12, "week": 7}  # of a season, that the test against wandering noise looks at: of a week its days
-_CHANCE = 0.001  # that this test believes a season that is not there
+_P_VALUE_MAX = 0.001  # that this test believes a season that is not there
 _SHIFT_BLOCKS = (12, 400)  # the level is looked at in this many blocks, at least and at most
 _SHIFT_F = 40.0  # far beyond the 1 % point (about 16) of the supremum test: noise of real loads is correlated
 _SHIFT_DEVIATIONS = 4.0
 _SHIFTS_MAX = 3
 
 
-class Shift(NamedTuple):
+class LevelShift(NamedTuple):
     """From this step on, the level is higher by `size` (lower, if negative), `ratio` times the one before. `scales`: the swings
     of the load around its level changed with it."""
 
@@ -46,68 +46,68 @@ class Shift(NamedTuple):
     scales: bool
 
 
-def seasons_of(history: History, wanted: Sequence[str | float] | None, ledger: Ledger) -> tuple[int, ...]:
+def find_seasons(history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog) -> tuple[int, ...]:
     """The lengths of the seasons in steps, ascending; () if there are none.
 
     `wanted`: names ("hour", "day", "week") or seconds; () for none; None to detect. InputError: a season that is no whole
     number of steps, or too long for the history.
     """
     if wanted is not None:
-        return tuple(sorted({_named(history, season) for season in wanted}))
+        return tuple(sorted({_requested_period(history, season) for season in wanted}))
     found: list[int] = []
     left = history.values
     for name in DETECTED:
-        period = _whole(NAMED_S[name], history.step_s)
+        period = _whole_steps(NAMED_S[name], history.step_s)
         if period is None:
             continue
         few = len(left) < CYCLES_MIN * period
-        if len(left) < 2 * period or (few and not _plain(left, period, _PARTS[name])):
+        if len(left) < 2 * period or (few and not _is_obvious_season(left, period, _PARTS[name])):
             if len(left) > period:
-                have = duration_text(len(left) * history.step_s)
+                have = format_duration(len(left) * history.step_s)
                 what = f"{have} are too short to show whether load follows the {name}"
-                ledger.add(Kind.SEASON, Severity.WARNING, what, advice=f"measure {CYCLES_MIN} {name}s, or name the season")
+                finding_log.add(FindingKind.SEASON, Severity.WARNING, what, advice=f"measure {CYCLES_MIN} {name}s, or name the season")
             continue
         flat = _clipped(left - moving_average(left, period))
         share = _strength(flat, period)
         if few or (
-            share >= _STRENGTH_MIN and share > 2 * _control(flat, period) and _chance(left, period, _PARTS[name]) < _CHANCE
+            share >= _STRENGTH_MIN and share > 2 * _control_strength(flat, period) and _p_value(left, period, _PARTS[name]) < _P_VALUE_MAX
         ):
             found.append(period)
             left = left - np.resize(_phase_means(flat, period), len(left))
     return tuple(found)
 
 
-def _control(flat: Floats, period: int) -> float:
+def _control_strength(flat: Floats, period: int) -> float:
     return max(_strength(flat, max(2, round(period * factor))) for factor in _CONTROLS)
 
 
-def _plain(values: Floats, period: int, parts: int) -> bool:
+def _is_obvious_season(values: Floats, period: int, parts: int) -> bool:
     """Whether two cycles are enough to see a season: strong, clearly more so than others, and beyond chance."""
     flat = _clipped(values - moving_average(values, period))
     share = _strength(flat, period)
-    return share >= _PLAIN and share > 1.5 * _control(flat, period) and _chance(values, period, parts) < _CHANCE
+    return share >= _OBVIOUS_STRENGTH and share > 1.5 * _control_strength(flat, period) and _p_value(values, period, parts) < _P_VALUE_MAX
 
 
-def _named(history: History, season: str | float) -> int:
+def _requested_period(history: History, season: str | float) -> int:
     if isinstance(season, str) and season not in NAMED_S:
         raise InputError(f"there is no season {season!r}; name {', '.join(NAMED_S)}, year, or its length in seconds")
     length_s = NAMED_S[season] if isinstance(season, str) else float(season)
-    period = _whole(length_s, history.step_s)
+    period = _whole_steps(length_s, history.step_s)
     if period is None:
         counts = range(min(int(length_s / history.step_s), FORECAST_PERIOD_MAX), 1, -1)
         wider = next((length_s / count for count in counts if length_s / count % 60 == 0), None)
-        advice = "name another one" if wider is None else f"take steps that divide it: {every(wider, 'max')}"
+        advice = "name another one" if wider is None else f"take steps that divide it: {every_option(wider, 'max')}"
         raise InputError(
-            f"a season of {duration_text(length_s)} is not 2 to {FORECAST_PERIOD_MAX:,} steps of {duration_text(history.step_s)}"
+            f"a season of {format_duration(length_s)} is not 2 to {FORECAST_PERIOD_MAX:,} steps of {format_duration(history.step_s)}"
             f"; {advice}"
         )
     if len(history.values) < 2 * period:
-        have = duration_text(len(history.values) * history.step_s)
-        raise InputError(f"{have} do not hold two seasons of {duration_text(length_s)}; measure longer, or leave the season out")
+        have = format_duration(len(history.values) * history.step_s)
+        raise InputError(f"{have} do not hold two seasons of {format_duration(length_s)}; measure longer, or leave the season out")
     return period
 
 
-def _whole(length_s: float, step_s: float) -> int | None:
+def _whole_steps(length_s: float, step_s: float) -> int | None:
     steps = length_s / step_s
     return round(steps) if 2 <= steps <= FORECAST_PERIOD_MAX and abs(steps - round(steps)) < 0.01 else None
 
@@ -122,13 +122,13 @@ def moving_average(values: Floats, width: int) -> Floats:
     return np.concatenate((np.full(before, middle[0]), middle, np.full(len(values) - len(middle) - before, middle[-1])))
 
 
-def deviation(values: Floats) -> float:
+def robust_std(values: Floats) -> float:
     """A robust standard deviation: 1.4826 times the median distance from the median."""
     return 1.4826 * float(np.median(np.abs(values - np.median(values))))
 
 
 def _clipped(values: Floats) -> Floats:
-    middle, spread = float(np.median(values)), deviation(values)
+    middle, spread = float(np.median(values)), robust_std(values)
     return np.clip(values, middle - 6 * spread, middle + 6 * spread) if spread > 0 else values
 
 
@@ -165,15 +165,15 @@ def _strength(values: Floats, period: int) -> float:
     return 1.0 - left / total * (size - 1) / (size - period)
 
 
-def _chance(values: Floats, period: int, parts: int) -> float:
+def _p_value(values: Floats, period: int, parts: int) -> float:
     """The probability that the changes between parts of a season differ by phase as much as they do by chance alone: an F test.
     Changes, because noise that wanders has independent changes and no independent values."""
     from scipy.special import fdtrc
 
     parts = min(period, parts)
     at = np.arange(len(values))
-    places = at // period * parts + at % period * parts // period
-    means = np.bincount(places, weights=values) / np.bincount(places)
+    positions = at // period * parts + at % period * parts // period
+    means = np.bincount(positions, weights=values) / np.bincount(positions)
     changes = _clipped(np.diff(means))
     size, total = len(changes), float(changes.var())
     if total == 0 or size <= 2 * parts:
@@ -182,7 +182,7 @@ def _chance(values: Floats, period: int, parts: int) -> float:
     return float(fdtrc(parts - 1, size - parts, (total - left) / (parts - 1) / max(left / (size - parts), 1e-300)))
 
 
-def level_shifts(values: Floats, periods: Sequence[int]) -> tuple[Shift, ...]:
+def find_level_shifts(values: Floats, periods: Sequence[int]) -> tuple[LevelShift, ...]:
     """Up to three steps in the level, the clearest first; () if there is none, or too little to tell."""
     seasonal, flat = values, values - moving_average(values, periods[-1] if periods else 3)
     if periods:
@@ -195,7 +195,7 @@ def level_shifts(values: Floats, periods: Sequence[int]) -> tuple[Shift, ...]:
         return ()
     offset = len(values) - count * width
     level: Floats = np.median(seasonal[offset:].reshape(count, width), axis=1)
-    found: list[Shift] = []
+    found: list[LevelShift] = []
     for _ in range(_SHIFTS_MAX):
         step = _clearest_step(level)
         if step is None:
@@ -203,7 +203,7 @@ def level_shifts(values: Floats, periods: Sequence[int]) -> tuple[Shift, ...]:
         block, size, before = step
         ratio = (before + size) / before if before > 0 and before + size > 0 else 1.0
         at = offset + block * width
-        found.append(Shift(at, size, ratio, _scales(flat, at, ratio)))
+        found.append(LevelShift(at, size, ratio, _is_multiplicative(flat, at, ratio)))
         level = level.copy()
         level[:block] += size
     return tuple(found)
@@ -227,7 +227,7 @@ def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
     width = min(7, block, count - block)
     # a level that wanders moves as far in a few blocks without any step
     rest_of_level = np.where(np.arange(count) >= block, level - size, level)
-    spread = max(deviation(after_fit), deviation(rest_of_level[width:] - rest_of_level[:-width]), 1e-12)
+    spread = max(robust_std(after_fit), robust_std(rest_of_level[width:] - rest_of_level[:-width]), 1e-12)
     if float(gains[best]) * (count - 4) < _SHIFT_F * max(rest, 1e-300) or abs(size) < _SHIFT_DEVIATIONS * spread:
         return None
     before, after = float(np.median(level[block - width : block])), float(np.median(level[block : block + width]))
@@ -236,31 +236,31 @@ def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
     return block, size, before
 
 
-def _scales(flat: Floats, at: int, ratio: float) -> bool:
+def _is_multiplicative(flat: Floats, at: int, ratio: float) -> bool:
     """Whether the swings after a shift are nearer to `ratio` times the ones before than to the same."""
-    before, after = deviation(flat[:at]), deviation(flat[at:])
+    before, after = robust_std(flat[:at]), robust_std(flat[at:])
     if before <= 0 or after <= 0 or not 0.1 <= ratio <= 10:
         return False
     swing = np.log(after / before)
     return bool(abs(swing - np.log(ratio)) < abs(swing))
 
 
-def without_shifts(values: Floats, shifts: Sequence[Shift]) -> Floats:
+def remove_shifts(values: Floats, shifts: Sequence[LevelShift]) -> Floats:
     """The history as if it had always had today's level: scaled where its swings scaled with it, moved otherwise."""
-    done = values.copy()
+    result = values.copy()
     for shift in shifts:
         if shift.scales:
-            done[: shift.at] *= shift.ratio
+            result[: shift.at] *= shift.ratio
         else:
-            done[: shift.at] += shift.size
-    return done
+            result[: shift.at] += shift.size
+    return result
 
 
-def note_shifts(history: History, shifts: Sequence[Shift], ledger: Ledger) -> None:
+def note_shifts(history: History, shifts: Sequence[LevelShift], finding_log: FindingLog) -> None:
     """A finding per shift."""
     for shift in shifts:
-        at = time_text(history.time_s(shift.at))
+        at = format_time(history.time_s(shift.at))
         share = "" if shift.ratio == 1 else f" ({shift.ratio - 1:+.0%})"  # a shift from or to 0 has no ratio
         what = f"the level shifted by {shift.size:+,.4g}{share}: what came before counts for its shape only"
         advice = "the intervals hold no further steps: add the ones that are planned as events"
-        ledger.add(Kind.LEVEL_SHIFT, Severity.WARNING, what, at, advice)
+        finding_log.add(FindingKind.LEVEL_SHIFT, Severity.WARNING, what, at, advice)

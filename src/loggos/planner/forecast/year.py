@@ -22,7 +22,7 @@ from scipy.ndimage import median_filter
 from loggos.base.errors import InputError
 from loggos.planner.forecast.history import DAY_S, WEEK_S, History
 from loggos.planner.forecast.seasons import moving_average
-from loggos.planner.observe.findings import Kind, Ledger, Severity, duration_text
+from loggos.planner.observe.findings import FindingKind, FindingLog, Severity, format_duration
 from loggos.planner.types import Floats
 
 YEAR = "year"
@@ -36,25 +36,25 @@ _WARNED_HORIZON_S = 2 * WEEK_S  # over a shorter horizon the time of the year ha
 _PEAK_WINDOW_S = 4 * WEEK_S  # the highest value of each such window is repeated
 
 
-class Factors(NamedTuple):
+class YearlyFactors(NamedTuple):
     """What the time of the year multiplies the load by, at each step of the history and of the forecast."""
 
     past: Floats
     future: Floats
 
 
-def yearly_factors(history: History, steps: int, ledger: Ledger, is_required: bool = False) -> Factors | None:
+def yearly_factors(history: History, steps: int, finding_log: FindingLog, is_required: bool = False) -> YearlyFactors | None:
     """Return the factors, or None if the history shows no yearly season. A finding says which.
 
     InputError: the season `is_required`, and cannot be estimated."""
     span_s = len(history.values) * history.step_s
     if span_s < _YEARS_MIN * YEAR_S:
-        what = f"{duration_text(span_s)} of history are too short to model the year"
+        what = f"{format_duration(span_s)} of history are too short to model the year"
         if is_required:
             raise InputError(f"{what}; measure for 2 years, or leave the season out")
         if steps * history.step_s >= _WARNED_HORIZON_S:
             advice = "use 2 years of history, or add capacity for the yearly peaks that you know of"
-            ledger.add(Kind.SEASON, Severity.WARNING, f"{what}: a yearly peak may exceed this forecast", advice=advice)
+            finding_log.add(FindingKind.SEASON, Severity.WARNING, f"{what}: a yearly peak may exceed this forecast", advice=advice)
         return None
     if history.step_s > YEAR_S / 3:
         return None  # such steps cannot show a time of the year
@@ -63,19 +63,19 @@ def yearly_factors(history: History, steps: int, ledger: Ledger, is_required: bo
         what = "the year cannot be modelled, because the load is negative, or 0 for a whole year"
         if is_required:
             raise InputError(f"{what}; leave the season out")
-        ledger.add(Kind.SEASON, Severity.WARNING, what, advice="add capacity for the yearly peaks that you know of")
+        finding_log.add(FindingKind.SEASON, Severity.WARNING, what, advice="add capacity for the yearly peaks that you know of")
         return None
     low, high = float(factors.past.min()), float(factors.past.max())
     if not is_required and (explained < _EXPLAINED_MIN or high - low < _SWING_MIN):
         what = "the years have no common shape: only their peaks on the same dates are included in the forecast"
-        ledger.add(Kind.SEASON, Severity.NOTE, what)
+        finding_log.add(FindingKind.SEASON, Severity.NOTE, what)
         return None
     what = f"the load follows the year, between {low:.2f} and {high:.2f} times its trend"
-    ledger.add(Kind.SEASON, Severity.NOTE, what, advice="outliers and shifts are reported without that factor")
+    finding_log.add(FindingKind.SEASON, Severity.NOTE, what, advice="outliers and shifts are reported without that factor")
     return factors
 
 
-def _decompose(history: History, steps: int) -> tuple[Factors | None, float]:
+def _decompose(history: History, steps: int) -> tuple[YearlyFactors | None, float]:
     """Return the factors, and the share of each year's variance around the trend that the other years predict."""
     size = len(history.values)
     period = YEAR_S / history.step_s
@@ -86,11 +86,11 @@ def _decompose(history: History, steps: int) -> tuple[Factors | None, float]:
     ratios = history.values / trend
     if week > 1:
         ratios = moving_average(ratios, week)
-    past = _in_other_years(ratios, np.arange(size), period)
-    future = _in_other_years(ratios, size + np.arange(steps), period)
+    past = _median_of_other_years(ratios, np.arange(size), period)
+    future = _median_of_other_years(ratios, size + np.arange(steps), period)
     variance = float(np.square(ratios - 1).sum())
     explained = 1 - float(np.square(ratios - past).sum()) / variance if variance > 0 else 0.0
-    return Factors(np.maximum(past, _FACTOR_MIN), np.maximum(future, _FACTOR_MIN)), explained
+    return YearlyFactors(np.maximum(past, _FACTOR_MIN), np.maximum(future, _FACTOR_MIN)), explained
 
 
 def _trend(values: Floats, period: int) -> Floats | None:
@@ -107,14 +107,14 @@ def _trend(values: Floats, period: int) -> Floats | None:
     return np.asarray(np.exp(trend))
 
 
-def _in_other_years(ratios: Floats, places: np.ndarray, period: float) -> Floats:
+def _median_of_other_years(ratios: Floats, positions: np.ndarray, period: float) -> Floats:
     """Return for each place the median of `ratios` on the same date in the nearest other years."""
-    reach = math.ceil((int(places[-1]) + 1) / period)
+    reach = math.ceil((int(positions[-1]) + 1) / period)
     offsets = sorted((years for years in range(-reach, reach + 1) if years), key=abs)
-    found = np.full((_YEARS_MAX, len(places)), np.nan)
-    counts = np.zeros(len(places), dtype=np.int64)
+    found = np.full((_YEARS_MAX, len(positions)), np.nan)
+    counts = np.zeros(len(positions), dtype=np.int64)
     for years in offsets:
-        there = places + round(years * period)
+        there = positions + round(years * period)
         wanted = np.flatnonzero((there >= 0) & (there < len(ratios)) & (counts < _YEARS_MAX))
         found[counts[wanted], wanted] = ratios[there[wanted]]
         counts[wanted] += 1

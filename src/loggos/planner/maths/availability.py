@@ -25,29 +25,29 @@ SECONDS_PER_YEAR: Final = 365.25 * 86_400
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class FailureDomain:
     """What fails together: a zone of nodes, a region of zones. `availability` is of what they share (power, network) alone.
 
     `members` are groups, or the availabilities of single nodes.
     """
 
     availability: float
-    members: tuple[Group | float, ...]
+    members: tuple[FailureDomain | float, ...]
 
 
-def up_distribution(members: Sequence[Group | float]) -> Floats:
+def up_distribution(members: Sequence[FailureDomain | float]) -> Floats:
     """The probability that exactly 0, 1, ... n of the nodes in these groups are up; groups and nodes fail independently."""
-    shares = _up(tuple(members))
+    shares = _up_distribution(tuple(members))
     assert abs(float(shares.sum()) - 1) < 1e-9, shares
     return shares
 
 
-def k_of_n(needed: int, members: Sequence[Group | float]) -> float:
+def k_of_n(needed: int, members: Sequence[FailureDomain | float]) -> float:
     """The share of time at least `needed` of the nodes are up."""
     return 1 - unavailability(needed, members)
 
 
-def unavailability(needed: int, members: Sequence[Group | float]) -> float:
+def unavailability(needed: int, members: Sequence[FailureDomain | float]) -> float:
     """The share of time fewer than `needed` of the nodes are up: 1 - k_of_n, with its small digits kept."""
     shares = up_distribution(members)
     if checks.count("needed", needed, 0) > shares.size - 1:
@@ -55,16 +55,16 @@ def unavailability(needed: int, members: Sequence[Group | float]) -> float:
     return min(1.0, float(np.sort(shares[:needed]).sum()))
 
 
-def majority(members: Sequence[Group | float]) -> float:
+def majority(members: Sequence[FailureDomain | float]) -> float:
     """The share of time a majority of these voters is up: floor(n / 2) + 1 of n."""
-    return k_of_n(_size(members) // 2 + 1, members)
+    return k_of_n(_node_count(members) // 2 + 1, members)
 
 
-def zones(nodes_per_zone: Sequence[int], node_availability: float, zone_availability: float = 1.0) -> tuple[Group, ...]:
+def zones(nodes_per_zone: Sequence[int], node_availability: float, zone_availability: float = 1.0) -> tuple[FailureDomain, ...]:
     """Equal nodes spread over equal zones: (2, 2, 1) for five voters in three zones."""
     checks.probability("node_availability", node_availability)
     sizes = [checks.count("nodes_per_zone", size) for size in nodes_per_zone]
-    return tuple(Group(zone_availability, (node_availability,) * size) for size in sizes)
+    return tuple(FailureDomain(zone_availability, (node_availability,) * size) for size in sizes)
 
 
 def series(*availabilities: float) -> float:
@@ -112,16 +112,16 @@ def k_of_n_outages(needed: int, nodes: int, mttf_s: float, mttr_s: float) -> Out
     return Outages(1 - down, (1 - down) / per_s, down / per_s, per_s * SECONDS_PER_YEAR)
 
 
-def _up(members: tuple[Group | float, ...]) -> Floats:
+def _up_distribution(members: tuple[FailureDomain | float, ...]) -> Floats:
     if not members:
         raise InputError("a group without nodes: name at least one node in every zone")
-    if _size(members) > PLANNER_MEMBERS_MAX:
-        raise InputError(f"{_size(members):,} nodes: more than the {PLANNER_MEMBERS_MAX:,} that can be computed; split them")
+    if _node_count(members) > PLANNER_MEMBERS_MAX:
+        raise InputError(f"{_node_count(members):,} nodes: more than the {PLANNER_MEMBERS_MAX:,} that can be computed; split them")
     shares = np.ones(1)
     for member in members:
-        if isinstance(member, Group):
+        if isinstance(member, FailureDomain):
             up = checks.probability("availability of a group", member.availability)
-            inner = up * _up(member.members)
+            inner = up * _up_distribution(member.members)
             inner[0] += 1 - up
         else:
             up = checks.probability("availability of a node", member)
@@ -130,5 +130,5 @@ def _up(members: tuple[Group | float, ...]) -> Floats:
     return shares
 
 
-def _size(members: Sequence[Group | float]) -> int:
-    return sum(_size(member.members) if isinstance(member, Group) else 1 for member in members)
+def _node_count(members: Sequence[FailureDomain | float]) -> int:
+    return sum(_node_count(member.members) if isinstance(member, FailureDomain) else 1 for member in members)

@@ -51,14 +51,14 @@ def vector(name: str, values: Sequence[float] | Floats, above_zero: bool = False
     array = np.asarray(values, dtype=np.float64)
     if array.ndim != 1 or array.size == 0:
         raise InputError(f"{name}: give a non-empty list of numbers")
-    for place, value in enumerate(array):
-        (positive if above_zero else not_negative)(f"{name}, number {place + 1},", float(value))
+    for index, value in enumerate(array):
+        (positive if above_zero else not_negative)(f"{name}, number {index + 1},", float(value))
     return array
 
 
 def matrix(name: str, values: Sequence[Sequence[float]] | Floats) -> Floats:
     """A non-empty rectangle of finite numbers, none negative: a row for each class, a column for each station."""
-    rows = [vector(f"{name}, row {place + 1}", row) for place, row in enumerate(values)]
+    rows = [vector(f"{name}, row {index + 1}", row) for index, row in enumerate(values)]
     if not rows or any(row.size != rows[0].size for row in rows):
         raise InputError(f"{name}: give at least one row, and all rows of one length")
     return np.array(rows)

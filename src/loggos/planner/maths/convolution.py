@@ -14,50 +14,50 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.limits import PLANNER_CONVOLUTION_STATES_MAX
-from loggos.planner.maths.network import DELAY, Solution, solution
+from loggos.planner.maths.network import DELAY, NetworkSolution, build_solution
 from loggos.planner.types import Floats
 
 
-def solve(demands: Floats, people: Floats, thinking: Floats, counts: Floats) -> Solution:
+def solve(demands: Floats, customers: Floats, think_times: Floats, counts: Floats) -> NetworkSolution:
     """Several classes; arguments checked by the caller (mva.closed_classes)."""
-    weights = _weights(demands, people, thinking, counts)
-    constants = _product(weights)
-    whole = tuple(int(number) for number in people)
+    weights = _log_weights(demands, customers, think_times, counts)
+    constants = _convolve_all(weights)
+    whole = tuple(int(number) for number in customers)
     throughput = np.zeros(len(whole))
     for index, number in enumerate(whole):
         if number:
-            throughput[index] = math.exp(constants[_less(whole, index)] - constants[whole])
+            throughput[index] = math.exp(constants[_minus_one(whole, index)] - constants[whole])
     residence = np.zeros_like(demands)
     for station in range(demands.shape[1]):
-        others = _product(weights[:station] + weights[station + 1 :])
+        others = _convolve_all(weights[:station] + weights[station + 1 :])
         # the probability of n here is F(n) G'(N - n) / G(N), G' the constants without this station
         shares = np.exp(weights[station] + np.flip(others) - constants[whole])
         for index in range(len(whole)):
             here = float(np.tensordot(shares, np.indices(shares.shape)[index], shares.ndim))
             residence[index, station] = here / throughput[index] if throughput[index] > 0 else 0.0
-    return solution(throughput, residence, demands, counts)
+    return build_solution(throughput, residence, demands, counts)
 
 
-def solve_single(demands: Floats, users: int, think_s: float, counts: Floats) -> list[Solution]:
+def solve_single(demands: Floats, users: int, think_s: float, counts: Floats) -> list[NetworkSolution]:
     """One class, for every population from 1 up to `users`; arguments checked by the caller (mva.curve)."""
-    weights = _weights(demands[None, :], np.array([users]), np.array([think_s]), counts)
-    constants = _product(weights)
+    weights = _log_weights(demands[None, :], np.array([users]), np.array([think_s]), counts)
+    constants = _convolve_all(weights)
     throughputs = np.exp(constants[:-1] - constants[1:])
     inside = np.zeros((users, demands.size))
     for station in range(demands.size):
-        others = _product(weights[:station] + weights[station + 1 :])
+        others = _convolve_all(weights[:station] + weights[station + 1 :])
         counted = weights[station] + np.log(np.maximum(np.arange(users + 1), 1e-300))
         counted[0] = -np.inf
         inside[:, station] = np.exp(_convolve(counted, others) - constants)[1:]
     return [
-        solution(throughputs[row : row + 1], (inside[row] / throughputs[row])[None, :], demands[None, :], counts)
+        build_solution(throughputs[row : row + 1], (inside[row] / throughputs[row])[None, :], demands[None, :], counts)
         for row in range(users)
     ]
 
 
-def _weights(demands: Floats, people: Floats, thinking: Floats, counts: Floats) -> list[Floats]:
+def _log_weights(demands: Floats, customers: Floats, think_times: Floats, counts: Floats) -> list[Floats]:
     """log F of every station over all population vectors, and of thinking as one more delay station, the last."""
-    shape = tuple(int(number) + 1 for number in people)
+    shape = tuple(int(number) + 1 for number in customers)
     states = math.prod(shape)
     if states > PLANNER_CONVOLUTION_STATES_MAX:
         raise InputError(
@@ -68,7 +68,7 @@ def _weights(demands: Floats, people: Floats, thinking: Floats, counts: Floats) 
     totals = vectors.sum(axis=0)
     numbered = np.arange(1, int(totals.max()) + 1)
     log_factorials = np.concatenate(([0.0], np.cumsum(np.log(numbered))))
-    times = np.column_stack([demands, thinking])
+    times = np.column_stack([demands, think_times])
     answer = []
     for station, count in enumerate([*counts, DELAY]):
         working = numbered if count == DELAY else np.minimum(numbered, count)
@@ -81,7 +81,7 @@ def _weights(demands: Floats, people: Floats, thinking: Floats, counts: Floats) 
     return answer
 
 
-def _product(weights: list[Floats]) -> Floats:
+def _convolve_all(weights: list[Floats]) -> Floats:
     answer = weights[0]
     for weight in weights[1:]:
         answer = _convolve(answer, weight)
@@ -99,5 +99,5 @@ def _convolve(left: Floats, right: Floats) -> Floats:
     return answer
 
 
-def _less(whole: tuple[int, ...], index: int) -> tuple[int, ...]:
+def _minus_one(whole: tuple[int, ...], index: int) -> tuple[int, ...]:
     return (*whole[:index], whole[index] - 1, *whole[index + 1 :])

@@ -112,7 +112,7 @@ def asymptotic_closed(
     users = checks.count("population", population)
     think_s = checks.not_negative("think_s", think_s)
     total, largest = float(demands.sum()), float(per_server.max())
-    return _closed(users, think_s, low=max(total, users * largest - think_s), high=users * total, largest=largest)
+    return _closed_bounds(users, think_s, low=max(total, users * largest - think_s), high=users * total, largest=largest)
 
 
 def balanced_closed(demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0) -> Bounds:
@@ -128,13 +128,13 @@ def balanced_closed(demands_s: Sequence[float] | Floats, population: int, think_
         raise InputError("every demand is 0: measure the seconds of service a request takes at each station")
     best = total + (users - 1) * mean / (1 + think_s / total)
     worst = total + (users - 1) * largest / (1 + think_s / (users * total))
-    return _closed(users, think_s, low=max(best, users * largest - think_s), high=worst, largest=largest)
+    return _closed_bounds(users, think_s, low=max(best, users * largest - think_s), high=worst, largest=largest)
 
 
 def asymptotic_open(demands_s: Sequence[float] | Floats, arrival_per_s: float, servers: Sequence[int] | None = None) -> Bounds:
     """Bounds for an open system: R >= D, and nothing from above. InputError at or beyond saturation."""
     demands, per_server = _demands(demands_s, servers)
-    _stable(per_server, arrival_per_s)
+    _check_stable(per_server, arrival_per_s)
     return Bounds(arrival_per_s, arrival_per_s, float(demands.sum()), math.inf)
 
 
@@ -144,12 +144,12 @@ def balanced_open(demands_s: Sequence[float] | Floats, arrival_per_s: float) -> 
     Source: Lazowska, section 5.4. InputError at or beyond saturation.
     """
     demands, _ = _demands(demands_s, None)
-    _stable(demands, arrival_per_s)
+    _check_stable(demands, arrival_per_s)
     total, largest, mean = float(demands.sum()), float(demands.max()), float(demands.mean())
     return Bounds(arrival_per_s, arrival_per_s, total / (1 - arrival_per_s * mean), total / (1 - arrival_per_s * largest))
 
 
-def _closed(users: int, think_s: float, low: float, high: float, largest: float) -> Bounds:
+def _closed_bounds(users: int, think_s: float, low: float, high: float, largest: float) -> Bounds:
     """Response bounds to throughput bounds, by the response time law."""
     assert 0 <= low <= high * (1 + 1e-12), (low, high)
     fastest = users / (low + think_s) if low + think_s > 0 else math.inf
@@ -157,7 +157,7 @@ def _closed(users: int, think_s: float, low: float, high: float, largest: float)
     return Bounds(slowest, min(fastest, 1 / largest if largest > 0 else math.inf), low, max(low, high))
 
 
-def _stable(per_server: Floats, arrival_per_s: float) -> None:
+def _check_stable(per_server: Floats, arrival_per_s: float) -> None:
     checks.not_negative("arrival_per_s", arrival_per_s)
     station = int(per_server.argmax())
     busy = arrival_per_s * float(per_server[station])

@@ -20,7 +20,7 @@ import numpy as np
 from loggos.base.errors import InputError
 from loggos.base.limits import PLANNER_MVA_STEPS_MAX, PLANNER_SWEEPS_MAX
 from loggos.planner.maths import checks, convolution, network
-from loggos.planner.maths.network import DELAY, Solution, solution
+from loggos.planner.maths.network import DELAY, NetworkSolution, build_solution
 from loggos.planner.maths.queues import mmc
 from loggos.planner.types import Floats
 
@@ -29,16 +29,16 @@ TOLERANCE: Final = 1e-10  # of numbers in stations, between the sweeps of an app
 
 def closed(
     demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0, servers: Sequence[int] | None = None
-) -> Solution:
+) -> NetworkSolution:
     """One class of `population` users who think `think_s` between requests; exact. `servers` of each station; DELAY: no queue."""
-    return deque(_growing(demands_s, population, think_s, servers), maxlen=1)[0]
+    return deque(_solve_each_population(demands_s, population, think_s, servers), maxlen=1)[0]
 
 
 def curve(
     demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0, servers: Sequence[int] | None = None
-) -> list[Solution]:
+) -> list[NetworkSolution]:
     """As `closed`, for every population from 1 up to `population`; exact."""
-    return list(_growing(demands_s, population, think_s, servers))
+    return list(_solve_each_population(demands_s, population, think_s, servers))
 
 
 def closed_classes(
@@ -46,22 +46,22 @@ def closed_classes(
     populations: Sequence[int],
     think_s: Sequence[float] | None = None,
     servers: Sequence[int] | None = None,
-) -> Solution:
+) -> NetworkSolution:
     """Several closed classes; exact. Steps grow with the product of the populations: `schweitzer` where that is too many.
 
     Source: Lazowska, section 7.4.2.
     """
-    demands, people, thinking, counts = network.closed_arguments(demands_s, populations, think_s, servers)
+    demands, customers, think_times, counts = network.closed_arguments(demands_s, populations, think_s, servers)
     if (counts > 1).any():
-        return convolution.solve(demands, people, thinking, counts)
-    _affordable(math.prod(number + 1 for number in people) * demands.size)
-    shape = tuple(number + 1 for number in people)
-    inside = np.zeros((*shape, demands.shape[1]))  # the number at each station, for each population vector
+        return convolution.solve(demands, customers, think_times, counts)
+    _check_step_budget(math.prod(number + 1 for number in customers) * demands.size)
+    shape = tuple(number + 1 for number in customers)
+    queue_lengths = np.zeros((*shape, demands.shape[1]))  # the number at each station, for each population vector
     queues = counts == 1
     for vector in np.ndindex(shape):
-        residence, throughput = _arrive(demands, thinking, vector, inside, queues)
-        inside[vector] = throughput @ residence
-    return solution(throughput, residence, demands, counts)
+        residence, throughput = _apply_arrival_theorem(demands, think_times, vector, queue_lengths, queues)
+        queue_lengths[vector] = throughput @ residence
+    return build_solution(throughput, residence, demands, counts)
 
 
 def schweitzer(
@@ -69,7 +69,7 @@ def schweitzer(
     populations: Sequence[float],
     think_s: Sequence[float] | None = None,
     servers: Sequence[int] | None = None,
-) -> Solution:
+) -> NetworkSolution:
     """Several closed classes, approximately, at a cost that does not grow with the populations.
 
     Throughputs are within 8 % of exact for one class, or for eight customers of each or more; half of them within 2 %. A handful
@@ -77,21 +77,21 @@ def schweitzer(
     An arrival of class r sees N_s customers of each other class s and (N_r - 1)/N_r of its own (Bard and Schweitzer). Populations
     need not be whole. Stations with several servers by Seidmann. Source: Lazowska, section 7.4.2.
     """
-    demands, people, thinking, counts = network.closed_arguments(demands_s, populations, think_s, servers, whole=False)
+    demands, customers, think_times, counts = network.closed_arguments(demands_s, populations, think_s, servers, whole=False)
     queueing, delaying = _seidmann(demands, counts)
-    active = people > 0
-    own = np.where(active, (people - 1) / np.where(active, people, 1), 0.0)
-    inside = people[:, None] * np.where(active[:, None], 1 / demands.shape[1], 0.0) * np.ones_like(demands)
+    active = customers > 0
+    own = np.where(active, (customers - 1) / np.where(active, customers, 1), 0.0)
+    queue_lengths = customers[:, None] * np.where(active[:, None], 1 / demands.shape[1], 0.0) * np.ones_like(demands)
     for _ in range(PLANNER_SWEEPS_MAX):
-        total = inside.sum(axis=0)
-        residence = queueing * (1 + np.maximum(0.0, total + (own - 1)[:, None] * inside)) + delaying
-        cycle = np.where(active, thinking + residence.sum(axis=1), 1.0)
-        throughput = people / cycle
+        total = queue_lengths.sum(axis=0)
+        residence = queueing * (1 + np.maximum(0.0, total + (own - 1)[:, None] * queue_lengths)) + delaying
+        cycle = np.where(active, think_times + residence.sum(axis=1), 1.0)
+        throughput = customers / cycle
         moved = throughput[:, None] * (residence - delaying)
-        change = float(np.abs(moved - inside).max())
-        inside = moved
-        if change <= TOLERANCE * max(1.0, float(people.max())):
-            return solution(throughput, residence, demands, counts)
+        change = float(np.abs(moved - queue_lengths).max())
+        queue_lengths = moved
+        if change <= TOLERANCE * max(1.0, float(customers.max())):
+            return build_solution(throughput, residence, demands, counts)
     raise InputError(
         f"the approximate analysis has not settled after {PLANNER_SWEEPS_MAX:,} sweeps: demands of {demands.min():g} to"
         f" {demands.max():g} s are too far apart; leave out stations whose demand is negligible"
@@ -100,7 +100,7 @@ def schweitzer(
 
 def open_classes(
     demands_s: Sequence[Sequence[float]] | Floats, arrivals_per_s: Sequence[float], servers: Sequence[int] | None = None
-) -> Solution:
+) -> NetworkSolution:
     """Several open classes: each station on its own, as all arrivals of a product form network see it.
 
     Exact where each has one server or none; with several servers exact if the classes' service times there are equal (M/M/c), an
@@ -111,7 +111,7 @@ def open_classes(
     counts = network.server_counts(demands.shape[1], servers)
     if arrivals.size != demands.shape[0]:
         raise InputError(f"{demands.shape[0]} rows of demands and {arrivals.size} arrival rates: give one for each class")
-    return solution(arrivals, demands * _open_stretch(demands, arrivals, counts), demands, counts)
+    return build_solution(arrivals, demands * _open_stretch(demands, arrivals, counts), demands, counts)
 
 
 def mixed(
@@ -120,7 +120,7 @@ def mixed(
     populations: Sequence[int],
     think_s: Sequence[float] | None = None,
     delays: Sequence[bool] | None = None,
-) -> Solution:
+) -> NetworkSolution:
     """Open classes (the first rows of demands, one for each arrival rate) and closed ones (the others) together; exact.
 
     Stations have one server, or none (`delays`). Closed classes see stations slowed by the open load; open ones see the closed
@@ -128,48 +128,48 @@ def mixed(
     """
     demands = checks.matrix("demands_s", demands_s)
     arrivals = checks.vector("arrivals_per_s", arrivals_per_s)
-    openly, closedly = demands[: arrivals.size], demands[arrivals.size :]
-    if closedly.shape[0] != len(populations) or not len(populations):
+    open_demands, closed_demands = demands[: arrivals.size], demands[arrivals.size :]
+    if closed_demands.shape[0] != len(populations) or not len(populations):
         raise InputError(f"{demands.shape[0]} rows of demands for {arrivals.size} open and {len(populations)} closed classes")
     counts = network.server_counts(demands.shape[1], [DELAY if delay else 1 for delay in delays] if delays is not None else None)
     queues = counts == 1
-    free = np.where(queues, 1 / _open_stretch(openly, arrivals, counts), 1.0)
-    inner = closed_classes(closedly / free, populations, think_s, [int(count) for count in counts])
+    free = np.where(queues, 1 / _open_stretch(open_demands, arrivals, counts), 1.0)
+    inner = closed_classes(closed_demands / free, populations, think_s, [int(count) for count in counts])
     ahead = np.where(queues, inner.in_station.sum(axis=0), 0.0)
-    residence = np.vstack([openly * (1 + ahead) / free, inner.residence_s])
-    return solution(np.concatenate([arrivals, inner.throughput_per_s]), residence, demands, counts)
+    residence = np.vstack([open_demands * (1 + ahead) / free, inner.residence_s])
+    return build_solution(np.concatenate([arrivals, inner.throughput_per_s]), residence, demands, counts)
 
 
-def _growing(
+def _solve_each_population(
     demands_s: Sequence[float] | Floats, population: int, think_s: float, servers: Sequence[int] | None
-) -> Iterator[Solution]:
+) -> Iterator[NetworkSolution]:
     """One class, for each population in turn. Source: Lazowska, section 6.4.2."""
     demands = checks.vector("demands_s", demands_s)
     counts = network.server_counts(demands.size, servers)
     users = checks.count("population", population)
     think_s = checks.not_negative("think_s", think_s)
-    network.some_work(demands[None, :], np.array([think_s]))
+    network.check_nonzero_demand(demands[None, :], np.array([think_s]))
     if (counts > 1).any():
         yield from convolution.solve_single(demands, users, think_s, counts)
         return
-    _affordable(users * demands.size)
-    queues, inside = counts == 1, np.zeros(demands.size)
+    _check_step_budget(users * demands.size)
+    queues, queue_lengths = counts == 1, np.zeros(demands.size)
     for number in range(1, users + 1):
-        residence = demands * (1 + inside * queues)
+        residence = demands * (1 + queue_lengths * queues)
         throughput = number / (think_s + residence.sum())
-        inside = throughput * residence
-        yield solution(np.array([throughput]), residence[None, :], demands[None, :], counts)
+        queue_lengths = throughput * residence
+        yield build_solution(np.array([throughput]), residence[None, :], demands[None, :], counts)
 
 
-def _arrive(demands: Floats, thinking: Floats, vector: tuple[int, ...], inside: Floats, queues: Floats) -> tuple[Floats, Floats]:
+def _apply_arrival_theorem(demands: Floats, think_times: Floats, vector: tuple[int, ...], queue_lengths: Floats, queues: Floats) -> tuple[Floats, Floats]:
     """Residence times and throughputs for one population vector: an arrival sees the network without itself."""
     residence, throughput = np.zeros_like(demands), np.zeros(len(vector))
     for index, number in enumerate(vector):
         if number == 0:
             continue
         without = (*vector[:index], number - 1, *vector[index + 1 :])
-        residence[index] = demands[index] * (1 + inside[without] * queues)
-        throughput[index] = number / (thinking[index] + residence[index].sum())
+        residence[index] = demands[index] * (1 + queue_lengths[without] * queues)
+        throughput[index] = number / (think_times[index] + residence[index].sum())
     return residence, throughput
 
 
@@ -192,7 +192,7 @@ def _seidmann(demands: Floats, counts: Floats) -> tuple[Floats, Floats]:
     return queueing, demands - queueing
 
 
-def _affordable(steps: int) -> None:
+def _check_step_budget(steps: int) -> None:
     if steps > PLANNER_MVA_STEPS_MAX:
         raise InputError(
             f"an exact analysis takes {steps:,} steps (population vectors times stations), more than {PLANNER_MVA_STEPS_MAX:,}:"

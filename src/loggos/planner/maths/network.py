@@ -1,4 +1,4 @@
-"""What every analysis of a network of stations takes and gives: checked arguments in, a `Solution` out.
+"""What every analysis of a network of stations takes and gives: checked arguments in, a `NetworkSolution` out.
 
 Rows are classes of requests, columns stations. A demand is the seconds of service that one request of a class takes at a station,
 all visits together.
@@ -20,7 +20,7 @@ DELAY: Final = 0  # the number of servers of a station where nobody queues
 
 
 @dataclass(frozen=True, slots=True)
-class Solution:
+class NetworkSolution:
     """A network in its steady state. Rows are classes, columns stations; times in seconds per request, all visits together.
 
     `response_s` leaves out think time. `utilisation` is the share of time each server is busy with the class; of a delay
@@ -34,11 +34,11 @@ class Solution:
     utilisation: Floats
 
 
-def solution(throughput: Floats, residence: Floats, demands: Floats, counts: Floats) -> Solution:
+def build_solution(throughput: Floats, residence: Floats, demands: Floats, counts: Floats) -> NetworkSolution:
     """A solution from throughputs and residence times; the rest follows by Little's law and the utilisation law."""
     rates = throughput[:, None]
     busy = rates * demands / np.maximum(counts, 1)
-    return Solution(throughput, residence.sum(axis=1), residence, rates * residence, busy)
+    return NetworkSolution(throughput, residence.sum(axis=1), residence, rates * residence, busy)
 
 
 def closed_arguments(
@@ -51,16 +51,16 @@ def closed_arguments(
     """Demands, populations, think times and server counts as arrays that fit each other."""
     demands = checks.matrix("demands_s", demands_s)
     classes = demands.shape[0]
-    thinking = checks.vector("think_s", think_s) if think_s is not None else np.zeros(classes)
-    if len(populations) != classes or thinking.size != classes:
+    think_times = checks.vector("think_s", think_s) if think_s is not None else np.zeros(classes)
+    if len(populations) != classes or think_times.size != classes:
         raise InputError(
-            f"{classes} rows of demands, {len(populations)} populations and {thinking.size} think times: give one for each class"
+            f"{classes} rows of demands, {len(populations)} populations and {think_times.size} think times: give one for each class"
         )
-    people = checks.vector("populations", populations)
+    customers = checks.vector("populations", populations)
     if whole:
-        people = np.array([checks.count("population", number, 0) for number in populations])
-    some_work(demands, thinking)
-    return demands, people, thinking, server_counts(demands.shape[1], servers)
+        customers = np.array([checks.count("population", number, 0) for number in populations])
+    check_nonzero_demand(demands, think_times)
+    return demands, customers, think_times, server_counts(demands.shape[1], servers)
 
 
 def server_counts(stations: int, servers: Sequence[int] | None) -> Floats:
@@ -71,7 +71,7 @@ def server_counts(stations: int, servers: Sequence[int] | None) -> Floats:
     return np.array([checks.count("servers", count, DELAY) for count in servers], dtype=np.float64)
 
 
-def some_work(demands: Floats, thinking: Floats) -> None:
-    for row, idle in enumerate(demands.sum(axis=1) + thinking <= 0):
+def check_nonzero_demand(demands: Floats, think_times: Floats) -> None:
+    for row, idle in enumerate(demands.sum(axis=1) + think_times <= 0):
         if idle:
             raise InputError(f"class {row + 1} has no demand and no think time, so nothing bounds its throughput: measure it")

@@ -23,7 +23,7 @@ _NORMAL = NormalDist()
 
 
 @dataclass(frozen=True, slots=True)
-class Queue:
+class QueueMetrics:
     """A station in its steady state.
 
     `wait_s` and `response_s` are means over the requests that are let in; `in_queue` and `in_system` means over time.
@@ -60,29 +60,29 @@ def erlang_b(offered_load: float, servers: int) -> float:
 def erlang_c(offered_load: float, servers: int) -> float:
     """The share of arrivals that wait in M/M/c. InputError unless `offered_load` (erlangs) is below the number of servers."""
     checks.not_negative("offered_load", offered_load)
-    _stable(offered_load, checks.count("servers", servers, 1, PLANNER_SERVERS_MAX))
+    _check_stable(offered_load, checks.count("servers", servers, 1, PLANNER_SERVERS_MAX))
     return _erlang_c(erlang_b(offered_load, servers), offered_load / servers)
 
 
-def mm1(arrival_per_s: float, service_s: float) -> Queue:
+def mm1(arrival_per_s: float, service_s: float) -> QueueMetrics:
     """One server, exponential service: R = S / (1 - rho)."""
     return mmc(arrival_per_s, service_s, 1)
 
 
-def mmc(arrival_per_s: float, service_s: float, servers: int) -> Queue:
+def mmc(arrival_per_s: float, service_s: float, servers: int) -> QueueMetrics:
     """M/M/c, first come first served: W = C(c, a) S / (c - a)."""
-    load = _offered(arrival_per_s, service_s)
+    load = _offered_load(arrival_per_s, service_s)
     waits = erlang_c(load, servers)
     wait_s = waits * service_s / (servers - load)
-    return _lossless(arrival_per_s, service_s, servers, waits, wait_s, _empty(waits, load, servers))
+    return _lossless(arrival_per_s, service_s, servers, waits, wait_s, _empty_probability(waits, load, servers))
 
 
-def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) -> Queue:
+def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) -> QueueMetrics:
     """M/M/c/K: at most `capacity` requests inside, waiting or served; others are turned away. Any load has a steady state.
 
     `wait_s` and `response_s` are those of the requests let in.
     """
-    load = _offered(arrival_per_s, service_s)
+    load = _offered_load(arrival_per_s, service_s)
     checks.count("servers", servers, 1, PLANNER_SERVERS_MAX)
     checks.count("capacity", capacity, 1, PLANNER_QUEUE_CAPACITY_MAX)
     if capacity < servers:
@@ -98,7 +98,7 @@ def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) ->
     in_queue = float(np.maximum(inside - servers, 0) @ shares)
     busy = float(np.minimum(inside, servers) @ shares)
     wait_s = in_queue / accepted if accepted > 0 else 0.0
-    return Queue(
+    return QueueMetrics(
         arrival_per_s=arrival_per_s,
         service_s=service_s,
         servers=servers,
@@ -114,7 +114,7 @@ def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) ->
     )
 
 
-def ggc(arrival_per_s: float, service_s: float, servers: int, arrival_cv2: float = 1.0, service_cv2: float = 1.0) -> Queue:
+def ggc(arrival_per_s: float, service_s: float, servers: int, arrival_cv2: float = 1.0, service_cv2: float = 1.0) -> QueueMetrics:
     """G/G/c by Allen and Cunneen: the wait of M/M/c times (arrival_cv2 + service_cv2) / 2. An approximation.
 
     Exact for M/M/c and M/G/1. Otherwise its wait is off, against simulation, by a few per cent with up to 3 servers at
@@ -127,7 +127,7 @@ def ggc(arrival_per_s: float, service_s: float, servers: int, arrival_cv2: float
     return _lossless(arrival_per_s, service_s, servers, plain.wait_probability, plain.wait_s * variability, None)
 
 
-def mg1_ps(arrival_per_s: float, service_s: float) -> Queue:
+def mg1_ps(arrival_per_s: float, service_s: float) -> QueueMetrics:
     """One processor shared by all requests inside: R = S / (1 - rho), whatever the distribution of service.
 
     Nobody waits; `wait_s` is the time lost by sharing. Source: Kleinrock, Queueing Systems vol. II, ch. 4.
@@ -138,7 +138,7 @@ def mg1_ps(arrival_per_s: float, service_s: float) -> Queue:
 
 def wait_tail(arrival_per_s: float, service_s: float, servers: int, wait_s: float) -> float:
     """M/M/c: the share of requests that wait longer than `wait_s`: C exp(-(c mu - lambda) t)."""
-    load = _offered(arrival_per_s, service_s)
+    load = _offered_load(arrival_per_s, service_s)
     return erlang_c(load, servers) * math.exp(-(servers - load) / service_s * checks.not_negative("wait_s", wait_s))
 
 
@@ -147,19 +147,19 @@ def response_tail(arrival_per_s: float, service_s: float, servers: int, response
 
     Those that wait (share C) take the sum of two exponentials, of rates mu and c mu - lambda; the others one of rate mu.
     """
-    load = _offered(arrival_per_s, service_s)
+    load = _offered_load(arrival_per_s, service_s)
     return _response_tail(erlang_c(load, servers), load, servers, checks.not_negative("response_s", response_s) / service_s)
 
 
 def wait_quantile(arrival_per_s: float, service_s: float, servers: int, quantile: float) -> float:
     """M/M/c: the wait in seconds that a share `quantile` of the requests does not exceed; 0 if so many do not wait at all."""
-    load = _offered(arrival_per_s, service_s)
+    load = _offered_load(arrival_per_s, service_s)
     return _wait_quantile(erlang_c(load, servers), load, servers, checks.quantile("quantile", quantile)) * service_s
 
 
 def response_quantile(arrival_per_s: float, service_s: float, servers: int, quantile: float) -> float:
     """M/M/c: the response time in seconds that a share `quantile` of the requests does not exceed; by bisection of the tail."""
-    load = _offered(arrival_per_s, service_s)
+    load = _offered_load(arrival_per_s, service_s)
     waits = erlang_c(load, servers)
     beyond = 1 - checks.quantile("quantile", quantile)
     # a response is a wait and a service: it exceeds the sum of their (1 - beyond/2) quantiles with probability <= beyond
@@ -185,11 +185,11 @@ def servers_for(
 
     With neither objective: the fewest within `utilisation_max`. InputError if no number of servers can do it.
     """
-    load = _offered(arrival_per_s, service_s)
+    load = _offered_load(arrival_per_s, service_s)
     checks.probability("utilisation_max", utilisation_max)
     if wait_s is not None and response_s is not None:
         raise InputError("wait_s and response_s are both given: give one objective, or take the larger of two answers")
-    meets = _objective(load, service_s, wait_s, response_s, quantile)
+    meets = _objective_test(load, service_s, wait_s, response_s, quantile)
     blocked = 1.0
     for servers in range(1, PLANNER_SERVERS_MAX + 1):
         blocked = load * blocked / (servers + load * blocked)
@@ -224,7 +224,7 @@ def quality_for(wait_probability: float) -> float:
     return high
 
 
-def _objective(
+def _objective_test(
     load: float, service_s: float, wait_s: float | None, response_s: float | None, quantile: float | None
 ) -> Callable[[float, int], bool]:
     """Whether a wait probability and a number of servers meet the objective; refuses what no number of servers can meet."""
@@ -252,11 +252,11 @@ def _objective(
     return lambda waits, servers: _response_tail(waits, load, servers, response) <= 1 - quantile
 
 
-def _offered(arrival_per_s: float, service_s: float) -> float:
+def _offered_load(arrival_per_s: float, service_s: float) -> float:
     return checks.not_negative("arrival_per_s", arrival_per_s) * checks.positive("service_s", service_s)
 
 
-def _stable(load: float, servers: int) -> None:
+def _check_stable(load: float, servers: int) -> None:
     if load >= servers:
         who = "1 server" if servers == 1 else f"{servers} servers"
         verb = "never catches up" if servers == 1 else "never catch up"
@@ -268,7 +268,7 @@ def _erlang_c(blocked: float, utilisation: float) -> float:
     return blocked / (1 - utilisation * (1 - blocked))
 
 
-def _empty(waits: float, load: float, servers: int) -> float:
+def _empty_probability(waits: float, load: float, servers: int) -> float:
     """The share of time nobody is there: C (1 - rho) c! / a^c; as with servers without number where hardly anyone waits."""
     if waits < 1e-290:
         return math.exp(-load)
@@ -290,10 +290,10 @@ def _response_tail(waits: float, load: float, servers: int, response: float) -> 
     return (1 - waits) * math.exp(-response) + waits * waited
 
 
-def _lossless(arrival_per_s: float, service_s: float, servers: int, waits: float, wait_s: float, empty: float | None) -> Queue:
+def _lossless(arrival_per_s: float, service_s: float, servers: int, waits: float, wait_s: float, empty: float | None) -> QueueMetrics:
     """A result in which all that arrives is served; the numbers inside by Little's law."""
     response_s = wait_s + service_s
-    return Queue(
+    return QueueMetrics(
         arrival_per_s=arrival_per_s,
         service_s=service_s,
         servers=servers,

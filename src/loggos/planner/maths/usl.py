@@ -16,7 +16,7 @@ from loggos.planner.maths import checks
 from loggos.planner.types import Floats
 
 
-class Peak(NamedTuple):
+class OperatingPoint(NamedTuple):
     """A place on the curve: this load gives this throughput."""
 
     load: float
@@ -36,13 +36,13 @@ def curve(loads: Floats, alpha: float, beta: float, gamma: float) -> Floats:
     return answer
 
 
-def peak(alpha: float, beta: float, gamma: float) -> Peak:
+def peak(alpha: float, beta: float, gamma: float) -> OperatingPoint:
     """Where throughput is largest: N = sqrt((1 - alpha) / beta). Without coherency it only nears its limit (load inf)."""
     limited = limit(alpha, gamma)
     if beta == 0:
-        return Peak(math.inf, limited)
+        return OperatingPoint(math.inf, limited)
     load = math.sqrt(max(0.0, 1 - alpha) / checks.positive("beta", beta))
-    return Peak(load, usl(load, alpha, beta, gamma))
+    return OperatingPoint(load, usl(load, alpha, beta, gamma))
 
 
 def limit(alpha: float, gamma: float) -> float:
@@ -52,9 +52,9 @@ def limit(alpha: float, gamma: float) -> float:
     return gamma / alpha if alpha > 0 else math.inf
 
 
-def optimal(alpha: float, beta: float, gamma: float) -> Peak:
+def optimal(alpha: float, beta: float, gamma: float) -> OperatingPoint:
     """Where Amdahl's asymptote meets linear growth: N = 1 / alpha. Beyond it, added load yields little."""
     checks.not_negative("alpha", alpha)
     if alpha == 0:
         return peak(alpha, beta, gamma)
-    return Peak(1 / alpha, usl(1 / alpha, alpha, beta, gamma))
+    return OperatingPoint(1 / alpha, usl(1 / alpha, alpha, beta, gamma))

@@ -17,10 +17,10 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
-from loggos.planner.observe.dates import moment_of
-from loggos.planner.observe.findings import Kind, Ledger, Observation, Severity
-from loggos.planner.observe.requests import Requests
-from loggos.tables.text import Lines
+from loggos.planner.observe.dates import parse_timestamp
+from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
+from loggos.planner.observe.requests import RequestAggregator
+from loggos.tables.text import TextLines
 
 STEP_S: Final = 60.0
 _TIME: Final = re.compile(r"\[(\d{1,2}/[A-Za-z]{3}/\d{4}:\d{2}:\d{2}:\d{2}(?:\.\d+)?(?: [+-]\d{4})?)\]", re.ASCII)
@@ -31,52 +31,52 @@ _BLOCK: Final = 8192
 _BAD_SHARE_MAX: Final = 0.5
 
 
-def is_access_log(begin: list[str]) -> bool:
+def is_access_log(first_lines: list[str]) -> bool:
     """Do most of these lines say when which request came?"""
-    lines = [line for line in begin if line.strip() and not line.startswith("#")]
-    return bool(lines) and sum(_parsed(line) is not None for line in lines) * 2 > len(lines)
+    lines = [line for line in first_lines if line.strip() and not line.startswith("#")]
+    return bool(lines) and sum(_parse_line(line) is not None for line in lines) * 2 > len(lines)
 
 
 def read_access_log(path: Path) -> Observation:
     """Requests per second by the minute. InputError: most lines are none."""
-    ledger, source = Ledger(), str(path)
-    lines = Lines(path, OBSERVE_LINE_BYTES_MAX)
-    requests = Requests(source, STEP_S)
+    finding_log, source = FindingLog(), str(path)
+    lines = TextLines(path, OBSERVE_LINE_BYTES_MAX)
+    requests = RequestAggregator(source, STEP_S)
     memo: dict[str, tuple[float, bool]] = {}
     number = bad = naive = 0
     while block := list(islice(lines, _BLOCK)):
-        times, failed, took = [], [], []
+        times, failed, durations_s = [], [], []
         for line in block:
             number += 1
-            found = _parsed(line)
+            found = _parse_line(line)
             if found is None:
                 if line.strip() and not line.startswith("#"):
                     bad += 1
                     what = f"{line[:60].strip()!r} is no request: left out"
-                    ledger.add(Kind.BAD_LINE, Severity.WARNING, what, f"{source}:{number}")
+                    finding_log.add(FindingKind.BAD_LINE, Severity.WARNING, what, f"{source}:{number}")
                 continue
             text, status, seconds = found
             if text not in memo:
                 if len(memo) > _BLOCK:
                     memo.clear()
-                moment = moment_of(text, None)
+                moment = parse_timestamp(text, None)
                 memo[text] = (math.nan, False) if moment is None else (moment.seconds, moment.offset_s is None)
             time_s, is_naive = memo[text]
             naive += is_naive
             times.append(time_s)
             failed.append(status >= 500 or status < 0)
-            took.append(seconds)
-        durations = np.array(took)
+            durations_s.append(seconds)
+        durations = np.array(durations_s)
         requests.add(np.array(times), np.array(failed, dtype=bool), durations if np.isfinite(durations).any() else None)
     if bad > _BAD_SHARE_MAX * number:
         raise InputError(f"{source}: {bad:,} of {number:,} lines are no requests as nginx, Apache or HAProxy log them")
     if naive:
         what = f"{naive:,} times name no zone: taken as UTC"
-        ledger.add(Kind.TIME_ZONE, Severity.NOTE, what, source)
-    return requests.observation(ledger)
+        finding_log.add(FindingKind.TIME_ZONE, Severity.NOTE, what, source)
+    return requests.observation(finding_log)
 
 
-def _parsed(line: str) -> tuple[str, int, float] | None:
+def _parse_line(line: str) -> tuple[str, int, float] | None:
     """When, the status, and how many seconds it took (NaN: not said); None: no request."""
     when = _TIME.search(line)
     if when is None:

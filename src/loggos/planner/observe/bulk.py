@@ -11,17 +11,17 @@ import numpy as np
 from loggos.planner.types import Floats
 
 
-def plain_columns(
+def parse_plain_columns(
     text: str, delimiter: str, texts: Sequence[int], numbers: Sequence[int]
 ) -> tuple[dict[int, list[str]], dict[int, Floats]] | None:
     """The columns at these places of lines without quotes, by place; an empty cell is NaN. None: a cell of `numbers` is none."""
     import pandas  # heavy
 
-    places = sorted({*texts, *numbers})
+    indices = sorted({*texts, *numbers})
     try:
         frame = pandas.read_csv(
-            StringIO(text), sep=delimiter, header=None, usecols=places, quoting=3, keep_default_na=False,
-            na_values={place: [""] for place in numbers}, dtype={place: float if place in numbers else str for place in places},
+            StringIO(text), sep=delimiter, header=None, usecols=indices, quoting=3, keep_default_na=False,
+            na_values={place: [""] for place in numbers}, dtype={place: float if place in numbers else str for place in indices},
         )  # fmt: skip
     except ValueError:
         return None

@@ -18,11 +18,11 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_GRID_POINTS_MAX
-from loggos.planner.observe.findings import Finding, Kind, Ledger, Observation, Severity, described, duration_text, time_text
-from loggos.planner.observe.gather import GAP_STEPS, Duplicates, ordered
+from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Observation, Severity, series_label, format_duration, format_time
+from loggos.planner.observe.gather import GAP_STEPS, Duplicates, sort_and_deduplicate
 from loggos.planner.types import Floats, Series
 
-Rule = Literal["mean", "max", "min", "sum", "last", "first", "count"]
+Aggregation = Literal["mean", "max", "min", "sum", "last", "first", "count"]
 Fill = Literal["previous", "linear", "zero"]
 
 _EXTRAPOLATION_STEPS = 1.1  # a window's edge nearer than this many mean steps is reached; Prometheus' own number
@@ -36,22 +36,22 @@ class Cleaned(NamedTuple):
     findings: tuple[Finding, ...]
 
 
-def series_of(
+def series_from_points(
     name: str, unit: str, times_s: Floats, values: Floats, labels: dict[str, str] | None = None, duplicates: Duplicates = "last"
 ) -> Cleaned:
     """A series of raw points in any order: sorted, one value per time, only finite ones. InputError: nothing is left."""
     if len(times_s) != len(values):
         raise InputError(f"{name}: {len(times_s):,} times and {len(values):,} values; every value needs its time")
-    ledger = Ledger()
+    finding_log = FindingLog()
     times, raw = np.asarray(times_s, dtype=np.float64), np.asarray(values, dtype=np.float64)
     finite = np.isfinite(times) & np.isfinite(raw)
     if not finite.all():
         what = f"{name}: {int((~finite).sum()):,} of {len(raw):,} points are not finite: left out"
-        ledger.add(Kind.MISSING, Severity.WARNING, what)
+        finding_log.add(FindingKind.MISSING, Severity.WARNING, what)
     if not finite.any():
         raise InputError(f"{name}: no point has a finite value; check the query or the column")
-    times, raw = ordered(name, times[finite], raw[finite], ledger, duplicates=duplicates)
-    return Cleaned(Series(name, unit, times, raw, dict(labels or {})), ledger.findings())
+    times, raw = sort_and_deduplicate(name, times[finite], raw[finite], finding_log, duplicates=duplicates)
+    return Cleaned(Series(name, unit, times, raw, dict(labels or {})), finding_log.findings())
 
 
 def increases(series: Series) -> Cleaned:
@@ -59,12 +59,12 @@ def increases(series: Series) -> Cleaned:
 
     InputError: fewer than two points, or values below 0 (a counter has none).
     """
-    ledger = Ledger()
-    name = described(series.name, series.labels)
+    finding_log = FindingLog()
+    name = series_label(series.name, series.labels)
     if len(series.values) < 2:
         raise InputError(f"{name}: {len(series.values)} point(s); a rate needs two scrapes at least")
     if (lowest := float(series.values.min())) < 0:
-        at = time_text(float(series.times_s[int(series.values.argmin())]))
+        at = format_time(float(series.times_s[int(series.values.argmin())]))
         raise InputError(
             f"{name} is {lowest:g} at {at}; a counter is never below 0: is it a gauge? Then use its values as they are"
         )
@@ -73,51 +73,51 @@ def increases(series: Series) -> Cleaned:
     for i in resets:
         what = f"{name} fell from {series.values[i]:,.6g} to {series.values[i + 1]:,.6g}: it was reset, and counted on from 0"
         advice = "what was counted just before the reset is lost: the rate there is a little low"
-        ledger.add(Kind.RESET, Severity.NOTE, what, time_text(float(series.times_s[i + 1])), advice)
+        finding_log.add(FindingKind.RESET, Severity.NOTE, what, format_time(float(series.times_s[i + 1])), advice)
     if len(resets) > max(3, len(steps) // 10):
         what = f"{name} falls in {len(resets):,} of {len(steps):,} steps: is it a counter?"
-        ledger.add(
-            Kind.RESET,
+        finding_log.add(
+            FindingKind.RESET,
             Severity.SERIOUS,
             what,
             advice="several processes behind one series, or a gauge: add a label, or use its values",
         )
     grown = np.where(steps < 0, series.values[1:], steps)
-    return Cleaned(Series(series.name, series.unit, series.times_s[1:], grown, series.labels, series.source), ledger.findings())
+    return Cleaned(Series(series.name, series.unit, series.times_s[1:], grown, series.labels, series.source), finding_log.findings())
 
 
 def counter_resets(found: Observation) -> tuple[Finding, ...]:
     """Where the counters among what was observed were reset, as `increases` says it. A value that no counter has is a finding,
     too: whoever only looks at the data can go on."""
-    ledger = Ledger()
+    finding_log = FindingLog()
     for series in found.series:
         if found.is_counter(series) and len(series.values) > 1:  # a single scrape tells nothing of resets
             try:
-                ledger.extend(increases(series).findings)
+                finding_log.extend(increases(series).findings)
             except InputError as error:
-                ledger.add(Kind.NEGATIVE, Severity.WARNING, str(error))
-    return ledger.findings()
+                finding_log.add(FindingKind.NEGATIVE, Severity.WARNING, str(error))
+    return finding_log.findings()
 
 
 def counter_rate(series: Series, *, across_gaps: bool = False) -> Cleaned:
     """A counter's rate per second over each step, at its end; no extrapolation. Steps longer than 1.5 usual ones are left out and
     reported, or kept as averages with `across_gaps`. Errors as in `increases`."""
     grown, findings = increases(series)
-    ledger = Ledger()
-    ledger.extend(findings)
+    finding_log = FindingLog()
+    finding_log.extend(findings)
     lengths = np.diff(series.times_s)
     rates = grown.values / lengths
     usual = float(np.median(lengths))
     long = lengths > GAP_STEPS * usual
-    name = described(series.name, series.labels)
+    name = series_label(series.name, series.labels)
     for i in np.flatnonzero(long):
         done = "the rate is an average over it" if across_gaps else "no rate is given over it"
-        what = f"{name}: {duration_text(float(lengths[i]))} without a scrape, usually {duration_text(usual)}: {done}"
-        ledger.add(Kind.GAP, Severity.WARNING, what, time_text(float(series.times_s[i])))
+        what = f"{name}: {format_duration(float(lengths[i]))} without a scrape, usually {format_duration(usual)}: {done}"
+        finding_log.add(FindingKind.GAP, Severity.WARNING, what, format_time(float(series.times_s[i])))
     keep = np.ones(len(rates), dtype=bool) if across_gaps else ~long
     unit = f"{series.unit}/s" if series.unit else "1/s"
     rate = Series(series.name, unit, grown.times_s[keep], rates[keep], series.labels, series.source)
-    return Cleaned(rate, ledger.findings())
+    return Cleaned(rate, finding_log.findings())
 
 
 def prometheus_rate(series: Series, window_s: float, at_s: float) -> float | None:
@@ -149,13 +149,13 @@ def prometheus_increase(series: Series, window_s: float, at_s: float) -> float |
     return grown * (sampled_s + before_s + after_s) / sampled_s
 
 
-def regular(series: Series, step_s: float, rule: Rule = "mean") -> Cleaned:
+def resample(series: Series, step_s: float, rule: Aggregation = "mean") -> Cleaned:
     """A series on a regular grid: at each multiple of the step, the mean (max, min, sum, last, first, count) of the points in the
     step that begins there. Steps without a point are NaN, and counted in a finding; `filled` fills them.
 
     InputError: no such step or rule, no points, or a grid larger than the limit.
     """
-    name = described(series.name, series.labels)
+    name = series_label(series.name, series.labels)
     if not (math.isfinite(step_s) and step_s > 0):
         raise InputError(f"a step of {step_s} s; it must be more than 0")
     if rule not in _RULES:
@@ -165,29 +165,29 @@ def regular(series: Series, step_s: float, rule: Rule = "mean") -> Cleaned:
     low, high = math.floor(series.times_s[0] / step_s), math.floor(series.times_s[-1] / step_s)
     size = high - low + 1
     if size > OBSERVE_GRID_POINTS_MAX:
-        span = duration_text(float(series.times_s[-1] - series.times_s[0]))
+        span = format_duration(float(series.times_s[-1] - series.times_s[0]))
         raise InputError(
-            f"{name}: {span} in steps of {duration_text(step_s)} is {size:,} points; is a time wrong? Else take a coarser step"
+            f"{name}: {span} in steps of {format_duration(step_s)} is {size:,} points; is a time wrong? Else take a coarser step"
         )
-    places = np.clip(np.floor(series.times_s / step_s).astype(np.int64) - low, 0, size - 1)
-    starts = np.flatnonzero(np.concatenate(([True], np.diff(places) > 0)))
+    indices = np.clip(np.floor(series.times_s / step_s).astype(np.int64) - low, 0, size - 1)
+    starts = np.flatnonzero(np.concatenate(([True], np.diff(indices) > 0)))
     grid = np.full(size, np.nan)
-    grid[places[starts]] = _reduced(series.values, starts, rule)
-    ledger = Ledger()
+    grid[indices[starts]] = _aggregate(series.values, starts, rule)
+    finding_log = FindingLog()
     if len(starts) < len(series.values):
-        what = f"{name}: {len(series.values):,} points became {size:,} steps of {duration_text(step_s)}, the {rule} of each"
-        ledger.add(Kind.RESAMPLED, Severity.NOTE, what)
+        what = f"{name}: {len(series.values):,} points became {size:,} steps of {format_duration(step_s)}, the {rule} of each"
+        finding_log.add(FindingKind.RESAMPLED, Severity.NOTE, what)
     if len(starts) < size:
         missing = np.flatnonzero(np.isnan(grid))
         severity = Severity.SERIOUS if len(missing) > 0.2 * size else Severity.WARNING
-        first = time_text(float((low + missing[0]) * step_s))
-        what = f"{name}: {len(missing):,} of {size:,} steps of {duration_text(step_s)} have no point, the first at {first}"
-        ledger.add(Kind.MISSING, severity, what, advice="fill them explicitly, take a coarser step, or use a part without gaps")
+        first = format_time(float((low + missing[0]) * step_s))
+        what = f"{name}: {len(missing):,} of {size:,} steps of {format_duration(step_s)} have no point, the first at {first}"
+        finding_log.add(FindingKind.MISSING, severity, what, advice="fill them explicitly, take a coarser step, or use a part without gaps")
     times = (low + np.arange(size, dtype=np.float64)) * step_s
-    return Cleaned(Series(series.name, series.unit, times, grid, series.labels, series.source), ledger.findings())
+    return Cleaned(Series(series.name, series.unit, times, grid, series.labels, series.source), finding_log.findings())
 
 
-def _reduced(values: Floats, starts: np.ndarray[tuple[int, ...], np.dtype[np.int64]], rule: Rule) -> Floats:
+def _aggregate(values: Floats, starts: np.ndarray[tuple[int, ...], np.dtype[np.int64]], rule: Aggregation) -> Floats:
     counts = np.diff(np.append(starts, len(values))).astype(np.float64)
     reduced: Floats
     match rule:
@@ -208,7 +208,7 @@ def _reduced(values: Floats, starts: np.ndarray[tuple[int, ...], np.dtype[np.int
     return reduced
 
 
-def filled(series: Series, how: Fill, longest_s: float) -> Cleaned:
+def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
     """A regular series with its missing steps (NaN) filled, but only in gaps of at most `longest_s`: by the previous value, on a
     line to the next, or with 0 (right for counts of events that were not reported because there were none).
 
@@ -218,7 +218,7 @@ def filled(series: Series, how: Fill, longest_s: float) -> Cleaned:
         raise InputError(f"there is no way {how!r} to fill; take previous, linear or zero")
     missing = np.isnan(series.values)
     edges = np.diff(np.concatenate(([False], missing, [False])).astype(np.int8))
-    ledger = Ledger()
+    finding_log = FindingLog()
     values = series.values.copy()
     step_s = float(np.median(np.diff(series.times_s))) if len(values) > 1 else 0.0
     count = 0
@@ -226,9 +226,9 @@ def filled(series: Series, how: Fill, longest_s: float) -> Cleaned:
         length_s = float(end - first) * step_s
         inside = first > 0 and (end < len(values) or how != "linear")
         if length_s > longest_s or (how != "zero" and not inside):
-            why = f"longer than {duration_text(longest_s)}" if length_s > longest_s else "nothing stands before or after it"
-            what = f"a gap of {duration_text(length_s)} is left open: {why}"
-            ledger.add(Kind.GAP, Severity.WARNING, what, time_text(float(series.times_s[first])))
+            reason = f"longer than {format_duration(longest_s)}" if length_s > longest_s else "nothing stands before or after it"
+            what = f"a gap of {format_duration(length_s)} is left open: {reason}"
+            finding_log.add(FindingKind.GAP, Severity.WARNING, what, format_time(float(series.times_s[first])))
             continue
         count += int(end - first)
         if how == "linear":
@@ -236,13 +236,13 @@ def filled(series: Series, how: Fill, longest_s: float) -> Cleaned:
         else:
             values[first:end] = 0.0 if how == "zero" else values[first - 1]
     if count:
-        name = described(series.name, series.labels)
+        name = series_label(series.name, series.labels)
         what = f"{name}: {count:,} of {len(values):,} steps were filled ({how}); they were not measured"
-        ledger.add(Kind.FILLED, Severity.WARNING if count > 0.05 * len(values) else Severity.NOTE, what)
-    return Cleaned(Series(series.name, series.unit, series.times_s, values, series.labels, series.source), ledger.findings())
+        finding_log.add(FindingKind.FILLED, Severity.WARNING if count > 0.05 * len(values) else Severity.NOTE, what)
+    return Cleaned(Series(series.name, series.unit, series.times_s, values, series.labels, series.source), finding_log.findings())
 
 
-def present(series: Series) -> Series:
+def drop_missing(series: Series) -> Series:
     """The points of a series that have a value."""
     there = np.isfinite(series.values)
     return Series(series.name, series.unit, series.times_s[there], series.values[there], series.labels, series.source)

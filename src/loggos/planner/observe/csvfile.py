@@ -19,17 +19,17 @@ from numpy.typing import NDArray
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_LINE_BYTES_MAX, OBSERVE_POINTS_MAX, OBSERVE_SERIES_MAX
-from loggos.planner.observe.bulk import plain_columns
-from loggos.planner.observe.columns import Columns, Layout, Named, unit_of
-from loggos.planner.observe.dates import Order
-from loggos.planner.observe.findings import Kind, Ledger, Observation, Severity, described
-from loggos.planner.observe.gather import VALUE_MAX, Duplicates, Labels, note_gaps, ordered
+from loggos.planner.observe.bulk import parse_plain_columns
+from loggos.planner.observe.columns import ColumnDetector, ColumnLayout, RequestedColumns, split_unit
+from loggos.planner.observe.dates import DateOrder
+from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity, series_label
+from loggos.planner.observe.gather import VALUE_MAX, Duplicates, Labels, note_gaps, sort_and_deduplicate
 from loggos.planner.observe.moments import UNIT_SECONDS
-from loggos.planner.observe.timecolumn import TimeColumn
+from loggos.planner.observe.timecolumn import TimeColumnParser
 from loggos.planner.types import Floats, Series
 from loggos.tables import figures
-from loggos.tables.sheet import Block, Even, Known, Sheet
-from loggos.tables.text import Lines
+from loggos.tables.sheet import RowBlock, PlainRows, CsvHints, Sheet
+from loggos.tables.text import TextLines
 
 _BAD_SHARE_MAX = 0.5
 _Number = TypeVar("_Number", bound=np.generic)
@@ -53,7 +53,7 @@ class CsvFormat:
     time_unit: str | None = None
     decimal: str | None = None
     duplicates: Duplicates = "last"
-    dates: Order | None = None
+    dates: DateOrder | None = None
 
     def __post_init__(self) -> None:
         if self.delimiter is not None and len(self.delimiter) != 1:
@@ -68,24 +68,24 @@ class CsvFormat:
 
 def read_csv(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
     """The series of a file of rows and columns, also gzipped. InputError: no file, no text, no times, nothing readable."""
-    ledger = Ledger()
-    lines = Lines(Path(path), OBSERVE_LINE_BYTES_MAX)
-    found = parse_csv(lines, str(path), wanted, ledger)
-    if not lines.is_older:
+    finding_log = FindingLog()
+    lines = TextLines(Path(path), OBSERVE_LINE_BYTES_MAX)
+    found = parse_csv(lines, str(path), wanted, finding_log)
+    if not lines.used_fallback_encoding:
         return found
     what = "bytes that are no UTF-8 are taken as Windows-1252"
-    ledger.add(Kind.FORMAT, Severity.NOTE, what, str(path), "save the file as UTF-8 if letters look wrong")
-    return Observation(found.series, ledger.findings(), found.metric_types)
+    finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, str(path), "save the file as UTF-8 if letters look wrong")
+    return Observation(found.series, finding_log.findings(), found.metric_types)
 
 
 def parse_csv(
-    lines: Iterable[str], source: str = "input", wanted: CsvFormat | None = None, ledger: Ledger | None = None
+    lines: Iterable[str], source: str = "input", wanted: CsvFormat | None = None, finding_log: FindingLog | None = None
 ) -> Observation:
     """The same from lines of text. `source`: what messages call it."""
-    return _Reader(source, wanted or CsvFormat(), Ledger() if ledger is None else ledger).read(lines)
+    return _CsvReader(source, wanted or CsvFormat(), FindingLog() if finding_log is None else finding_log).read(lines)
 
 
-class Rows(NamedTuple):
+class ParsedRows(NamedTuple):
     """What is read of some rows: cells of times and labels, and numbers, by the place of their column."""
 
     lines: Sequence[int]
@@ -93,13 +93,13 @@ class Rows(NamedTuple):
     numbers: dict[int, Floats]
 
 
-class _Reader:
+class _CsvReader:
     """One reading of one table. What it keeps has one entry for each row, or each row and value column."""
 
-    def __init__(self, source: str, wanted: CsvFormat, ledger: Ledger) -> None:
-        self.source, self.wanted, self.ledger = source, wanted, ledger
+    def __init__(self, source: str, wanted: CsvFormat, finding_log: FindingLog) -> None:
+        self.source, self.wanted, self.finding_log = source, wanted, finding_log
         self.times: list[Floats] = []
-        self.places: list[NDArray[np.int64]] = []
+        self.line_numbers: list[NDArray[np.int64]] = []
         self.groups: list[NDArray[np.int32]] = []  # which labels
         self.values: list[list[Floats]] = []  # by column
         self.known: dict[Labels, int] = {}
@@ -109,66 +109,66 @@ class _Reader:
 
     def read(self, lines: Iterable[str]) -> Observation:
         wanted = self.wanted
-        sheet = Sheet(iter(lines), self.source, Known(wanted.delimiter, wanted.header, wanted.decimal))
+        sheet = Sheet(iter(lines), self.source, CsvHints(wanted.delimiter, wanted.header, wanted.decimal))
         if not sheet.first.rows:
             raise InputError(f"{self.source}:{sheet.line}: a header and no rows")
-        layout = Columns(sheet).layout(Named(wanted.time_column, wanted.value_columns, wanted.label_columns))
-        if isinstance(lines, Lines):
-            self._refuse_too_much(lines.size_bytes, sheet, layout)
-        self._say(sheet, layout)
-        unit = unit_of(sheet.names[layout.time])[1]
+        layout = ColumnDetector(sheet).layout(RequestedColumns(wanted.time_column, wanted.value_columns, wanted.label_columns))
+        if isinstance(lines, TextLines):
+            self._check_estimated_size(lines.size_bytes, sheet, layout)
+        self._note_detected_format(sheet, layout)
+        unit = split_unit(sheet.names[layout.time])[1]
         width = max(layout.time, layout.clock or 0)
-        cells = [_when(row, layout) for row in sheet.first.rows if width < len(row)]
-        times = TimeColumn(
-            cells, sheet.marks, self.source, self.ledger,
-            unit=wanted.time_unit or unit, unit_is_said=wanted.time_unit is not None, zone=wanted.zone, order=wanted.dates,
+        cells = [_time_cell(row, layout) for row in sheet.first.rows if width < len(row)]
+        times = TimeColumnParser(
+            cells, sheet.marks, self.source, self.finding_log,
+            unit=wanted.time_unit or unit, is_unit_explicit=wanted.time_unit is not None, zone=wanted.zone, order=wanted.dates,
         )  # fmt: skip
         self.values = [[] for _ in layout.values]
         for part in sheet.parts():
-            self._take(part, sheet, layout, times)
-        self._judge()
-        series = self._series(sheet, layout)
+            self._add_rows(part, sheet, layout, times)
+        self._check_error_rate()
+        series = self._build_all_series(sheet, layout)
         if not series:
             raise InputError(f"{self.source} holds no value that can be read; name the columns that do: --csv values=NAME")
         if times.naive:
             self._note_naive_times(series, times.naive)
-        return Observation(series, self.ledger.findings())
+        return Observation(series, self.finding_log.findings())
 
-    def _refuse_too_much(self, size_bytes: int, sheet: Sheet, layout: Layout) -> None:
+    def _check_estimated_size(self, size_bytes: int, sheet: Sheet, layout: ColumnLayout) -> None:
         """Before it is read to the limit: a file that goes on as it begins is far beyond it."""
-        points = len(sheet.first.rows) * size_bytes / max(sheet.looked_bytes, 1) * len(layout.values)
+        points = len(sheet.first.rows) * size_bytes / max(sheet.sampled_bytes, 1) * len(layout.values)
         if points > 1.5 * OBSERVE_POINTS_MAX:
-            raise self._too_much(f"about {points:,.0f}")
+            raise self._too_large_error(f"about {points:,.0f}")
 
-    def _too_much(self, count: str) -> InputError:
+    def _too_large_error(self, count: str) -> InputError:
         most = f"{OBSERVE_POINTS_MAX:,} are the most that is read"
         return InputError(f"{self.source} holds {count} values, and {most}; take a coarser step, less time, or fewer columns")
 
-    def _say(self, sheet: Sheet, layout: Layout) -> None:
+    def _note_detected_format(self, sheet: Sheet, layout: ColumnLayout) -> None:
         """What was taken, where it could have been something else."""
-        where, add = f"{self.source}:{sheet.line}", self.ledger.add
-        for what in sheet.taken:
-            add(Kind.FORMAT, Severity.NOTE, what, self.source)
+        where, add = f"{self.source}:{sheet.line}", self.finding_log.add
+        for what in sheet.assumptions:
+            add(FindingKind.FORMAT, Severity.NOTE, what, self.source)
         if sheet.marks.doubt:
             other = "," if sheet.marks.decimal == "." else "."
-            add(Kind.FORMAT, Severity.WARNING, sheet.marks.doubt, self.source, f"if that is wrong: --csv decimal={other}")
+            add(FindingKind.FORMAT, Severity.WARNING, sheet.marks.doubt, self.source, f"if that is wrong: --csv decimal={other}")
         if layout.found:
             names = ", ".join(sheet.names[place] for place in layout.labels)
-            add(Kind.FORMAT, Severity.NOTE, f"several rows have one time: {names} tells the series apart", where)
+            add(FindingKind.FORMAT, Severity.NOTE, f"several rows have one time: {names} tells the series apart", where)
         if layout.ignored:
             some = f"{', '.join(layout.ignored[:8])}{' …' if len(layout.ignored) > 8 else ''}"
             advice = "name them as labels if they tell series apart: --csv labels=NAME"
-            add(Kind.UNSUPPORTED, Severity.NOTE, f"columns without numbers are not read: {some}", where, advice)
+            add(FindingKind.UNSUPPORTED, Severity.NOTE, f"columns without numbers are not read: {some}", where, advice)
 
     # --- rows ----------------------------------------------------------------------------------------------------------------
 
-    def _take(self, part: Block | Even, sheet: Sheet, layout: Layout, times: TimeColumn) -> None:
-        lines, texts, numbers = self._columns(part, sheet, layout)
+    def _add_rows(self, part: RowBlock | PlainRows, sheet: Sheet, layout: ColumnLayout, times: TimeColumnParser) -> None:
+        lines, texts, numbers = self._parse_rows(part, sheet, layout)
         self.rows += len(lines)
         if not lines:
             return
-        told = list(zip(*(texts[place] for place in layout.labels), strict=True)) or [()] * len(lines)
-        groups = self._groups(told, [sheet.names[place] for place in layout.labels])
+        label_cells = list(zip(*(texts[place] for place in layout.labels), strict=True)) or [()] * len(lines)
+        groups = self._label_groups(label_cells, [sheet.names[place] for place in layout.labels])
         named = list(self.known)
         keys = [named[group] for group in groups.tolist()] if layout.labels and self.wanted.zone is not None else None
         cells = texts[layout.time]
@@ -178,7 +178,7 @@ class _Reader:
         good = np.isfinite(when)
         self.bad_rows += int((~good).sum())
         self.times.append(when[good])
-        self.places.append(np.asarray(lines, dtype=np.int64)[good])
+        self.line_numbers.append(np.asarray(lines, dtype=np.int64)[good])
         if len(self.known) * len(layout.values) > OBSERVE_SERIES_MAX:
             raise InputError(
                 f"{self.source} holds more than {OBSERVE_SERIES_MAX:,} series; select fewer by name or label, or sum them first"
@@ -188,33 +188,33 @@ class _Reader:
             kept.append(numbers[place][good])
         self.points += int(good.sum()) * len(layout.values)
         if self.points > OBSERVE_POINTS_MAX:
-            raise self._too_much("more")
+            raise self._too_large_error("more")
 
-    def _groups(self, told: Sequence[tuple[str, ...]], names: Sequence[str]) -> NDArray[np.int32]:
+    def _label_groups(self, label_cells: Sequence[tuple[str, ...]], names: Sequence[str]) -> NDArray[np.int32]:
         """Which labels each row has, by the cells that tell the rows apart."""
-        for cells in dict.fromkeys(told):
+        for cells in dict.fromkeys(label_cells):
             if cells not in self.cells_known:
-                labels = tuple((name, figures.plain(cell).strip()) for name, cell in zip(names, cells, strict=True))
+                labels = tuple((name, figures.normalize(cell).strip()) for name, cell in zip(names, cells, strict=True))
                 self.cells_known[cells] = self.known.setdefault(labels, len(self.known))
-        return np.fromiter(map(self.cells_known.__getitem__, told), dtype=np.int32, count=len(told))
+        return np.fromiter(map(self.cells_known.__getitem__, label_cells), dtype=np.int32, count=len(label_cells))
 
-    def _columns(self, part: Block | Even, sheet: Sheet, layout: Layout) -> Rows:
+    def _parse_rows(self, part: RowBlock | PlainRows, sheet: Sheet, layout: ColumnLayout) -> ParsedRows:
         texts, numbers = (layout.time, *layout.labels, *(() if layout.clock is None else (layout.clock,))), layout.values
-        if isinstance(part, Even):
-            if sheet.is_plain and (found := plain_columns(part.text, sheet.delimiter, texts, numbers)) is not None:
+        if isinstance(part, PlainRows):
+            if sheet.is_plain and (found := parse_plain_columns(part.text, sheet.delimiter, texts, numbers)) is not None:
                 self.cells += len(part.lines) * len(numbers)
-                return Rows(part.lines, *found)
+                return ParsedRows(part.lines, *found)
             lines, cells = part.lines, part.columns(sheet.delimiter)
         else:
-            lines, rows = self._evened(part, len(sheet.names), layout.time)
+            lines, rows = self._pad_rows(part, len(sheet.names), layout.time)
             cells = [list(column) for column in zip(*rows, strict=True)] if rows else [[] for _ in sheet.names]
-        return Rows(
+        return ParsedRows(
             lines,
             {place: cells[place] for place in texts},
-            {place: self._numbers(cells[place], lines, sheet, place) for place in numbers},
+            {place: self._parse_numbers(cells[place], lines, sheet, place) for place in numbers},
         )
 
-    def _evened(self, block: Block, width: int, time: int) -> Block:
+    def _pad_rows(self, block: RowBlock, width: int, time: int) -> RowBlock:
         """Rows that are too short or too long are said, and taken as far as they go."""
         if all(len(row) == width for row in block.rows):
             return block
@@ -223,7 +223,7 @@ class _Reader:
             if len(row) != width:
                 what = f"{len(row)} cells where the header or the first rows have {width}"
                 advice = "the last line may be cut; a cell may hold the delimiter"
-                self.ledger.add(Kind.BAD_LINE, Severity.WARNING, what, f"{self.source}:{line}", advice)
+                self.finding_log.add(FindingKind.BAD_LINE, Severity.WARNING, what, f"{self.source}:{line}", advice)
                 if len(row) <= time:
                     self.rows += 1
                     self.bad_rows += 1
@@ -231,79 +231,79 @@ class _Reader:
                 row = [*row[:width], *[""] * (width - len(row))]
             lines.append(line)
             rows.append(row)
-        return Block(lines, rows)
+        return RowBlock(lines, rows)
 
-    def _numbers(self, cells: Sequence[str], lines: Sequence[int], sheet: Sheet, place: int) -> Floats:
-        values, bad = figures.column(sheet.bare(place, cells), sheet.marks)
+    def _parse_numbers(self, cells: Sequence[str], lines: Sequence[int], sheet: Sheet, place: int) -> Floats:
+        values, bad = figures.parse_column(sheet.without_unit(place, cells), sheet.marks)
         self.cells += len(cells)
         self.bad_cells += len(bad)
         for at in bad:
-            name, where = unit_of(sheet.names[place])[0], f"{self.source}:{lines[at]}"
+            name, where = split_unit(sheet.names[place])[0], f"{self.source}:{lines[at]}"
             advice = "take out units; a decimal comma is named by --csv decimal=,"
-            self.ledger.add(Kind.BAD_VALUE, Severity.SERIOUS, f"{name}: {cells[at][:40]!r} is no number: left out", where, advice)
+            self.finding_log.add(FindingKind.BAD_VALUE, Severity.SERIOUS, f"{name}: {cells[at][:40]!r} is no number: left out", where, advice)
         return np.frombuffer(values)
 
     # --- the whole -----------------------------------------------------------------------------------------------------------
 
-    def _judge(self) -> None:
+    def _check_error_rate(self) -> None:
         if self.bad_rows > _BAD_SHARE_MAX * self.rows:
-            first = next((f for f in self.ledger.findings() if f.kind in (Kind.BAD_TIME, Kind.BAD_LINE)), None)
+            first = next((f for f in self.finding_log.findings() if f.kind in (FindingKind.BAD_TIME, FindingKind.BAD_LINE)), None)
             raise InputError(
                 f"{self.source}: {self.bad_rows:,} of {self.rows:,} rows have no readable time ({first}); "
                 "name the time column (--csv time=NAME) or its unit (--csv time_unit=s)"
             )
         if self.bad_cells > _BAD_SHARE_MAX * self.cells:
-            first = next((f for f in self.ledger.findings() if f.kind is Kind.BAD_VALUE), None)
+            first = next((f for f in self.finding_log.findings() if f.kind is FindingKind.BAD_VALUE), None)
             raise InputError(f"{self.source}: {self.bad_cells:,} of {self.cells:,} values are no numbers ({first})")
 
-    def _series(self, sheet: Sheet, layout: Layout) -> tuple[Series, ...]:
+    def _build_all_series(self, sheet: Sheet, layout: ColumnLayout) -> tuple[Series, ...]:
         """Every value column of every group of labels, in the order in which they first came."""
-        times, places, groups = _joined(self.times), _joined(self.places), _joined(self.groups)
-        columns = [_joined(self.values.pop(0)) for _ in layout.values]
+        times, line_numbers, groups = _concatenate(self.times), _concatenate(self.line_numbers), _concatenate(self.groups)
+        columns = [_concatenate(self.values.pop(0)) for _ in layout.values]
         order = np.argsort(groups, kind="stable") if len(self.known) > 1 else np.arange(len(groups))
         ends = np.searchsorted(groups[order], np.arange(len(self.known)), side="right").tolist()
         done = []
         for labels, begin, end in zip(self.known, [0, *ends], ends, strict=False):
             rows = slice(begin, end) if len(self.known) == 1 else order[begin:end]
             for place, values in zip(layout.values, columns, strict=True):
-                one = self._one(sheet, place, labels, times[rows], values[rows], places[rows])
+                one = self._build_series(sheet, place, labels, times[rows], values[rows], line_numbers[rows])
                 if one is not None:
                     done.append(one)
         for series in done:
-            note_gaps(series, self.ledger)
-        self._note_cases()
+            note_gaps(series, self.finding_log)
+        self._note_case_variants()
         return tuple(done)
 
-    def _note_cases(self) -> None:
+    def _note_case_variants(self) -> None:
         """Labels that a person typed now so, now so."""
         folded: dict[str, str] = {}
         for value in {value: None for labels in self.known for _, value in labels}:
             other = folded.setdefault(value.casefold(), value)
             if other != value:
                 what = f"{other!r} and {value!r} are taken for two series: they differ in upper and lower case only"
-                self.ledger.add(Kind.FORMAT, Severity.WARNING, what, self.source, "write them alike if they are one")
+                self.finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, self.source, "write them alike if they are one")
 
-    def _one(
-        self, sheet: Sheet, place: int, labels: Labels, times: Floats, values: Floats, places: NDArray[np.int64]
+    def _build_series(
+        self, sheet: Sheet, place: int, labels: Labels, times: Floats, values: Floats, line_numbers: NDArray[np.int64]
     ) -> Series | None:
         column = sheet.names[place]
-        name, unit = unit_of(column)
+        name, unit = split_unit(column)
         unit = unit or ("%" if place in sheet.percentages else "")
         unit = self.wanted.units.get(column, self.wanted.units.get(name, unit))
-        shown = described(name, dict(labels))
+        shown = series_label(name, dict(labels))
         kept = np.abs(values) <= VALUE_MAX  # NaN is not either
         for at in np.flatnonzero(~kept).tolist():
             if math.isnan(values[at]):
-                self.ledger.add(Kind.MISSING, Severity.NOTE, f"{shown} has no value", self._where(places[at]))
+                self.finding_log.add(FindingKind.MISSING, Severity.NOTE, f"{shown} has no value", self._where(line_numbers[at]))
             else:
-                self.ledger.add(Kind.NOT_FINITE, Severity.WARNING, f"{shown} is {values[at]}: left out", self._where(places[at]))
+                self.finding_log.add(FindingKind.NOT_FINITE, Severity.WARNING, f"{shown} is {values[at]}: left out", self._where(line_numbers[at]))
         if not kept.any():
-            self.ledger.add(Kind.TOO_FEW, Severity.SERIOUS, f"{shown} has no value at all", self.source, "the series is left out")
+            self.finding_log.add(FindingKind.TOO_FEW, Severity.SERIOUS, f"{shown} has no value at all", self.source, "the series is left out")
             return None
         if not kept.all():
-            times, values, places = times[kept], values[kept], places[kept]
-        times, values = ordered(
-            shown, times, values, self.ledger, places=places, where=self._where, duplicates=self.wanted.duplicates
+            times, values, line_numbers = times[kept], values[kept], line_numbers[kept]
+        times, values = sort_and_deduplicate(
+            shown, times, values, self.finding_log, line_numbers=line_numbers, where=self._where, duplicates=self.wanted.duplicates
         )
         return Series(name, unit, times, values, dict(labels), self.source)
 
@@ -312,25 +312,25 @@ class _Reader:
 
     def _note_naive_times(self, series: tuple[Series, ...], count: int) -> None:
         what = f"{count:,} times name no zone: taken as UTC"
-        self.ledger.add(Kind.TIME_ZONE, Severity.NOTE, what, self.source, "local time? --csv zone=Europe/Berlin")
-        if any(_hour_missing(one) for one in series):
+        self.finding_log.add(FindingKind.TIME_ZONE, Severity.NOTE, what, self.source, "local time? --csv zone=Europe/Berlin")
+        if any(_has_daylight_saving_gap(one) for one in series):
             what = "one hour is missing on a Sunday night: this looks like local time across a change to daylight saving"
             advice = "name the zone (--csv zone=Europe/Berlin), or export times in UTC"
-            self.ledger.add(Kind.DAYLIGHT_SAVING, Severity.WARNING, what, self.source, advice)
+            self.finding_log.add(FindingKind.DAYLIGHT_SAVING, Severity.WARNING, what, self.source, advice)
 
 
-def _joined(parts: list[NDArray[_Number]]) -> NDArray[_Number]:
+def _concatenate(parts: list[NDArray[_Number]]) -> NDArray[_Number]:
     """The parts are given up: there is no room for all of them twice."""
     whole = np.concatenate(parts)
     parts.clear()
     return whole
 
 
-def _when(row: Sequence[str], layout: Layout) -> str:
+def _time_cell(row: Sequence[str], layout: ColumnLayout) -> str:
     return row[layout.time] if layout.clock is None else f"{row[layout.time]} {row[layout.clock]}"
 
 
-def _hour_missing(series: Series) -> bool:
+def _has_daylight_saving_gap(series: Series) -> bool:
     """A single hour is missing in the small hours of one or two Sundays: what local time does when the clock goes forward."""
     steps = np.diff(series.times_s)
     usual = float(np.median(steps)) if len(steps) else math.inf

@@ -4,7 +4,7 @@ it.
 Epoch numbers in seconds to nanoseconds; a spreadsheet's days since 1899-12-30; ISO 8601; dates with the day or the month
 first; names of months. Whether 03/04/2026 is in March or in April is settled by a day above 12 anywhere in the column, by a
 point between its parts (nobody writes the month first so), or by the reading that gives even steps where the other does not.
-Where neither does, `order_of` asks.
+Where neither does, `detect_date_order` asks.
 
 Pure. Source: ISO 8601-1:2019; ECMA-376 part 1, 18.17.4.1 (serial dates, with the leap day that 1900 never had).
 """
@@ -18,10 +18,10 @@ from typing import Final, Literal
 import numpy as np
 
 from loggos.base.errors import InputError
-from loggos.planner.observe.moments import Moment, clock_seconds, days_of, iso_moment
+from loggos.planner.observe.moments import Timestamp, parse_time_of_day, days_since_epoch, parse_iso8601
 from loggos.tables import figures
 
-Order = Literal["day", "month"]
+DateOrder = Literal["day", "month"]
 
 SERIAL_EPOCH_S: Final = -25_569 * 86_400.0  # 1899-12-30
 SERIAL_DAYS: Final = (32_874.0, 73_051.0)  # the years 1990 to 2099
@@ -40,10 +40,10 @@ _MONTHS: Final = {
 _CENTURY_FROM: Final = 70  # 70 to 99 are in the last century, as POSIX has it
 
 
-def moment_of(text: str, order: Order | None) -> Moment | None:
+def parse_timestamp(text: str, order: DateOrder | None) -> Timestamp | None:
     """A date, with or without a time of day. None: none, or one whose parts say nothing without an `order`."""
-    text = figures.plain(text)
-    found = iso_moment(text)
+    text = figures.normalize(text)
+    found = parse_iso8601(text)
     if found is not None or len(text) > _TEXT_MAX:
         return found
     text = text.strip()
@@ -52,14 +52,14 @@ def moment_of(text: str, order: Order | None) -> Moment | None:
             return None
         first, _, second, year = parts.groups()
         day, month = (first, second) if order == "day" else (second, first)
-        days = days_of(_year(year), int(month), int(day))
+        days = days_since_epoch(_year(year), int(month), int(day))
     elif parts := _DAY_NAMED.match(text):
-        days = days_of(_year(parts[3]), _month(parts[2]), int(parts[1]))
+        days = days_since_epoch(_year(parts[3]), _month(parts[2]), int(parts[1]))
     elif parts := _MONTH_NAMED.match(text):
-        days = days_of(int(parts[3]), _month(parts[1]), int(parts[2]))
+        days = days_since_epoch(int(parts[3]), _month(parts[1]), int(parts[2]))
     else:
         return None
-    return None if days is None else clock_seconds(days * 86_400.0, text[parts.end() :])
+    return None if days is None else parse_time_of_day(days * 86_400.0, text[parts.end() :])
 
 
 def _year(text: str) -> int:
@@ -73,7 +73,7 @@ def _month(name: str) -> int:
     return _MONTHS.get(lowered[:4]) or _MONTHS.get(lowered[:3], 0)
 
 
-def order_of(cells: Sequence[str], where: str) -> Order | None:
+def detect_date_order(cells: Sequence[str], where: str) -> DateOrder | None:
     """Which comes first in the dates of this column; None: they are not written so. InputError: both can be meant, or neither."""
     parts = [found for cell in dict.fromkeys(cells) if (found := _NUMBERS.match(cell.strip()))]
     if not parts:
@@ -95,16 +95,16 @@ def order_of(cells: Sequence[str], where: str) -> Order | None:
     )
 
 
-def _unevenness(cells: Sequence[str], order: Order) -> float:
+def _unevenness(cells: Sequence[str], order: DateOrder) -> float:
     """The longest step between these times in usual ones; without bound where they go back."""
-    found = [moment.seconds for cell in dict.fromkeys(cells) if (moment := moment_of(cell, order))]
+    found = [moment.seconds for cell in dict.fromkeys(cells) if (moment := parse_timestamp(cell, order))]
     steps = np.diff(np.asarray(found))
     if not len(steps):
         return 1.0
     return float(steps.max() / np.median(steps)) if steps.min() > 0 else float("inf")
 
 
-def are_serial(numbers: Sequence[float]) -> bool:
+def are_serial_dates(numbers: Sequence[float]) -> bool:
     """Are these a spreadsheet's days? Of this time, and no further apart than months are."""
     low, high = SERIAL_DAYS
     if not numbers or not all(low <= value <= high for value in numbers):

@@ -17,8 +17,8 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.planner.observe.clean import Cleaned, counter_rate, increases
-from loggos.planner.observe.exposition import metric_value
-from loggos.planner.observe.findings import Finding, Kind, Ledger, Severity, described, time_text
+from loggos.planner.observe.exposition import parse_metric_value
+from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Severity, series_label, format_time
 from loggos.planner.types import Estimate, Floats, Series
 
 _Z = 1.959964  # of the normal distribution, for 95 %
@@ -47,18 +47,18 @@ def utilisation(busy_seconds: Series, servers: float = 1.0) -> Cleaned:
     if not (math.isfinite(servers) and servers > 0):
         raise InputError(f"{servers} servers; utilisation needs more than 0: count cores or workers")
     rate, findings = counter_rate(busy_seconds)
-    ledger = Ledger()
-    ledger.extend(findings)
+    finding_log = FindingLog()
+    finding_log.extend(findings)
     values = rate.values / servers
     above = np.flatnonzero(values > 1.02)
     if len(above):
-        first = time_text(float(rate.times_s[int(above[0])]))
+        first = format_time(float(rate.times_s[int(above[0])]))
         what = (
-            f"{described(rate.name, rate.labels)}: busy for more than all of the time in {len(above):,} step(s), first at {first}"
+            f"{series_label(rate.name, rate.labels)}: busy for more than all of the time in {len(above):,} step(s), first at {first}"
         )
         advice = f"are there more than {servers:g} servers, or is the counter not in seconds?"
-        ledger.add(Kind.SATURATED, Severity.SERIOUS, what, advice=advice)
-    return Cleaned(Series("utilisation", "1", rate.times_s, values, rate.labels, rate.source), ledger.findings())
+        finding_log.add(FindingKind.SATURATED, Severity.SERIOUS, what, advice=advice)
+    return Cleaned(Series("utilisation", "1", rate.times_s, values, rate.labels, rate.source), finding_log.findings())
 
 
 def in_flight(latency_sum: Series) -> Cleaned:
@@ -80,14 +80,14 @@ def mean_latency(latency_sum: Series, requests: Series) -> Cleaned:
         raise InputError(f"{latency_sum.name} and {requests.name} share no two scrapes; take both from the same scrapes")
     counts, totals = count.values[at_count], total.values[at_total]
     served = counts > 0
-    ledger = Ledger()
-    ledger.extend((*found_total, *found_count))
+    finding_log = FindingLog()
+    finding_log.extend((*found_total, *found_count))
     if not served.all():
         what = f"{int((~served).sum()):,} of {len(times):,} steps had no request: no mean there"
-        ledger.add(Kind.MISSING, Severity.NOTE, what)
+        finding_log.add(FindingKind.MISSING, Severity.NOTE, what)
     values = totals[served] / counts[served]
     series = Series("mean latency", latency_sum.unit or "s", times[served], values, latency_sum.labels, latency_sum.source)
-    return Cleaned(series, ledger.findings())
+    return Cleaned(series, finding_log.findings())
 
 
 def bucket_quantile(q: float, bounds: Sequence[float], cumulative: Sequence[float]) -> Estimate | None:
@@ -127,23 +127,23 @@ def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
     Series with the same bound (of several instances) are summed. Only times that all buckets share count. InputError: a series
     without `le`, no shared times, a missing +Inf.
     """
-    ledger = Ledger()
-    bounds, times, cumulative = _bucket_increases(buckets, ledger)
+    finding_log = FindingLog()
+    bounds, times, cumulative = _bucket_increases(buckets, finding_log)
     found: list[tuple[float, Estimate]] = []
     for i in range(len(times)):
         counts = np.maximum.accumulate(cumulative[:, i])
         if (counts > cumulative[:, i] * (1 + 1e-9) + 1e-9).any():
             what = "bucket counts fall towards larger bounds: raised to the one before"
-            ledger.add(Kind.BUCKETS, Severity.WARNING, what, time_text(float(times[i])), "the scrape was not taken at one moment")
+            finding_log.add(FindingKind.BUCKETS, Severity.WARNING, what, format_time(float(times[i])), "the scrape was not taken at one moment")
         estimate = bucket_quantile(q, bounds, [float(count) for count in counts])
         if estimate is not None:
             found.append((float(times[i]), estimate))
     if len(found) < len(times):
         what = f"{len(times) - len(found):,} of {len(times):,} steps had no observation: no quantile there"
-        ledger.add(Kind.MISSING, Severity.NOTE, what)
+        finding_log.add(FindingKind.MISSING, Severity.NOTE, what)
     if open_above := sum(math.isinf(estimate.high) for _, estimate in found):
         what = f"in {open_above:,} of {len(found):,} steps the quantile lies above the last bound, {bounds[-2]:g}"
-        ledger.add(Kind.BUCKETS, Severity.SERIOUS, what, advice="it is at least that; add larger buckets to the histogram")
+        finding_log.add(FindingKind.BUCKETS, Severity.SERIOUS, what, advice="it is at least that; add larger buckets to the histogram")
     at = np.array([time_s for time_s, _ in found])
     unit, labels = buckets[0].unit, {key: value for key, value in buckets[0].labels.items() if key != "le"}
     name = f"{buckets[0].name.removesuffix('_bucket')} quantile {q:g}"
@@ -151,20 +151,20 @@ def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
         Series(name, unit, at, np.array([float(estimate[i]) for _, estimate in found]), labels, buckets[0].source)
         for i in range(3)
     )
-    return Quantiles(value, low, high, ledger.findings())
+    return Quantiles(value, low, high, finding_log.findings())
 
 
-def _bucket_increases(buckets: Sequence[Series], ledger: Ledger) -> tuple[list[float], Floats, Floats]:
+def _bucket_increases(buckets: Sequence[Series], finding_log: FindingLog) -> tuple[list[float], Floats, Floats]:
     """Bounds in order, times, and what each bucket grew by at each time (bounds × times)."""
     if not buckets:
         raise InputError("no buckets; select the series of a histogram that end in _bucket")
     grown: dict[float, list[Series]] = {}
     for bucket in buckets:
-        bound = metric_value(bucket.labels.get("le", ""))
+        bound = parse_metric_value(bucket.labels.get("le", ""))
         if bound is None or math.isnan(bound):
-            raise InputError(f"{described(bucket.name, bucket.labels)} has no bound le; select the series that end in _bucket")
+            raise InputError(f"{series_label(bucket.name, bucket.labels)} has no bound le; select the series that end in _bucket")
         series, findings = increases(bucket)
-        ledger.extend(finding for finding in findings if bound == math.inf)  # all buckets are reset together: said once
+        finding_log.extend(finding for finding in findings if bound == math.inf)  # all buckets are reset together: said once
         grown.setdefault(bound, []).append(series)
     if math.inf not in grown:
         raise InputError(f'{buckets[0].name} has no bucket le="+Inf"; select all buckets of the histogram')
@@ -193,7 +193,7 @@ def squared_variation(count: float, total: float, total_of_squares: float) -> fl
     return max(0.0, variance) / (mean * mean)
 
 
-def squared_variation_of(samples: Floats) -> Estimate:
+def sample_squared_variation(samples: Floats) -> Estimate:
     """The same from single values (service times, gaps between arrivals), with its 95 % interval by the delta method on its
     logarithm. InputError: fewer than 10 values, a negative one, or all 0."""
     values = np.asarray(samples, dtype=np.float64)

@@ -18,11 +18,11 @@ from pathlib import Path
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
-from loggos.planner.observe.columns import unit_of
-from loggos.planner.observe.findings import Kind, Ledger, Observation, Severity
-from loggos.planner.observe.gather import Gatherer, Key, Labels
-from loggos.planner.observe.moments import EPOCH_UNITS, iso_moment, number
-from loggos.tables.text import Lines
+from loggos.planner.observe.columns import split_unit
+from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
+from loggos.planner.observe.gather import SeriesBuilder, SeriesKey, Labels
+from loggos.planner.observe.moments import EPOCH_UNITS, parse_iso8601, parse_number
+from loggos.tables.text import TextLines
 
 _NAME = re.compile(r"[a-zA-Z_:][a-zA-Z0-9_:]*", re.ASCII)
 _LABEL = re.compile(r'\s*(?:([a-zA-Z_][a-zA-Z0-9_.]*)|"((?:[^"\\]|\\.)*)")\s*(?:=\s*"((?:[^"\\]|\\.)*)")?\s*(,|\})', re.ASCII)
@@ -40,7 +40,7 @@ Sample = tuple[str, Labels, float, float | None]
 def read_exposition(path: Path | str, *, start_s: float | None = None, interval_s: float | None = None) -> Observation:
     """The series of a file of scrapes. `start_s`, `interval_s`: when the first scrape was made and how far apart they are, where
     the file does not say. InputError: no file, nothing readable, or no way to know the times."""
-    lines = Lines(Path(path), OBSERVE_LINE_BYTES_MAX)
+    lines = TextLines(Path(path), OBSERVE_LINE_BYTES_MAX)
     return parse_exposition(lines, str(path), start_s=start_s, interval_s=interval_s)
 
 
@@ -50,12 +50,12 @@ def parse_exposition(
     *,
     start_s: float | None = None,
     interval_s: float | None = None,
-    ledger: Ledger | None = None,
+    finding_log: FindingLog | None = None,
 ) -> Observation:
     """The same from lines of text."""
     if interval_s is not None and not (math.isfinite(interval_s) and interval_s > 0):
         raise InputError(f"the interval between scrapes is {interval_s} s; it must be more than 0")
-    scrapes = _Scrapes(source, Ledger() if ledger is None else ledger, start_s, interval_s)
+    scrapes = _ScrapeParser(source, FindingLog() if finding_log is None else finding_log, start_s, interval_s)
     for line, text in enumerate(lines, 1):
         scrapes.line(line, text.strip())
     return scrapes.observation()
@@ -78,24 +78,24 @@ def parse_sample(text: str) -> Sample | None:
             if value is None:  # a quoted metric name in the braces, as UTF-8 names are written
                 if name or quoted is None:
                     return None
-                name = _unescaped(quoted)
+                name = _unescape(quoted)
             else:
-                labels.append((bare if bare is not None else _unescaped(quoted), _unescaped(value)))
+                labels.append((bare if bare is not None else _unescape(quoted), _unescape(value)))
             at = pair.end() - (end == "}")
         at += 1
     fields = text[at:].split(" # ", 1)[0].split()
     if not name or not 1 <= len(fields) <= 2 or len({key for key, _ in labels}) < len(labels):
         return None
-    value_read = metric_value(fields[0])
-    stamp = number(fields[1]) if len(fields) == 2 else None
+    value_read = parse_metric_value(fields[0])
+    stamp = parse_number(fields[1]) if len(fields) == 2 else None
     if value_read is None or (len(fields) == 2 and stamp is None):
         return None
     return name, tuple(labels), value_read, None if stamp is None else _stamp_seconds(stamp)
 
 
-def metric_value(text: str) -> float | None:
+def parse_metric_value(text: str) -> float | None:
     """A number as Prometheus writes it, with NaN, +Inf and -Inf; None if it is none."""
-    value = number(text)
+    value = parse_number(text)
     if value is None:
         return {"nan": math.nan, "inf": math.inf, "+inf": math.inf, "-inf": -math.inf}.get(text.lower())
     return value
@@ -106,16 +106,16 @@ def _stamp_seconds(stamp: float) -> float:
     return stamp * next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(stamp) < high), 1.0)
 
 
-def _unescaped(text: str) -> str:
+def _unescape(text: str) -> str:
     return _ESCAPE.sub(lambda found: _ESCAPED.get(found[1], found[1]), text) if "\\" in text else text
 
 
-class _Scrapes:
+class _ScrapeParser:
     """Lines in, observation out; knows which scrape it is in."""
 
-    def __init__(self, source: str, ledger: Ledger, start_s: float | None, interval_s: float | None) -> None:
-        self.source, self.ledger, self.start_s, self.interval_s = source, ledger, start_s, interval_s
-        self.gatherer = Gatherer(source, ledger)
+    def __init__(self, source: str, finding_log: FindingLog, start_s: float | None, interval_s: float | None) -> None:
+        self.source, self.finding_log, self.start_s, self.interval_s = source, finding_log, start_s, interval_s
+        self.builder = SeriesBuilder(source, finding_log)
         self.types: dict[str, str] = {}
         self.stamp_s: float | None = None  # of this scrape, by its comment
         self.scrape = 0
@@ -130,8 +130,8 @@ class _Scrapes:
             if sample is None:
                 self.bad += 1
                 what = f"{text[:60]!r} is no sample: left out"
-                self.ledger.add(
-                    Kind.BAD_LINE, Severity.SERIOUS, what, f"{self.source}:{line}", "the scrape may be cut or mixed up"
+                self.finding_log.add(
+                    FindingKind.BAD_LINE, Severity.SERIOUS, what, f"{self.source}:{line}", "the scrape may be cut or mixed up"
                 )
             else:
                 self._sample(line, sample)
@@ -143,8 +143,8 @@ class _Scrapes:
             self.types[found[1]] = "unknown" if found[2] == "untyped" else found[2].lower()
         elif found := _STAMP.match(text):
             self._next_scrape()
-            value = number(found[1].strip())
-            moment = iso_moment(found[1].strip())
+            value = parse_number(found[1].strip())
+            moment = parse_iso8601(found[1].strip())
             if value is not None:
                 self.stamp_s = _stamp_seconds(value)
             elif moment is not None:
@@ -163,15 +163,15 @@ class _Scrapes:
         if own_s is None and (name, labels) in self.seen:
             self._next_scrape()
         self.seen[name, labels] = None
-        if name.endswith("_created") and self._tells_when(name.removesuffix("_created")):
+        if name.endswith("_created") and self._is_creation_time(name.removesuffix("_created")):
             return
         time_s = own_s if own_s is not None else self._scrape_time()
         if time_s is None:
             self.timeless += 1
             time_s = float(self.scrape)
-        self.gatherer.add(Key(name, unit_of(name)[1], labels), time_s, value, line)
+        self.builder.add(SeriesKey(name, split_unit(name)[1], labels), time_s, value, line)
 
-    def _tells_when(self, family: str) -> bool:
+    def _is_creation_time(self, family: str) -> bool:
         """Does family_created tell when a counter was made, and measure nothing? So it is unless it has a type of its own."""
         return family in self.types or f"{family}_total" in self.types or f"{family}_created" not in self.types
 
@@ -185,7 +185,7 @@ class _Scrapes:
     def observation(self) -> Observation:
         total = self.samples + self.bad
         if not self.samples or self.bad > _BAD_SHARE_MAX * total:
-            first = next((str(f) for f in self.ledger.findings() if f.kind is Kind.BAD_LINE), "it holds no samples")
+            first = next((str(f) for f in self.finding_log.findings() if f.kind is FindingKind.BAD_LINE), "it holds no samples")
             raise InputError(f"{self.source} is no Prometheus text: {self.bad:,} of {total:,} lines are no samples ({first})")
         scrapes = self.scrape + bool(self.seen)
         if self.timeless and scrapes > 1:
@@ -195,10 +195,10 @@ class _Scrapes:
             )
         if self.timeless:
             what = "one scrape without a time: levels can be read, rates cannot"
-            self.ledger.add(Kind.TOO_FEW, Severity.WARNING, what, self.source, "scrape again later and append, with the time")
-        series = self.gatherer.series()
+            self.finding_log.add(FindingKind.TOO_FEW, Severity.WARNING, what, self.source, "scrape again later and append, with the time")
+        series = self.builder.series()
         types = {one.name: self._type(one.name) for one in series}
-        return Observation(series, self.ledger.findings(), types)
+        return Observation(series, self.finding_log.findings(), types)
 
     def _type(self, name: str) -> str:
         """By its TYPE line, or that of its family; a name in _total is a counter in any case."""

@@ -25,7 +25,7 @@ class Severity(StrEnum):
     SERIOUS = "serious"
 
 
-class Kind(StrEnum):
+class FindingKind(StrEnum):
     """What was found."""
 
     FORMAT = "format"  # how a file was taken
@@ -64,7 +64,7 @@ class Finding:
     """One thing that is odd. `where`: file:line or a time; `advice`: what to do or to measure next. `more`: it stands for so many
     others of its kind, which were not kept."""
 
-    kind: Kind
+    kind: FindingKind
     severity: Severity
     what: str
     where: str = ""
@@ -77,16 +77,16 @@ class Finding:
         return f"{self.severity}: {place}{self.what}{advice}"
 
 
-class Ledger:
+class FindingLog:
     """Gathers findings. Of one kind and severity only the first few are kept; the others are counted, so that a file of a million
     bad lines costs no more than one of ten."""
 
     def __init__(self, kept_max: int = FINDINGS_PER_KIND_MAX) -> None:
         self._kept_max = kept_max
-        self._kept: dict[tuple[Kind, Severity], list[Finding]] = {}
-        self._more: dict[tuple[Kind, Severity], int] = {}
+        self._kept: dict[tuple[FindingKind, Severity], list[Finding]] = {}
+        self._more: dict[tuple[FindingKind, Severity], int] = {}
 
-    def add(self, kind: Kind, severity: Severity, what: str, where: str = "", advice: str = "") -> None:
+    def add(self, kind: FindingKind, severity: Severity, what: str, where: str = "", advice: str = "") -> None:
         kept = self._kept.setdefault((kind, severity), [])
         if len(kept) < self._kept_max:
             kept.append(Finding(kind, severity, what, where, advice))
@@ -102,7 +102,7 @@ class Ledger:
             else:
                 self.add(finding.kind, finding.severity, finding.what, finding.where, finding.advice)
 
-    def count(self, kind: Kind) -> int:
+    def count(self, kind: FindingKind) -> int:
         """How many findings of a kind there were, of any severity, the ones not kept included."""
         kept = sum(len(found) for (which, _), found in self._kept.items() if which is kind)
         return kept + sum(more for (which, _), more in self._more.items() if which is kind)
@@ -130,8 +130,8 @@ class Observation:
 
     def is_counter(self, series: Series) -> bool:
         """By the type that the source tells, or by the name's end; and by the values, which can belie both."""
-        told = self.metric_types.get(series.name) == "counter" or series.name.endswith("_total")
-        return not wanders(series) if told else series.unit in ("", "1") and counts_on(series)
+        is_declared = self.metric_types.get(series.name) == "counter" or series.name.endswith("_total")
+        return not looks_like_gauge(series) if is_declared else series.unit in ("", "1") and looks_like_counter(series)
 
     def select(self, name: str, **labels: str) -> tuple[Series, ...]:
         """The series of that name that carry all the given labels; none gives an empty tuple."""
@@ -144,30 +144,30 @@ class Observation:
         found = self.select(name, **labels)
         if len(found) == 1:
             return found[0]
-        wanted = described(name, labels)
+        wanted = series_label(name, labels)
         if found:
-            some = ", ".join(described(series.name, series.labels) for series in found[:5])
+            some = ", ".join(series_label(series.name, series.labels) for series in found[:5])
             raise InputError(f"{len(found)} series are called {wanted}: {some}; name the labels that tell them apart")
         names = sorted({series.name for series in self.series})
         some = ", ".join(names[:10]) + (" …" if len(names) > 10 else "")
         raise InputError(f"there is no series {wanted}; the source holds {some or 'none at all'}")
 
 
-_FALLS_TO = 0.1  # of what it was: a counter that begins again is nearly 0 at the next look
+_RESET_RATIO = 0.1  # of what it was: a counter that begins again is nearly 0 at the next look
 _POINTS_MIN = 10  # fewer tell nothing
 
 
-def wanders(series: Series) -> bool:
+def looks_like_gauge(series: Series) -> bool:
     """Does it rise and fall as no counter does? One that begins again falls to nearly 0, and not every other time."""
     steps = np.diff(series.values)
     falls = np.flatnonzero(steps < 0)
     if len(series.values) < _POINTS_MIN or len(falls) * 10 <= len(steps):
         return False
-    to_nothing = series.values[falls + 1] <= _FALLS_TO * series.values[falls]
+    to_nothing = series.values[falls + 1] <= _RESET_RATIO * series.values[falls]
     return bool(to_nothing.mean() < 0.5)
 
 
-def counts_on(series: Series) -> bool:
+def looks_like_counter(series: Series) -> bool:
     """Does it look like a counter though nothing says so? It only rises, but for falls to nearly 0."""
     if len(series.values) < _POINTS_MIN or series.values[0] < 0:
         return False
@@ -175,23 +175,23 @@ def counts_on(series: Series) -> bool:
     falls = np.flatnonzero(steps < 0)
     if not 0 < len(falls) * 10 <= len(steps) or (steps > 0).mean() < 0.5:
         return False
-    return bool((series.values[falls + 1] <= _FALLS_TO * series.values[falls]).all())
+    return bool((series.values[falls + 1] <= _RESET_RATIO * series.values[falls]).all())
 
 
-def described(name: str, labels: dict[str, str]) -> str:
+def series_label(name: str, labels: dict[str, str]) -> str:
     """A series as Prometheus writes it: name{label="value"}."""
     inside = ",".join(f'{key}="{value}"' for key, value in labels.items())
     return f"{name}{{{inside}}}" if inside else name
 
 
-def time_text(time_s: float) -> str:
+def format_time(time_s: float) -> str:
     """Seconds since the epoch as ISO 8601 in UTC; small numbers (elapsed seconds) and impossible ones as they are."""
     if not 1e8 <= abs(time_s) <= 2e11:
         return f"{time_s:g} s"
     return str(np.datetime_as_string(np.datetime64(round(time_s), "s"))) + "Z"
 
 
-def duration_text(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """A length of time in its largest unit: 90 s, 12 min, 36 h, 14 d."""
     for unit, size in (("d", 86_400.0), ("h", 3_600.0), ("min", 60.0)):
         if seconds >= 2 * size or seconds == size:

@@ -17,11 +17,11 @@ from numpy.typing import NDArray
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_POINTS_MAX, OBSERVE_SERIES_MAX
-from loggos.planner.observe.findings import Kind, Ledger, Severity, described, duration_text, time_text
+from loggos.planner.observe.findings import FindingKind, FindingLog, Severity, series_label, format_duration, format_time
 from loggos.planner.types import Floats, Series
 
 Duplicates = Literal["last", "first", "mean", "max", "sum"]
-Places = NDArray[np.int64]
+LineNumbers = NDArray[np.int64]
 Labels = tuple[tuple[str, str], ...]
 
 GAP_STEPS = 1.5  # a step longer than this many usual steps is a gap
@@ -29,7 +29,7 @@ VALUE_MAX = 1e150  # no measurement is larger; beyond it squares overflow
 TIME_MAX_S = 1e12  # 30,000 years
 
 
-class Key(NamedTuple):
+class SeriesKey(NamedTuple):
     """What tells one series of a source from another."""
 
     name: str
@@ -40,22 +40,22 @@ class Key(NamedTuple):
 class _Points(NamedTuple):
     times_s: array[float]
     values: array[float]
-    places: array[int]  # line numbers, or positions
+    line_numbers: array[int]  # line numbers, or positions
 
 
-class Gatherer:
+class SeriesBuilder:
     """Points in, series out. InputError when there are more than the limits allow: take a coarser step or a shorter span."""
 
     def __init__(
-        self, source: str, ledger: Ledger, points_max: int = OBSERVE_POINTS_MAX, series_max: int = OBSERVE_SERIES_MAX
+        self, source: str, finding_log: FindingLog, points_max: int = OBSERVE_POINTS_MAX, series_max: int = OBSERVE_SERIES_MAX
     ) -> None:
         self.source = source
-        self._ledger = ledger
+        self._ledger = finding_log
         self._points_max, self._series_max = points_max, series_max
-        self._series: dict[Key, _Points] = {}
+        self._series: dict[SeriesKey, _Points] = {}
         self._points = 0
 
-    def add(self, key: Key, time_s: float, value: float, place: int) -> None:
+    def add(self, key: SeriesKey, time_s: float, value: float, line: int) -> None:
         """One point; `place`: its line (0: the source has none). A value that is not finite is left out, and counted."""
         points = self._series.get(key)
         if points is None:
@@ -65,22 +65,22 @@ class Gatherer:
                 )
             points = self._series[key] = _Points(array("d"), array("d"), array("q"))
         if not -VALUE_MAX <= value <= VALUE_MAX:  # NaN is not either
-            where = self._where(place) or time_text(time_s)
-            name = described(key.name, dict(key.labels))
+            where = self._where(line) or format_time(time_s)
+            name = series_label(key.name, dict(key.labels))
             if math.isnan(value):
-                self._ledger.add(Kind.MISSING, Severity.NOTE, f"{name} has no value", where)
+                self._ledger.add(FindingKind.MISSING, Severity.NOTE, f"{name} has no value", where)
             else:
-                self._ledger.add(Kind.NOT_FINITE, Severity.WARNING, f"{name} is {value}: left out", where)
+                self._ledger.add(FindingKind.NOT_FINITE, Severity.WARNING, f"{name} is {value}: left out", where)
             return
         if not abs(time_s) <= TIME_MAX_S:
-            self._ledger.add(Kind.BAD_TIME, Severity.SERIOUS, f"{time_s:g} s is no time: left out", self._where(place))
+            self._ledger.add(FindingKind.BAD_TIME, Severity.SERIOUS, f"{time_s:g} s is no time: left out", self._where(line))
             return
         self._points += 1
         if self._points > self._points_max:
             raise InputError(f"{self.source} holds more than {self._points_max:,} values; take a coarser step or a shorter span")
         points.times_s.append(time_s)
         points.values.append(value)
-        points.places.append(place)
+        points.line_numbers.append(line)
 
     def series(self, duplicates: Duplicates = "last") -> tuple[Series, ...]:
         """All series that have a value, in the order in which they first came."""
@@ -88,47 +88,47 @@ class Gatherer:
         for key, points in self._series.items():
             times = np.frombuffer(points.times_s, dtype=np.float64) if points.times_s else np.empty(0)
             if not len(times):
-                name = described(key.name, dict(key.labels))
+                name = series_label(key.name, dict(key.labels))
                 self._ledger.add(
-                    Kind.TOO_FEW, Severity.SERIOUS, f"{name} has no value at all", self.source, "the series is left out"
+                    FindingKind.TOO_FEW, Severity.SERIOUS, f"{name} has no value at all", self.source, "the series is left out"
                 )
                 continue
             values = np.frombuffer(points.values, dtype=np.float64)
-            places = np.frombuffer(points.places, dtype=np.int64)
-            name = described(key.name, dict(key.labels))
-            times, values = ordered(name, times, values, self._ledger, places=places, where=self._where, duplicates=duplicates)
+            line_numbers = np.frombuffer(points.line_numbers, dtype=np.int64)
+            name = series_label(key.name, dict(key.labels))
+            times, values = sort_and_deduplicate(name, times, values, self._ledger, line_numbers=line_numbers, where=self._where, duplicates=duplicates)
             done.append(Series(key.name, key.unit, times, values, dict(key.labels), self.source))
         for one in done:
             note_gaps(one, self._ledger)
         return tuple(done)
 
-    def _where(self, place: int) -> str:
-        return f"{self.source}:{place}" if place > 0 else ""
+    def _where(self, line: int) -> str:
+        return f"{self.source}:{line}" if line > 0 else ""
 
 
-def ordered(
+def sort_and_deduplicate(
     name: str,
     times_s: Floats,
     values: Floats,
-    ledger: Ledger,
+    finding_log: FindingLog,
     *,
-    places: Places | None = None,
-    where: Callable[[int], str] = lambda place: "",
+    line_numbers: LineNumbers | None = None,
+    where: Callable[[int], str] = lambda line: "",
     duplicates: Duplicates = "last",
 ) -> tuple[Floats, Floats]:
     """The same points with strictly increasing times. `places`: line numbers, shown through `where` in findings."""
     assert len(times_s) == len(values), "as many times as values"
-    places = np.arange(len(times_s)) if places is None else places
+    line_numbers = np.arange(len(times_s)) if line_numbers is None else line_numbers
     back = np.flatnonzero(times_s < np.maximum.accumulate(times_s)) if len(times_s) else np.empty(0, dtype=np.int64)
     if len(back):
         first = int(back[0])
         what = (
-            f"{name}: {len(back):,} point(s) earlier than a point before them, first {time_text(float(times_s[first]))}: sorted"
+            f"{name}: {len(back):,} point(s) earlier than a point before them, first {format_time(float(times_s[first]))}: sorted"
         )
         advice = "if several sources were joined, keep them apart by a label; if a clock was set back, these times are doubtful"
-        ledger.add(Kind.OUT_OF_ORDER, Severity.WARNING, what, where(int(places[first])), advice)
+        finding_log.add(FindingKind.OUT_OF_ORDER, Severity.WARNING, what, where(int(line_numbers[first])), advice)
         order = np.argsort(times_s, kind="stable")
-        times_s, values, places = times_s[order], values[order], places[order]
+        times_s, values, line_numbers = times_s[order], values[order], line_numbers[order]
     starts = np.flatnonzero(np.concatenate(([True], np.diff(times_s) > 0.0))) if len(times_s) else np.empty(0, dtype=np.int64)
     if len(starts) == len(times_s):
         return np.array(times_s), np.array(values)
@@ -136,17 +136,17 @@ def ordered(
     repeated = np.setdiff1d(np.arange(len(times_s)), starts)
     differ = np.maximum.reduceat(values, starts) > np.minimum.reduceat(values, starts)
     first = int(repeated[0])
-    what = f"{name}: {len(repeated):,} further point(s) at a time that has one, first {time_text(float(times_s[first]))}: "
+    what = f"{name}: {len(repeated):,} further point(s) at a time that has one, first {format_time(float(times_s[first]))}: "
     if differ.any():
         what += f"at {int(differ.sum()):,} time(s) the values differ, the {duplicates} counts"
         advice = "series that were mixed up need a label; counts of parts are joined with duplicates='sum'"
-        ledger.add(Kind.DUPLICATE, Severity.WARNING, what, where(int(places[first])), advice)
+        finding_log.add(FindingKind.DUPLICATE, Severity.WARNING, what, where(int(line_numbers[first])), advice)
     else:
-        ledger.add(Kind.DUPLICATE, Severity.NOTE, what + "the values agree", where(int(places[first])))
+        finding_log.add(FindingKind.DUPLICATE, Severity.NOTE, what + "the values agree", where(int(line_numbers[first])))
     return np.array(times_s[starts]), merged
 
 
-def _merge(values: Floats, starts: Places, duplicates: Duplicates) -> Floats:
+def _merge(values: Floats, starts: LineNumbers, duplicates: Duplicates) -> Floats:
     ends = np.append(starts[1:], len(values))
     merged: Floats
     if duplicates == "first":
@@ -161,7 +161,7 @@ def _merge(values: Floats, starts: Places, duplicates: Duplicates) -> Floats:
     return merged
 
 
-def note_gaps(series: Series, ledger: Ledger) -> None:
+def note_gaps(series: Series, finding_log: FindingLog) -> None:
     """A finding on the gaps of a series, judged by its median step: how many, the longest, what share of the span is missing."""
     if len(series.times_s) < 3:
         return
@@ -173,9 +173,9 @@ def note_gaps(series: Series, ledger: Ledger) -> None:
     longest = int(gaps[np.argmax(steps[gaps])])
     missing = float(np.sum(steps[gaps] - usual)) / float(series.times_s[-1] - series.times_s[0])
     what = (
-        f"{described(series.name, series.labels)}: {len(gaps):,} gap(s) between points usually {duration_text(usual)} apart; "
-        f"the longest, {duration_text(float(steps[longest]))}, follows {time_text(float(series.times_s[longest]))}; "
+        f"{series_label(series.name, series.labels)}: {len(gaps):,} gap(s) between points usually {format_duration(usual)} apart; "
+        f"the longest, {format_duration(float(steps[longest]))}, follows {format_time(float(series.times_s[longest]))}; "
         f"{missing:.1%} of the span has no data"
     )
     severity = Severity.SERIOUS if missing > 0.2 else Severity.WARNING
-    ledger.add(Kind.GAP, severity, what, series.source, "nothing was filled in; fill explicitly, or use the part without gaps")
+    finding_log.add(FindingKind.GAP, severity, what, series.source, "nothing was filled in; fill explicitly, or use the part without gaps")

@@ -12,7 +12,7 @@ import msgspec
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_DOCUMENT_BYTES_MAX
 from loggos.planner.observe.exposition import parse_sample
-from loggos.tables.text import document, text_of
+from loggos.tables.text import read_bytes, decode_text
 
 T = TypeVar("T")
 _LIKE: Final = re.compile(r"[{\[]\s*(?:[\[\]{}\"\d]|$)")
@@ -26,15 +26,15 @@ def is_json(begin: Sequence[str]) -> bool:
     return _LIKE.match(first) is not None and parse_sample(first) is None
 
 
-def json_document(path: Path) -> bytes:
+def read_json_document(path: Path) -> bytes:
     """From its first brace to its last, in UTF-8. InputError: no file, or no text."""
-    text = text_of(document(path, OBSERVE_DOCUMENT_BYTES_MAX), str(path))
+    text = decode_text(read_bytes(path, OBSERVE_DOCUMENT_BYTES_MAX), str(path))
     begin = _BEGIN.search(text)
     end = max(text.rfind("}"), text.rfind("]"))
     return text[begin.start() if begin else 0 : end + 1 or None].encode()
 
 
-def decoded(raw: bytes, shape: type[T], source: str, what: str) -> T:
+def decode_json(raw: bytes, shape: type[T], source: str, what: str) -> T:
     """Numbers may stand in quotes. InputError: it is no such thing; `what`: it should be."""
     try:
         return msgspec.json.decode(raw, type=shape, strict=False)

@@ -13,9 +13,9 @@ from typing import Final, cast
 import numpy as np
 
 from loggos.base.errors import InputError
-from loggos.planner.observe.clean import Rule, present, regular
+from loggos.planner.observe.clean import Aggregation, drop_missing, resample
 from loggos.planner.observe.derive import arrival_rate
-from loggos.planner.observe.findings import Finding, Kind, Ledger, Observation, Severity, described
+from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Observation, Severity, series_label
 from loggos.planner.types import Series
 
 _PER: Final = {"s": 1.0, "sec": 1.0, "second": 1.0, "min": 60.0, "minute": 60.0, "m": 60.0, "h": 3_600.0, "hour": 3_600.0,
@@ -32,15 +32,15 @@ _TIMES: Final = "|".join(sorted(_PER, key=len, reverse=True))
 _IN_NAME: Final = re.compile(
     rf"/ ?({_TIMES})$|(?:^|[_ ])(?:p(?:er|ro|ar|or)[_ ]|/[_ ]?)({_TIMES})s?(?:$|[_ ])|(?:^|[_ ])(rpm|qpm|rps|qps)$", re.IGNORECASE
 )
-_OTHER_THINGS: Final = re.compile(
+_NON_RATE_NAMES: Final = re.compile(
     r"(?:^|[_ .])(?:cpu|mem|memory|ram|latency|duration|temperature?|ratio|bytes|utili[sz]ation)(?:$|[_ .])", re.IGNORECASE
 )
 
 
-def chosen(found: Observation, name: str | None) -> tuple[Series, ...]:
+def select_series(found: Observation, name: str | None) -> tuple[Series, ...]:
     """The series that `name` names, or those of the only name there is: one, or one for each value of its labels."""
     if name is not None:
-        wanted = tuple(one for one in found.series if name in (one.name, described(one.name, one.labels)))
+        wanted = tuple(one for one in found.series if name in (one.name, series_label(one.name, one.labels)))
         return wanted or (found.one(name),)
     names = list(dict.fromkeys(series.name for series in found.series))
     if len(names) == 1:
@@ -52,91 +52,91 @@ def chosen(found: Observation, name: str | None) -> tuple[Series, ...]:
     raise InputError(f"the data hold {len(found.series)} series: {some}; name one with --series")
 
 
-def stepped(series: Series, said: str) -> tuple[Series, tuple[Finding, ...]]:
+def resample_by_option(series: Series, option: str) -> tuple[Series, tuple[Finding, ...]]:
     """The series in other steps: `said` is their length and what stands for each, as "1h:max" or "15min:mean"; the highest value
     unless it is said. InputError: it is no such thing."""
-    length, _, rule = said.partition(":")
+    length, _, rule = option.partition(":")
     match = _LENGTH.fullmatch(length.strip())
     unit = _PER.get((match[2] or "s").lower().removesuffix("s") or "s") if match else None
     if match is None or unit is None:
-        raise InputError(f"--every {said}: write a length and what stands for it, such as 1h:max or 15min:mean")
-    found, findings = regular(series, float(match[1]) * unit, cast(Rule, rule or "max"))
-    return present(found), findings
+        raise InputError(f"--every {option}: write a length and what stands for it, such as 1h:max or 15min:mean")
+    found, findings = resample(series, float(match[1]) * unit, cast(Aggregation, rule or "max"))
+    return drop_missing(found), findings
 
 
 def _is_requests(name: str, unit: str) -> bool:
     """Is this the series of requests among others? Its name says so, and it is a rate."""
     return name.lower().startswith(("req", "http_req", "hits")) and (
-        seconds_of(unit) is not None or _IN_NAME.search(name) is not None
+        rate_period_s(unit) is not None or _IN_NAME.search(name) is not None
     )
 
 
 def request_rate(found: Observation, name: str | None, others: bool = False) -> tuple[Series, tuple[Finding, ...]]:
     """Requests per second, and what was done on the way. InputError: the series is something else; with `others` a single one is
     given as it is, in its own unit."""
-    ledger = Ledger()
+    finding_log = FindingLog()
     rates = []
-    places = chosen(found, name)
-    parts = _parts(places)
+    selected = select_series(found, name)
+    parts = _total_or_all(selected)
     if name is None and len({one.name for one in found.series}) > 1:
-        what = f"of several series {places[0].name} is taken for the load"
-        ledger.add(Kind.FORMAT, Severity.NOTE, what, places[0].source, "another? name it with --series")
-    if len(parts) < len(places):
-        what = f"{described(parts[0].name, parts[0].labels)} is the total of the others: it alone is taken"
-        ledger.add(Kind.FORMAT, Severity.NOTE, what, parts[0].source)
+        what = f"of several series {selected[0].name} is taken for the load"
+        finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, selected[0].source, "another? name it with --series")
+    if len(parts) < len(selected):
+        what = f"{series_label(parts[0].name, parts[0].labels)} is the total of the others: it alone is taken"
+        finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, parts[0].source)
     for series in parts:
         if found.is_counter(series):
-            told = series.name.endswith("_total") or found.metric_types.get(series.name) == "counter"
-            if not told:
-                what = f"{described(series.name, series.labels)} only rises, but for falls to nearly 0: taken as a counter"
-                ledger.add(Kind.FORMAT, Severity.WARNING, what, series.source)
+            is_declared = series.name.endswith("_total") or found.metric_types.get(series.name) == "counter"
+            if not is_declared:
+                what = f"{series_label(series.name, series.labels)} only rises, but for falls to nearly 0: taken as a counter"
+                finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, series.source)
             rate, findings = arrival_rate(series)
-            ledger.extend(findings)
-            rates.append(present(Series(series.name, "1/s", rate.times_s, rate.values, series.labels, series.source)))
-        elif (what := _other_thing(series)) and others and len(parts) == 1:
+            finding_log.extend(findings)
+            rates.append(drop_missing(Series(series.name, "1/s", rate.times_s, rate.values, series.labels, series.source)))
+        elif (what := _explain_non_rate(series)) and others and len(parts) == 1:
             rates.append(series)
         elif what:
             advice = f"name another series, or its unit: --csv 'unit={series.name}:1/s'"
             raise InputError(f"{series.source}: {what} is no number of requests: {advice}")
         else:
-            rates.append(_per_second(series, ledger))
-    return (rates[0] if len(rates) == 1 else _added(rates, ledger)), ledger.findings()
+            rates.append(_to_per_second(series, finding_log))
+    return (rates[0] if len(rates) == 1 else _sum_series(rates, finding_log)), finding_log.findings()
 
 
-def _parts(found: tuple[Series, ...]) -> tuple[Series, ...]:
+def _total_or_all(found: tuple[Series, ...]) -> tuple[Series, ...]:
     """Where one series is the total of the others, it alone."""
     totals = [one for one in found if any(value.lower() in _TOTALS for value in one.labels.values())]
     return tuple(totals) if len(totals) == 1 else found
 
 
-def _per_second(series: Series, ledger: Ledger) -> Series:
-    seconds = seconds_of(series.unit) if series.unit else None
-    name = described(series.name, series.labels)
+def _to_per_second(series: Series, finding_log: FindingLog) -> Series:
+    seconds = rate_period_s(series.unit) if series.unit else None
+    name = series_label(series.name, series.labels)
     if seconds is None and series.unit.lower() in _COUNTS:
         inside = _IN_NAME.search(series.name)
-        seconds = seconds_of(inside[3] or f"1/{inside[1] or inside[2]}") if inside else None
+        seconds = rate_period_s(inside[3] or f"1/{inside[1] or inside[2]}") if inside else None
         if seconds is None:
             what = f"{name} names no unit: taken as requests per second"
-            ledger.add(Kind.FORMAT, Severity.NOTE, what, series.source, f"per minute? then say --csv 'unit={series.name}:1/min'")
+            finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, series.source, f"per minute? then say --csv 'unit={series.name}:1/min'")
             return series
     assert seconds is not None, "what is no rate was told apart before"
     if seconds == 1.0:
         return Series(series.name, "1/s", series.times_s, series.values, series.labels, series.source)
     unit = series.unit or next((f"1/{time}" for time, length in _PER.items() if length == seconds), "")
-    ledger.add(Kind.FORMAT, Severity.NOTE, f"{name} is in {unit}: divided by {seconds:g} for requests per second", series.source)
+    finding_log.add(FindingKind.FORMAT, Severity.NOTE, f"{name} is in {unit}: divided by {seconds:g} for requests per second", series.source)
     return Series(series.name, "1/s", series.times_s, series.values / seconds, series.labels, series.source)
 
 
-def _other_thing(series: Series) -> str:
+def _explain_non_rate(series: Series) -> str:
     """How it says that it is no number of requests; "": it may be one."""
-    name = described(series.name, series.labels)
+    name = series_label(series.name, series.labels)
     if series.unit.lower() not in _COUNTS:
-        return "" if seconds_of(series.unit) is not None else f"{name} is in {series.unit}, which"
-    is_other = _OTHER_THINGS.search(series.name) and not _REQUESTS.search(series.name) and not _IN_NAME.search(series.name)
+        return "" if rate_period_s(series.unit) is not None else f"{name} is in {series.unit}, which"
+    is_other = _NON_RATE_NAMES.search(series.name) and not _REQUESTS.search(series.name) and not _IN_NAME.search(series.name)
     return f"{name} names no unit, and by its name it" if is_other else ""
 
 
-def seconds_of(unit: str) -> float | None:
+def rate_period_s(unit: str) -> float | None:
     """How long the time is to which a rate's unit refers: 60 for rpm and req/min. None: it is no rate of a number of things."""
     lowered = unit.strip().lower()
     if lowered in _RATES:
@@ -147,7 +147,7 @@ def seconds_of(unit: str) -> float | None:
     return _PER.get(match[1].removesuffix("s") or "s")
 
 
-def _added(rates: list[Series], ledger: Ledger) -> Series:
+def _sum_series(rates: list[Series], finding_log: FindingLog) -> Series:
     """The sum, at the times that most have; where one has no value there, the times are left out."""
     times = rates[0].times_s
     for rate in rates[1:]:
@@ -157,8 +157,8 @@ def _added(rates: list[Series], ledger: Ledger) -> Series:
     if len(times) * 2 < max(len(rate.times_s) for rate in rates):
         raise InputError(
             f"{source}: {name} has {len(rates)} series, told apart by {labels}, which share few times and cannot be added up: "
-            f"name one, --series '{described(name, rates[0].labels)}'"
+            f"name one, --series '{series_label(name, rates[0].labels)}'"
         )
     total = sum(rate.values[np.searchsorted(rate.times_s, times)] for rate in rates)
-    ledger.add(Kind.FORMAT, Severity.NOTE, f"{len(rates)} series of {name}, told apart by {labels}, are added up", source)
+    finding_log.add(FindingKind.FORMAT, Severity.NOTE, f"{len(rates)} series of {name}, told apart by {labels}, are added up", source)
     return Series(name, "1/s", times, np.asarray(total, dtype=np.float64), {}, source)

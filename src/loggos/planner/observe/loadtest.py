@@ -14,12 +14,12 @@ from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
 from loggos.planner.fit.points import Points
 from loggos.tables.sheet import Sheet
-from loggos.tables.text import Lines
+from loggos.tables.text import TextLines
 
 
 def read_points(path: Path) -> Points:
     """InputError: no table of two columns of numbers; it names the line."""
-    sheet = Sheet(iter(Lines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
+    sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
     pairs: list[tuple[float, float]] = []
     for lines, rows in sheet.blocks():
         for line, row in zip(lines, rows, strict=True):

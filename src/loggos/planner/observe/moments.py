@@ -41,30 +41,30 @@ EPOCH_UNITS = (("s", 1e8, 1e11, 1.0), ("ms", 1e11, 1e14, 1e-3), ("us", 1e14, 1e1
 UNIT_SECONDS = {"s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
 
 
-class Moment(NamedTuple):
+class Timestamp(NamedTuple):
     """A time that was read. `offset_s` None: `seconds` is wall-clock time of a zone that was not written."""
 
     seconds: float
     offset_s: float | None
 
 
-def number(text: str) -> float | None:
+def parse_number(text: str) -> float | None:
     """A plain decimal number (no underscores, no words), or None."""
     return float(text) if len(text) <= _TEXT_MAX and _NUMBER.fullmatch(text) else None
 
 
-def iso_moment(text: str) -> Moment | None:
+def parse_iso8601(text: str) -> Timestamp | None:
     """An ISO 8601 date or date and time; None if it is none, or names a day or an hour that does not exist."""
     text = text.strip()
     match = (_EXTENDED.fullmatch(text) or _BASIC.fullmatch(text)) if len(text) <= _TEXT_MAX else None
     if match is None:
         return None
     year, _, month, day, hour, minute, second, fraction, zone = match.groups()
-    days = days_of(int(year), int(month), int(day))
-    return None if days is None else _at(days * 86_400.0, int(hour or 0), minute, second, fraction, zone)
+    days = days_since_epoch(int(year), int(month), int(day))
+    return None if days is None else _build_timestamp(days * 86_400.0, int(hour or 0), minute, second, fraction, zone)
 
 
-def clock_seconds(day_s: float, text: str) -> Moment | None:
+def parse_time_of_day(day_s: float, text: str) -> Timestamp | None:
     """That day, at the time of day that stands behind it in other forms than ISO's; none is midnight. None: it is no time."""
     match = _OTHER_CLOCK.fullmatch(text)
     if match is None:
@@ -75,22 +75,22 @@ def clock_seconds(day_s: float, text: str) -> Moment | None:
         if not 1 <= hours <= 12:
             return None
         hours = hours % 12 + (12 if half in "pP" else 0)
-    return _at(day_s, hours, minute, second, fraction, zone)
+    return _build_timestamp(day_s, hours, minute, second, fraction, zone)
 
 
-def _at(day_s: float, hour: int, minute: str | None, second: str | None, fraction: str | None, zone: str | None) -> Moment | None:
+def _build_timestamp(day_s: float, hour: int, minute: str | None, second: str | None, fraction: str | None, zone: str | None) -> Timestamp | None:
     clock = (hour, int(minute or 0), int(second or 0))
     if clock[1] > 59 or clock[2] > 60 or (hour > 23 and clock != (24, 0, 0)):
         return None
     seconds = day_s + clock[0] * HOUR_S + clock[1] * 60.0 + clock[2] + (float(f"0.{fraction}") if fraction else 0.0)
     if zone is None:
-        return Moment(seconds, None)
+        return Timestamp(seconds, None)
     offset = _offset_s(zone)
-    return None if offset is None else Moment(seconds - offset, offset)
+    return None if offset is None else Timestamp(seconds - offset, offset)
 
 
 @lru_cache(maxsize=4_096)
-def days_of(year: int, month: int, day: int) -> int | None:
+def days_since_epoch(year: int, month: int, day: int) -> int | None:
     try:
         return int(np.datetime64(f"{year:04d}-{month:02d}-{day:02d}", "D").astype(np.int64))
     except ValueError:
@@ -107,7 +107,7 @@ def _offset_s(zone: str) -> float | None:
     return (1.0 if match[1] == "+" else -1.0) * (int(match[2]) * HOUR_S + int(match[3] or 0) * 60.0)
 
 
-def epoch_unit(numbers: list[float]) -> str | None:
+def detect_epoch_unit(numbers: list[float]) -> str | None:
     """The unit of a column of epoch times by the size of its median; None: too small for times since 1970 (elapsed seconds?)."""
     finite = sorted(abs(value) for value in numbers if math.isfinite(value))
     middle = finite[len(finite) // 2] if finite else 0.0
@@ -138,15 +138,15 @@ class LocalClock:
         if self._fixed_s is not None:
             return local_s - self._fixed_s, ""
         first, second = self._offsets(local_s)
-        time_s, odd = local_s - first, ""
+        time_s, anomaly = local_s - first, ""
         if first > second:  # the hour happens twice: the first of them, until the lines go back
-            odd = "twice"
+            anomaly = "twice"
             if time_s <= self._previous_s:
                 time_s = local_s - second
         elif first < second:
-            odd = "never"
+            anomaly = "never"
         self._previous_s = time_s
-        return time_s, odd
+        return time_s, anomaly
 
     def _offsets(self, local_s: float) -> tuple[float, float]:
         """Seconds east of Greenwich before and after a change around this local time; equal when there is none."""

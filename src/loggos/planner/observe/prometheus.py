@@ -24,9 +24,9 @@ from loggos.base.limits import (
     PROMETHEUS_POINTS_MAX,
     PROMETHEUS_TIMEOUT_S,
 )
-from loggos.planner.observe.api import finished, take_answer
-from loggos.planner.observe.findings import Kind, Ledger, Observation, Severity, described, duration_text, time_text
-from loggos.planner.observe.gather import Gatherer
+from loggos.planner.observe.api import build_observation, add_response
+from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity, series_label, format_duration, format_time
+from loggos.planner.observe.gather import SeriesBuilder
 
 _READ_BYTES = 1 << 20
 _ADVICE = {
@@ -42,7 +42,7 @@ _ADVICE = {
 
 
 @dataclass(frozen=True, slots=True)
-class Prometheus:
+class PrometheusClient:
     """A server to ask. `address`: http(s)://host[:port][/prefix]. `token` or `user` and `password` are sent with every query.
 
     `timeout_s`: for one answer; with `clock` (a monotonic clock in seconds) for all of it, without one between two reads.
@@ -61,7 +61,7 @@ class Prometheus:
     def __post_init__(self) -> None:
         parts = _split(self.address)
         if parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.fragment:
-            raise ConfigError(f"{_shown(self.address)!r} is no address of a Prometheus server; write http://host:9090")
+            raise ConfigError(f"{_redact(self.address)!r} is no address of a Prometheus server; write http://host:9090")
         if parts.username is not None or parts.password is not None:
             raise ConfigError(
                 "the address holds a user or password: give them as user and password, so that no message shows them"
@@ -81,45 +81,45 @@ class Prometheus:
         Series without a name (sums, rates) are called by the expression. Steps without a value are a finding.
         InputError: the server cannot be reached, refuses, or has no data for it; or the range is impossible.
         """
-        ledger = self._ledger()
-        gatherer = Gatherer(self.address, ledger)
-        for first, last in pieces(start_s, end_s, step_s, self.points_max):
-            query = {"query": expression, "start": _number(first), "end": _number(last), "step": _number(step_s)}
-            take_answer(self._ask("query_range", query), self.address, expression, gatherer, ledger)
-        found = finished(gatherer, ledger)
+        finding_log = self._new_finding_log()
+        builder = SeriesBuilder(self.address, finding_log)
+        for first, last in split_range(start_s, end_s, step_s, self.points_max):
+            query = {"query": expression, "start": _format_seconds(first), "end": _format_seconds(last), "step": _format_seconds(step_s)}
+            add_response(self._request("query_range", query), self.address, expression, builder, finding_log)
+        found = build_observation(builder, finding_log)
         if not found.series:
-            span = f"between {time_text(start_s)} and {time_text(end_s)}"
+            span = f"between {format_time(start_s)} and {format_time(end_s)}"
             raise InputError(f"{self.address} has no data for {expression!r} {span}; check the name, the labels and the range")
-        steps = _steps(start_s, end_s, step_s)
+        steps = _count_steps(start_s, end_s, step_s)
         for one in found.series:
-            _note_absent(one.name, one.labels, len(one.times_s), steps, step_s, ledger)
-        return Observation(found.series, ledger.findings(), found.metric_types)
+            _note_absent(one.name, one.labels, len(one.times_s), steps, step_s, finding_log)
+        return Observation(found.series, finding_log.findings(), found.metric_types)
 
     def query(self, expression: str, at_s: float | None = None) -> Observation:
         """The values of an expression at one time (the server's now, unless given): series of one point, or what a range selector
         such as `up[1h]` holds. Errors as in query_range."""
-        ledger = self._ledger()
-        gatherer = Gatherer(self.address, ledger)
-        query = {"query": expression} | ({} if at_s is None else {"time": _number(at_s)})
-        take_answer(self._ask("query", query), self.address, expression, gatherer, ledger)
-        found = finished(gatherer, ledger)
+        finding_log = self._new_finding_log()
+        builder = SeriesBuilder(self.address, finding_log)
+        query = {"query": expression} | ({} if at_s is None else {"time": _format_seconds(at_s)})
+        add_response(self._request("query", query), self.address, expression, builder, finding_log)
+        found = build_observation(builder, finding_log)
         if not found.series:
             raise InputError(f"{self.address} has no data for {expression!r}; check the name and the labels")
         return found
 
-    def _ledger(self) -> Ledger:
-        ledger = Ledger()
+    def _new_finding_log(self) -> FindingLog:
+        finding_log = FindingLog()
         if (self.token or self.user) and self.address.lower().startswith("http://"):
-            ledger.add(
-                Kind.SERVER,
+            finding_log.add(
+                FindingKind.SERVER,
                 Severity.WARNING,
                 "credentials are sent unencrypted",
                 self.address,
                 "use https where the way is not safe",
             )
-        return ledger
+        return finding_log
 
-    def _ask(self, what: str, query: dict[str, str]) -> bytes:
+    def _request(self, what: str, query: dict[str, str]) -> bytes:
         """The body of one answer, by POST, or by GET where that is not allowed."""
         form = urlencode(query | {"timeout": f"{self.timeout_s:g}s"})
         status, reason, body = self._exchange("POST", what, form)
@@ -131,9 +131,9 @@ class Prometheus:
             raise InputError(
                 f"{self.address} answers {status} {reason} and sends us to {reason!r}; give that address, if you trust it"
             )
-        said = " ".join(body[:300].decode("utf-8", errors="replace").split())
+        excerpt = " ".join(body[:300].decode("utf-8", errors="replace").split())
         raise InputError(
-            f"{self.address} answers {status} {reason}: {said or 'nothing more'}; {_ADVICE.get(status, 'see its log')}"
+            f"{self.address} answers {status} {reason}: {excerpt or 'nothing more'}; {_ADVICE.get(status, 'see its log')}"
         )
 
     def _exchange(self, method: str, what: str, form: str) -> tuple[int, str, bytes]:
@@ -151,14 +151,14 @@ class Prometheus:
             )
             answer = connection.getresponse()
             target = answer.getheader("Location") if 300 <= answer.status < 400 else None
-            return answer.status, _shown(target or answer.reason), self._body(answer, started)
+            return answer.status, _redact(target or answer.reason), self._read_body(answer, started)
         except TimeoutError as error:
             raise InputError(
                 f"{self.address} did not answer within {self.timeout_s:g} s; take a coarser step or a shorter range, or more time"
             ) from error
         except (OSError, http.client.HTTPException, ValueError) as error:
-            why = (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__
-            raise InputError(f"{self.address} cannot be reached: {why}; is it running, and is the address right?") from error
+            reason = (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__
+            raise InputError(f"{self.address} cannot be reached: {reason}; is it running, and is the address right?") from error
         finally:
             connection.close()
 
@@ -175,7 +175,7 @@ class Prometheus:
             return {"Authorization": f"Basic {pair}"}
         return {}
 
-    def _body(self, answer: http.client.HTTPResponse, started_s: float) -> bytes:
+    def _read_body(self, answer: http.client.HTTPResponse, started_s: float) -> bytes:
         """All of it, within the limits of size and time."""
         chunks, size = [], 0
         while chunk := answer.read1(_READ_BYTES):
@@ -192,16 +192,16 @@ class Prometheus:
         return b"".join(chunks)
 
 
-def pieces(start_s: float, end_s: float, step_s: float, points_max: int = PROMETHEUS_POINTS_MAX) -> Iterator[tuple[float, float]]:
+def split_range(start_s: float, end_s: float, step_s: float, points_max: int = PROMETHEUS_POINTS_MAX) -> Iterator[tuple[float, float]]:
     """First and last time of consecutive queries that together ask for every step from start to end once, to the millisecond.
 
     InputError: no such range, or one of more than 1,000 pieces.
     """
-    steps = _steps(start_s, end_s, step_s)
+    steps = _count_steps(start_s, end_s, step_s)
     if steps > points_max * PROMETHEUS_PIECES_MAX:
         raise InputError(
-            f"{duration_text(end_s - start_s)} in steps of {duration_text(step_s)} is {steps:,} points; "
-            f"take a step of {duration_text((end_s - start_s) / (points_max * 10))} or more"
+            f"{format_duration(end_s - start_s)} in steps of {format_duration(step_s)} is {steps:,} points; "
+            f"take a step of {format_duration((end_s - start_s) / (points_max * 10))} or more"
         )
     start_ms, step_ms = round(start_s * 1_000), round(step_s * 1_000)
     for first in range(0, steps, points_max):
@@ -209,7 +209,7 @@ def pieces(start_s: float, end_s: float, step_s: float, points_max: int = PROMET
         yield (start_ms + first * step_ms) / 1_000, (start_ms + last * step_ms) / 1_000
 
 
-def _steps(start_s: float, end_s: float, step_s: float) -> int:
+def _count_steps(start_s: float, end_s: float, step_s: float) -> int:
     """How many steps a range has, both ends included; counted in milliseconds, as the server does."""
     if not all(math.isfinite(value) for value in (start_s, end_s, step_s)) or step_s < 0.001 or end_s < start_s:
         raise InputError(
@@ -218,12 +218,12 @@ def _steps(start_s: float, end_s: float, step_s: float) -> int:
     return (round(end_s * 1_000) - round(start_s * 1_000)) // round(step_s * 1_000) + 1
 
 
-def _note_absent(name: str, labels: dict[str, str], points: int, steps: int, step_s: float, ledger: Ledger) -> None:
+def _note_absent(name: str, labels: dict[str, str], points: int, steps: int, step_s: float, finding_log: FindingLog) -> None:
     if points >= steps:
         return
     severity = Severity.SERIOUS if points < 0.8 * steps else Severity.WARNING
-    what = f"{described(name, labels)}: {steps - points:,} of {steps:,} steps of {duration_text(step_s)} have no value"
-    ledger.add(Kind.MISSING, severity, what, advice="scraping failed, or the series was not there all the time: see `up`")
+    what = f"{series_label(name, labels)}: {steps - points:,} of {steps:,} steps of {format_duration(step_s)} have no value"
+    finding_log.add(FindingKind.MISSING, severity, what, advice="scraping failed, or the series was not there all the time: see `up`")
 
 
 def _split(address: str) -> SplitResult:
@@ -232,11 +232,11 @@ def _split(address: str) -> SplitResult:
         parts = urlsplit(address)
         _ = parts.port
     except ValueError as error:
-        raise ConfigError(f"{_shown(address)!r} is no address: {error}") from error
+        raise ConfigError(f"{_redact(address)!r} is no address: {error}") from error
     return parts
 
 
-def _shown(address: str) -> str:
+def _redact(address: str) -> str:
     """An address for a message: without credentials, of bounded length, printable."""
     scheme, mark, rest = address.partition("://")
     host, slash, path = rest.partition("/")
@@ -244,6 +244,6 @@ def _shown(address: str) -> str:
     return "".join(char if char.isprintable() else "?" for char in bare[:200])
 
 
-def _number(value: float) -> str:
+def _format_seconds(value: float) -> str:
     """As few digits as say it exactly; milliseconds are what the server keeps."""
     return f"{value:.3f}".rstrip("0").rstrip(".")

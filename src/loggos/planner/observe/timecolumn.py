@@ -12,72 +12,72 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from loggos.planner.observe.dates import SERIAL_EPOCH_S, Order, are_serial, moment_of, order_of
-from loggos.planner.observe.findings import Kind, Ledger, Severity
+from loggos.planner.observe.dates import SERIAL_EPOCH_S, DateOrder, are_serial_dates, parse_timestamp, detect_date_order
+from loggos.planner.observe.findings import FindingKind, FindingLog, Severity
 from loggos.planner.observe.gather import TIME_MAX_S, Labels
-from loggos.planner.observe.moments import EPOCH_UNITS, UNIT_SECONDS, LocalClock, epoch_unit
+from loggos.planner.observe.moments import EPOCH_UNITS, UNIT_SECONDS, LocalClock, detect_epoch_unit
 from loggos.planner.types import Floats
 from loggos.tables import figures
-from loggos.tables.figures import Marks
+from loggos.tables.figures import NumberFormat
 
 _MEMO_MAX = 1 << 16  # texts whose times are remembered: rows of many series repeat them
 _ISO_BYTES = b"0123456789-:. TZ\n"
 _SAMPLE_CELLS = 1_000  # that show whether times are numbers
 
 
-class TimeColumn:
+class TimeColumnParser:
     """`cells`: those that decide. `unit`: of numbers, if it is known. `naive`: how many times named no zone."""
 
     def __init__(
-        self, cells: Sequence[str], marks: Marks, source: str, ledger: Ledger,
-        *, unit: str | None = None, unit_is_said: bool = False, zone: str | None = None, order: Order | None = None,
+        self, cells: Sequence[str], marks: NumberFormat, source: str, finding_log: FindingLog,
+        *, unit: str | None = None, is_unit_explicit: bool = False, zone: str | None = None, order: DateOrder | None = None,
     ) -> None:  # fmt: skip
-        self._marks, self._source, self._ledger, self._zone = marks, source, ledger, zone
+        self._marks, self._source, self._ledger, self._zone = marks, source, finding_log, zone
         self._clocks: dict[Labels, LocalClock] = {}
         self._memo: dict[str, float] = {}
-        self._unit_is_said = unit_is_said
+        self._is_unit_explicit = is_unit_explicit
         self.naive = 0
         few = cells[:_SAMPLE_CELLS]
         are_numbers = sum(marks.number(cell) is not None for cell in few) * 2 >= len(few)
         numbers = [value for cell in cells if (value := marks.number(cell)) is not None] if are_numbers else []
         self._scale: tuple[float, float] | None = None  # of numbers: seconds in one, and when 0 is
-        self._order: Order | None = order
+        self._order: DateOrder | None = order
         if numbers:
-            self._scale = self._scale_of(numbers, unit)
+            self._scale = self._detect_scale(numbers, unit)
         elif order is None:
-            self._order = order_of([cell for cell in cells if cell.strip()], source)
+            self._order = detect_date_order([cell for cell in cells if cell.strip()], source)
 
-    def _scale_of(self, numbers: list[float], unit: str | None) -> tuple[float, float]:
+    def _detect_scale(self, numbers: list[float], unit: str | None) -> tuple[float, float]:
         if unit in UNIT_SECONDS:
             return UNIT_SECONDS[unit], 0.0
-        if (found := epoch_unit(numbers)) is not None:
+        if (found := detect_epoch_unit(numbers)) is not None:
             return UNIT_SECONDS[found], 0.0
-        if are_serial(numbers):
+        if are_serial_dates(numbers):
             what = f"times such as {numbers[0]:g} are taken as a spreadsheet's days since 1899-12-30"
-            self._ledger.add(Kind.FORMAT, Severity.NOTE, what, self._source, "seconds? then say so: --csv time_unit=s")
+            self._ledger.add(FindingKind.FORMAT, Severity.NOTE, what, self._source, "seconds? then say so: --csv time_unit=s")
             return 86_400.0, SERIAL_EPOCH_S
         what = "times are too small for seconds since 1970: taken as elapsed seconds"
         advice = "seasons by hour of day or day of week cannot be known; name the unit (--csv time_unit=ms) or give full times"
-        self._ledger.add(Kind.TIME_ZONE, Severity.WARNING, what, self._source, advice)
+        self._ledger.add(FindingKind.TIME_ZONE, Severity.WARNING, what, self._source, advice)
         return 1.0, 0.0
 
     def read(self, cells: Sequence[str], lines: Sequence[int], labels: Sequence[Labels] | None = None) -> Floats:
         """NaN: the cell is no time; it was said. `labels`: of each row, where a zone was named."""
         if self._scale is not None:
             scale, zero = self._scale
-            numbers = np.frombuffer(figures.column(cells, self._marks).values)
+            numbers = np.frombuffer(figures.parse_column(cells, self._marks).values)
             times = np.round(numbers * scale + zero, 3) if zero else numbers * scale
             if not self._has_other_units(numbers) and np.isfinite(times).all() and (np.abs(times) <= TIME_MAX_S).all():
                 return times
-        if self._scale is None and self._zone is None and (known := self._iso(cells)) is not None:
+        if self._scale is None and self._zone is None and (known := self._parse_iso_block(cells)) is not None:
             return known
         memo = self._memo
-        if self._scale is None and self._zone is None and self._zone_is_free(cells, memo):
+        if self._scale is None and self._zone is None and self._memoise_all(cells, memo):
             return np.array([memo[cell] for cell in cells])
         keys: Sequence[Labels] = labels or [()] * len(cells)
-        return np.array([self._one(cell, line, key) for cell, line, key in zip(cells, lines, keys, strict=True)])
+        return np.array([self._parse_checked(cell, line, key) for cell, line, key in zip(cells, lines, keys, strict=True)])
 
-    def _iso(self, cells: Sequence[str]) -> Floats | None:
+    def _parse_iso_block(self, cells: Sequence[str]) -> Floats | None:
         """All at once, where each is an ISO date and time, all in UTC or all without a zone. None: some are not."""
         text = "\n".join(cells)
         zoned = text.count("Z")
@@ -101,61 +101,61 @@ class TimeColumn:
         scale, zero = self._scale
         return not zero and bool((np.abs(numbers) * scale >= 1e11).any())
 
-    def _zone_is_free(self, cells: Sequence[str], memo: dict[str, float]) -> bool:
+    def _memoise_all(self, cells: Sequence[str], memo: dict[str, float]) -> bool:
         """Remember the time of every cell; False: one of them is none."""
         if len(memo) > _MEMO_MAX:
             memo.clear()
         for cell in cells:
             if cell not in memo:
-                moment = moment_of(cell.strip(), self._order)
+                moment = parse_timestamp(cell.strip(), self._order)
                 if moment is None or not abs(moment.seconds) <= TIME_MAX_S:
                     return False
                 memo[cell] = moment.seconds
                 self.naive += moment.offset_s is None
         return True
 
-    def _one(self, cell: str, line: int, labels: Labels) -> float:
-        time_s = self._time(cell.strip(), line, labels)
+    def _parse_checked(self, cell: str, line: int, labels: Labels) -> float:
+        time_s = self._parse_cell(cell.strip(), line, labels)
         if time_s is not None and not abs(time_s) <= TIME_MAX_S:
-            self._bad(f"{time_s:g} s is no time: the row is left out", line)
+            self._note_bad_time(f"{time_s:g} s is no time: the row is left out", line)
             time_s = None
         return math.nan if time_s is None else time_s
 
-    def _time(self, cell: str, line: int, labels: Labels) -> float | None:
+    def _parse_cell(self, cell: str, line: int, labels: Labels) -> float | None:
         value = self._marks.number(cell)
         if value is not None and self._scale is not None:
             scale, zero = self._scale
             unit = next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(value) < high), scale)
-            if not zero and unit != scale and not self._unit_is_said and abs(value * scale) >= 1e11:
-                self._bad(f"time {cell[:40]} is not in the unit of the other times: left out", line)
+            if not zero and unit != scale and not self._is_unit_explicit and abs(value * scale) >= 1e11:
+                self._note_bad_time(f"time {cell[:40]} is not in the unit of the other times: left out", line)
                 return None
             return value * scale + zero
-        moment = moment_of(cell, self._order)
+        moment = parse_timestamp(cell, self._order)
         if moment is None:
             advice = "write times as 2024-03-01T12:00:00Z, or as epoch seconds"
-            self._bad(f"{cell[:40]!r} is no time: the row is left out", line, advice)
+            self._note_bad_time(f"{cell[:40]!r} is no time: the row is left out", line, advice)
             return None
         if moment.offset_s is not None:
             return moment.seconds
         if self._zone is None:
             self.naive += 1
             return moment.seconds
-        return self._local(moment.seconds, labels, line)
+        return self._local_to_utc(moment.seconds, labels, line)
 
-    def _bad(self, what: str, line: int, advice: str = "") -> None:
-        self._ledger.add(Kind.BAD_TIME, Severity.SERIOUS, what, f"{self._source}:{line}", advice)
+    def _note_bad_time(self, what: str, line: int, advice: str = "") -> None:
+        self._ledger.add(FindingKind.BAD_TIME, Severity.SERIOUS, what, f"{self._source}:{line}", advice)
 
-    def _local(self, local_s: float, labels: Labels, line: int) -> float:
+    def _local_to_utc(self, local_s: float, labels: Labels, line: int) -> float:
         assert self._zone is not None
         clock = self._clocks.get(labels)
         if clock is None:
             clock = self._clocks[labels] = LocalClock(self._zone)
-        time_s, odd = clock.utc(local_s)
+        time_s, anomaly = clock.utc(local_s)
         where = f"{self._source}:{line}"
-        if odd == "twice":
+        if anomaly == "twice":
             what = "this local time happens twice as the clock goes back: told apart by the order of the lines"
-            self._ledger.add(Kind.DAYLIGHT_SAVING, Severity.NOTE, what, where, "export times in UTC")
-        elif odd == "never":
+            self._ledger.add(FindingKind.DAYLIGHT_SAVING, Severity.NOTE, what, where, "export times in UTC")
+        elif anomaly == "never":
             what = "this local time does not exist, the clock goes forward: read as an hour later"
-            self._ledger.add(Kind.DAYLIGHT_SAVING, Severity.WARNING, what, where, "export times in UTC; is the zone right?")
+            self._ledger.add(FindingKind.DAYLIGHT_SAVING, Severity.WARNING, what, where, "export times in UTC; is the zone right?")
         return time_s

@@ -8,20 +8,20 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from loggos.planner.observe.findings import Finding, Kind, Severity, duration_text
+from loggos.planner.observe.findings import Finding, FindingKind, Severity, format_duration
 
 _WINDOW: Final = re.compile(r"\[\s*((?:\d+(?:ms|[smhdwy]))+)\s*(:[^\]]*)?\]", re.ASCII)
 _PART: Final = re.compile(r"(\d+)(ms|[smhdwy])", re.ASCII)
 _SECONDS: Final = {"ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0, "w": 604_800.0, "y": 31_536_000.0}
 
 
-def missed(query: str, step_s: float) -> tuple[Finding, ...]:
+def check_window_coverage(query: str, step_s: float) -> tuple[Finding, ...]:
     """What is said of a query whose longest window is shorter than the step: bursts in between are not seen."""
     windows = [sum(int(count) * _SECONDS[unit] for count, unit in _PART.findall(found[1])) for found in _WINDOW.finditer(query)]
     if not windows or max(windows) >= 0.99 * step_s:
         return ()
     widest = max(windows)
-    what = f"a window of {duration_text(widest)}, asked every {duration_text(step_s)}, sees {widest / step_s:.0%} of the time"
+    what = f"a window of {format_duration(widest)}, asked every {format_duration(step_s)}, sees {widest / step_s:.0%} of the time"
     minutes = f"{step_s / 60:g}m" if step_s % 60 == 0 else f"{step_s:g}s"
     advice = f"bursts between are missed: write [{minutes}] for the average load, or ask every --step-s {widest:g}"
-    return (Finding(Kind.GAP, Severity.SERIOUS, what, advice=advice),)
+    return (Finding(FindingKind.GAP, Severity.SERIOUS, what, advice=advice),)

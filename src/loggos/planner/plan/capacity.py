@@ -5,7 +5,7 @@ Three kinds of evidence, one answer:
   quantile of the response is that of a gamma service after a wait that is exponential for those who wait (exact for M/M/c);
 - the scalability law over the requests in one node: R(N) = N / X(N) by Little's law, up to the law's peak;
 - the scalability law over nodes: throughput only, it says nothing of latency.
-Rules: more load never needs fewer nodes; utilisation stays within `utilisation_max`; what no load meets is a `ZeroLoad`.
+Rules: more load never needs fewer nodes; utilisation stays within `utilisation_max`; what no load meets is a `UnreachableLatencyError`.
 Source: planner/maths/queues.py, usl.py; Whitt, Approximations for the GI/G/m queue (1993), section 4, for the wait's tail.
 """
 
@@ -20,18 +20,18 @@ from loggos.base.errors import InputError
 from loggos.base.limits import PLANNER_MEMBERS_MAX
 from loggos.planner.maths import queues
 from loggos.planner.maths.usl import limit, usl
-from loggos.planner.plan.intent import Demand, NodeType, Objective, Quantity, Scaling, Service, estimate
+from loggos.planner.plan.intent import Demand, NodeType, Objective, Quantity, Scaling, ServiceTime, estimate
 
 CONSTANT_CV2: Final = 1e-3  # below it a service time counts as constant: the gamma density would be too narrow to compute with
 NO_BETA: Final = 1e-18  # a peak beyond 10^9 is none
 RANGE_FACTOR: Final = 2.0  # times the largest measured N: as planner/fit, which refuses predictions beyond it
-SIGHT: Final = 1e-9  # relative: how closely a load is searched
+TOLERANCE: Final = 1e-9  # relative: how closely a load is searched
 
-Level = Literal["low", "value", "high"]
-OPPOSITE: Final[dict[Level, Level]] = {"low": "high", "value": "value", "high": "low"}
+IntervalEnd = Literal["low", "value", "high"]
+OPPOSITE: Final[dict[IntervalEnd, IntervalEnd]] = {"low": "high", "value": "value", "high": "low"}
 
 
-class ZeroLoad(InputError):
+class UnreachableLatencyError(InputError):
     """The objective is below the latency that a request has when it is alone."""
 
     def __init__(self, zero_load_ms: float, objective: Objective) -> None:
@@ -42,7 +42,7 @@ class ZeroLoad(InputError):
         )
 
 
-class Model(ABC):
+class CapacityModel(ABC):
     """Nodes of one type under one load. Loads in requests per second of all nodes together; latencies in ms."""
 
     @abstractmethod
@@ -50,11 +50,11 @@ class Model(ABC):
         """The latency, mean or quantile as the objective says, of a request that is alone."""
 
     @abstractmethod
-    def carried(self, nodes: int) -> float:
+    def max_load(self, nodes: int) -> float:
         """The most that so many nodes carry within objective and utilisation."""
 
     @abstractmethod
-    def needed(self, load_per_s: float) -> int | None:
+    def nodes_needed(self, load_per_s: float) -> int | None:
         """The fewest nodes that carry this load; None if no number does."""
 
     @abstractmethod
@@ -67,7 +67,7 @@ class Model(ABC):
 
 
 @dataclass(frozen=True, slots=True)
-class Station(Model):
+class QueueModel(CapacityModel):
     """Each node a station of `servers` cores, the load split evenly."""
 
     service_ms: float
@@ -82,11 +82,11 @@ class Station(Model):
     def zero_load_ms(self) -> float:
         return self.floor_ms + service_quantile(self.service_ms, self.cv2, self.objective.quantile)
 
-    def carried(self, nodes: int) -> float:
+    def max_load(self, nodes: int) -> float:
         return nodes * self.per_node
 
-    def needed(self, load_per_s: float) -> int | None:
-        return max(1, ceil(load_per_s / self.per_node * (1 - SIGHT)))
+    def nodes_needed(self, load_per_s: float) -> int | None:
+        return max(1, ceil(load_per_s / self.per_node * (1 - TOLERANCE)))
 
     def utilisation(self, load_per_s: float, nodes: int) -> float:
         return load_per_s / nodes * self.service_ms / 1000 / self.servers
@@ -102,21 +102,21 @@ class Station(Model):
         return self.floor_ms + response_quantile(self.service_ms, self.cv2, waits, wait_ms, self.objective.quantile)
 
 
-def station(
-    service: Service, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: Level
-) -> Station:
+def build_queue_model(
+    service: ServiceTime, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd
+) -> QueueModel:
     """The model of a node type; raises ZeroLoad. `level`: which end of the service time's interval."""
     mean = getattr(estimate(service.mean_ms), level) / kind.speed
-    bare = Station(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max)
+    bare = QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max)
     if bare.zero_load_ms() >= objective.latency_ms:
-        raise ZeroLoad(bare.zero_load_ms(), objective)
+        raise UnreachableLatencyError(bare.zero_load_ms(), objective)
     low, high = 0.0, utilisation_max * kind.cores / mean * 1000
     if bare.latency_ms(high, 1) > objective.latency_ms:
-        while high - low > SIGHT * high:
+        while high - low > TOLERANCE * high:
             middle = (low + high) / 2
             low, high = (low, middle) if bare.latency_ms(middle, 1) > objective.latency_ms else (middle, high)
         high = low
-    return Station(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max, high)
+    return QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max, high)
 
 
 def service_quantile(mean: float, cv2: float, quantile: float | None) -> float:
@@ -170,7 +170,7 @@ def peak_load(alpha: float, beta: float) -> float:
 
 
 @dataclass(frozen=True, slots=True)
-class Concurrent(Model):
+class ConcurrencyUslModel(CapacityModel):
     """Each node follows the scalability law over the requests that are in it."""
 
     alpha: float
@@ -179,27 +179,27 @@ class Concurrent(Model):
     floor_ms: float
     objective: Objective
     utilisation_max: float
-    reach: float = inf  # the largest N that the measurements speak of
+    valid_up_to: float = inf  # the largest N that the measurements speak of
 
     @property
-    def top(self) -> float:
+    def peak_concurrency(self) -> float:
         """The N that carries most, as far as the law was measured."""
-        return min(self.reach, peak_load(self.alpha, self.beta))
+        return min(self.valid_up_to, peak_load(self.alpha, self.beta))
 
     @property
-    def stretch(self) -> float:
+    def quantile_factor(self) -> float:
         """From the mean to the objective: of an exponential response, when a quantile is asked for."""
         quantile = self.objective.quantile
         return 1.0 if quantile is None else -log(1 - quantile)
 
     @property
-    def most(self) -> float:
-        if self.top == inf:
+    def peak_throughput(self) -> float:
+        if self.peak_concurrency == inf:
             return limit(self.alpha, self.gamma)
-        return usl(self.top, self.alpha, self.beta, self.gamma)
+        return usl(self.peak_concurrency, self.alpha, self.beta, self.gamma)
 
     def zero_load_ms(self) -> float:
-        return self.floor_ms + self.stretch * 1000 / self.gamma
+        return self.floor_ms + self.quantile_factor * 1000 / self.gamma
 
     def concurrency(self, load_per_s: float) -> float:
         """The lower N with X(N) = load: beta X N^2 + (alpha X - beta X - gamma) N + (1 - alpha) X = 0, below the peak."""
@@ -213,63 +213,63 @@ class Concurrent(Model):
     def per_node(self) -> float:
         """What one node carries: the load whose response meets the objective, or the utilisation's share of the peak."""
         # R(N) gamma = 1 + alpha (N - 1) + beta N (N - 1) may reach this
-        patience = (self.objective.latency_ms - self.floor_ms) / 1000 / self.stretch * self.gamma
-        square, linear, constant = self.beta, self.alpha - self.beta, 1 - self.alpha - patience
+        slowdown_max = (self.objective.latency_ms - self.floor_ms) / 1000 / self.quantile_factor * self.gamma
+        square, linear, constant = self.beta, self.alpha - self.beta, 1 - self.alpha - slowdown_max
         if square > 0:
             inside = (-linear + sqrt(linear * linear - 4 * square * constant)) / (2 * square)
         else:
             inside = -constant / linear if linear > 0 else inf
-        within = self.most if inside >= self.top else usl(inside, self.alpha, self.beta, self.gamma)
-        return min(within, self.utilisation_max * self.most)
+        within = self.peak_throughput if inside >= self.peak_concurrency else usl(inside, self.alpha, self.beta, self.gamma)
+        return min(within, self.utilisation_max * self.peak_throughput)
 
-    def carried(self, nodes: int) -> float:
+    def max_load(self, nodes: int) -> float:
         return nodes * self.per_node()
 
-    def needed(self, load_per_s: float) -> int | None:
-        return max(1, ceil(load_per_s / self.per_node() * (1 - SIGHT)))
+    def nodes_needed(self, load_per_s: float) -> int | None:
+        return max(1, ceil(load_per_s / self.per_node() * (1 - TOLERANCE)))
 
     def utilisation(self, load_per_s: float, nodes: int) -> float:
-        return load_per_s / nodes / self.most
+        return load_per_s / nodes / self.peak_throughput
 
     def latency_ms(self, load_per_s: float, nodes: int) -> float:
         load = load_per_s / nodes
         inside = max(1.0, self.concurrency(load))
         response_ms = 1000 * inside / usl(inside, self.alpha, self.beta, self.gamma) if inside < inf else inf
-        return self.floor_ms + self.stretch * response_ms
+        return self.floor_ms + self.quantile_factor * response_ms
 
 
 @dataclass(frozen=True, slots=True)
-class Together(Model):
+class ClusterUslModel(CapacityModel):
     """All nodes follow the scalability law over their number: beyond its peak, more nodes carry less."""
 
     alpha: float
     beta: float
     gamma: float
     utilisation_max: float
-    reach: float = inf  # the most nodes that the measurements speak of
+    valid_up_to: float = inf  # the most nodes that the measurements speak of
 
     def zero_load_ms(self) -> float:
         return 0.0
 
-    def carried(self, nodes: int) -> float:
+    def max_load(self, nodes: int) -> float:
         return self.utilisation_max * usl(nodes, self.alpha, self.beta, self.gamma)
 
-    def needed(self, load_per_s: float) -> int | None:
-        top = self.best()
+    def nodes_needed(self, load_per_s: float) -> int | None:
+        top = self.best_node_count()
         low, high = 0, 1
-        while self.carried(high) < load_per_s * (1 - SIGHT):
+        while self.max_load(high) < load_per_s * (1 - TOLERANCE):
             if high >= top:
                 return None
             low, high = high, min(top, high * 2)
         while high - low > 1:
             middle = (low + high) // 2
-            low, high = (middle, high) if self.carried(middle) < load_per_s * (1 - SIGHT) else (low, middle)
+            low, high = (middle, high) if self.max_load(middle) < load_per_s * (1 - TOLERANCE) else (low, middle)
         return high
 
-    def best(self) -> int:
+    def best_node_count(self) -> int:
         """The number of nodes that carries most, as far as the law was measured."""
-        top = min(self.reach, peak_load(self.alpha, self.beta), PLANNER_MEMBERS_MAX)
-        return max(int(top), int(min(top + 1, self.reach)), 1, key=self.carried) if top >= 1 else 1
+        top = min(self.valid_up_to, peak_load(self.alpha, self.beta), PLANNER_MEMBERS_MAX)
+        return max(int(top), int(min(top + 1, self.valid_up_to)), 1, key=self.max_load) if top >= 1 else 1
 
     def utilisation(self, load_per_s: float, nodes: int) -> float:
         return load_per_s / usl(nodes, self.alpha, self.beta, self.gamma)
@@ -278,25 +278,25 @@ class Together(Model):
         return float("nan")
 
 
-def model(demand: Demand, kind: NodeType, objective: Objective, utilisation_max: float, level: Level) -> Model:
+def model(demand: Demand, kind: NodeType, objective: Objective, utilisation_max: float, level: IntervalEnd) -> CapacityModel:
     """The model of one node type. `level`: "high" takes the demand at the costly end of its interval. Raises ZeroLoad."""
     if demand.service is not None:
-        return station(demand.service, kind, demand, objective, utilisation_max, level)
+        return build_queue_model(demand.service, kind, demand, objective, utilisation_max, level)
     scaling = demand.scaling
     assert scaling is not None, "measured points are fitted before they are planned with"
-    return scaled(scaling, kind, demand, objective, utilisation_max, level)
+    return build_usl_model(scaling, kind, demand, objective, utilisation_max, level)
 
 
-def scaled(scaling: Scaling, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: Level) -> Model:
-    def at(quantity: Quantity, end: Level) -> float:
+def build_usl_model(scaling: Scaling, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd) -> CapacityModel:
+    def at(quantity: Quantity, end: IntervalEnd) -> float:
         return float(getattr(estimate(quantity), end))
 
     alpha, beta = at(scaling.alpha, level), at(scaling.beta, level)
     gamma = at(scaling.gamma, OPPOSITE[level]) * kind.speed
-    reach = inf if scaling.measured_to is None else RANGE_FACTOR * scaling.measured_to
+    valid_up_to = inf if scaling.measured_to is None else RANGE_FACTOR * scaling.measured_to
     if scaling.over == "nodes":
-        return Together(alpha, beta, gamma, utilisation_max, reach)
-    found = Concurrent(alpha, beta, gamma, demand.floor_ms, objective, utilisation_max, reach)
+        return ClusterUslModel(alpha, beta, gamma, utilisation_max, valid_up_to)
+    found = ConcurrencyUslModel(alpha, beta, gamma, demand.floor_ms, objective, utilisation_max, valid_up_to)
     if found.zero_load_ms() >= objective.latency_ms:
-        raise ZeroLoad(found.zero_load_ms(), objective)
+        raise UnreachableLatencyError(found.zero_load_ms(), objective)
     return found

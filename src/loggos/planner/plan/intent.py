@@ -13,14 +13,14 @@ import msgspec
 from msgspec import Meta
 
 from loggos.base.errors import InputError
-from loggos.planner.plan.reading import place, read
+from loggos.planner.plan.reading import locate, read
 from loggos.planner.types import Estimate
 
 Positive = Annotated[float, Meta(gt=0)]
 NotNegative = Annotated[float, Meta(ge=0)]
 Share = Annotated[float, Meta(gt=0, lt=1)]
 Count = Annotated[int, Meta(ge=1)]
-Losses = Annotated[int, Meta(ge=0, le=20)]
+LossCount = Annotated[int, Meta(ge=0, le=20)]
 
 
 class Interval(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -47,7 +47,7 @@ class Objective(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return f"p{100 * self.quantile:g}" if self.quantile is not None else "mean"
 
 
-class Load(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class LoadIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Requests per second at the peak of today, unless a measured series is handed in; its growth; and the size of a request."""
 
     per_s: Quantity | None = None
@@ -61,13 +61,13 @@ class Load(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Survive(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The losses under which the objective still holds: each kind alone, or all of them at once."""
 
-    nodes: Losses = 1
-    zones: Losses = 0
-    regions: Losses = 0
+    nodes: LossCount = 1
+    zones: LossCount = 0
+    regions: LossCount = 0
     together: bool = False
 
 
-class Site(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Where nodes can stand, and the share of time in which each part works, apart from the failure of what it stands in."""
 
     regions: Annotated[int, Meta(ge=1, le=50)] = 1
@@ -91,7 +91,7 @@ class NodeType(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     most: Count | None = None  # how many can be had
 
 
-class Service(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ServiceTime(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A request occupies one core for `mean_ms`; `cv2` is the squared coefficient of variation of that time."""
 
     mean_ms: Quantity
@@ -110,7 +110,7 @@ class Scaling(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     measured_to: Positive | None = None  # the largest N that was measured: the law is not used beyond twice that
 
 
-class Points(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class LoadTestPoints(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A measured load test, to which the scalability law is fitted. `extrapolate`: use it beyond twice the largest N, too."""
 
     n: list[Positive]
@@ -123,15 +123,15 @@ class Demand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """What one request costs: exactly one of service, scaling, points. `floor_ms`: the part of the latency that no machine here
     shortens (network, other services)."""
 
-    service: Service | None = None
+    service: ServiceTime | None = None
     scaling: Scaling | None = None
-    points: Points | None = None
+    points: LoadTestPoints | None = None
     floor_ms: NotNegative = 0.0
     memory_mb_per_request: NotNegative = 0.0  # while it is worked on
     memory_base_gb: NotNegative = 1.0  # of a node that does nothing
 
 
-class Data(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class DataIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """What is kept: before replication."""
 
     size_gb: Quantity
@@ -142,7 +142,7 @@ class Data(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     fill_max: Share = 0.75  # of a disk: compaction and repair need room
 
 
-class Streams(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class StreamsIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Topics: what flows in and out, and what one partition was measured to carry."""
 
     produce_mb_per_s: Quantity
@@ -156,7 +156,7 @@ class Streams(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     growth_per_year: Quantity = 0.0
 
 
-class Voters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class VotersIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A cell of voters (Paxos, Raft, ZooKeeper) is planned too. `most`: voters cost every write a message each."""
 
     most: Annotated[int, Meta(ge=1, le=15)] = 7
@@ -169,12 +169,12 @@ class Intent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     objective: Objective
     node: Annotated[list[NodeType], Meta(min_length=1)]
     demand: Demand
-    load: Load = Load()
+    load: LoadIntent = LoadIntent()
     survive: Survive = Survive()
-    site: Site = Site()
-    data: Data | None = None
-    streams: Streams | None = None
-    voters: Voters | None = None
+    site: Topology = Topology()
+    data: DataIntent | None = None
+    streams: StreamsIntent | None = None
+    voters: VotersIntent | None = None
     horizon_months: Annotated[float, Meta(ge=0, le=120)] = 12.0
     lead_time_days: NotNegative = 14.0  # from an order to a node that serves
     utilisation_max: Share = 0.8  # of any resource, after the losses
@@ -202,15 +202,15 @@ def estimate(quantity: Quantity) -> Estimate:
 def parse(text: str, where: str = "intent") -> Intent:
     """The intent that a TOML text states; InputError says what is wrong, on which line, and what to write or measure."""
     intent = read(text, Intent, where)
-    for path, problem in problems(intent):
-        raise InputError(f"{place(text, where, path)}: {problem}")
+    for path, problem in find_problems(intent):
+        raise InputError(f"{locate(text, where, path)}: {problem}")
     return intent
 
 
 Problem = tuple[tuple[str | int, ...], str]
 
 
-def problems(intent: Intent) -> list[Problem]:
+def find_problems(intent: Intent) -> list[Problem]:
     """What types and ranges cannot say."""
     found = demand_problems(intent.demand)
     named: dict[str, Quantity | None] = {
@@ -252,9 +252,9 @@ def quantity_problems(key: str, quantity: Quantity | None) -> list[Problem]:
 def demand_problems(demand: Demand) -> list[Problem]:
     given = [key for key in ("service", "scaling", "points") if getattr(demand, key) is not None]
     if len(given) != 1:
-        said = " and ".join(given) if given else "none of them"
+        listed = " and ".join(given) if given else "none of them"
         hint = "measure service.mean_ms (busy core-seconds / requests), or the throughput at six or more loads for points"
-        return [(("demand",), f"demand needs one of service, scaling, points, and has {said}: {hint}")]
+        return [(("demand",), f"demand needs one of service, scaling, points, and has {listed}: {hint}")]
     points = demand.points
     if points is None:
         return []

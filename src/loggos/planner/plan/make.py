@@ -18,18 +18,18 @@ import msgspec
 from loggos.base.errors import InputError
 from loggos.base.limits import PLAN_REPLICAS_PLACED_MAX, PLAN_STRICTER_TRIES
 from loggos.planner.plan import capacity, quorum
-from loggos.planner.plan.demand import Expected, Scenario, expected
-from loggos.planner.plan.intent import Intent, Interval, NodeType, Points, Scaling, parse
-from loggos.planner.plan.options import Impossible, Need, availability, member, need, up
-from loggos.planner.plan.placement import place, regrow
-from loggos.planner.plan.quorum import Group, chosen_parts
-from loggos.planner.plan.reading import place as place_of
-from loggos.planner.plan.survival import cases, layout, survivors
-from loggos.planner.plan.words import figure
+from loggos.planner.plan.demand import ExpectedLoad, LoadScenario, project_load
+from loggos.planner.plan.intent import Intent, Interval, NodeType, LoadTestPoints, Scaling, parse
+from loggos.planner.plan.options import InfeasibleType, NodeCount, availability, member_noun, count_nodes, round_up
+from loggos.planner.plan.placement import place_replicas, reassign
+from loggos.planner.plan.quorum import QuorumGroup, choose_groups
+from loggos.planner.plan.reading import locate as place_of
+from loggos.planner.plan.survival import loss_cases, spread_over_zones, survivors
+from loggos.planner.plan.words import format_number
 from loggos.planner.types import Estimate
 
 
-class Option(NamedTuple):
+class PlanOption(NamedTuple):
     """So many nodes of one type. `latency_ms`, `after_loss_ms`, `utilisation`: middle scenario, interval from low to high.
     `slack`: of the load that is carried after losses, above the middle scenario. `fails`: scenarios it does not carry."""
 
@@ -44,15 +44,15 @@ class Option(NamedTuple):
     slack: float
     availability: float
     fails: tuple[str, ...]
-    needs: tuple[Need, ...]
+    needs: tuple[NodeCount, ...]
 
     @property
-    def binding(self) -> Need:
+    def binding(self) -> NodeCount:
         """The need of the most demanding scenario that this number of nodes is for."""
         return next((need for need in reversed(self.needs) if need.nodes == self.nodes), self.needs[-1])
 
 
-class Partitions(NamedTuple):
+class PartitionPlan(NamedTuple):
     """Partition replicas over the chosen nodes; `moved` of them when today's nodes grow to the plan's."""
 
     total: int
@@ -69,19 +69,19 @@ class Plan:
     """The answer. `options`: best first, the first one is chosen. `groups`: voters and replicas."""
 
     intent: Intent
-    expected: Expected
-    options: tuple[Option, ...]
-    impossible: tuple[Impossible, ...]
-    groups: dict[str, Group]
+    expected: ExpectedLoad
+    options: tuple[PlanOption, ...]
+    impossible: tuple[InfeasibleType, ...]
+    groups: dict[str, QuorumGroup]
     per_zone: tuple[tuple[int, ...], ...]
-    today: Need | None
-    partitions: Partitions | None
+    today: NodeCount | None
+    partitions: PartitionPlan | None
     unreached: dict[str, str]  # scenarios that no node type carries, and why
-    points: Points | None  # what was measured, if the demand was fitted to it
+    points: LoadTestPoints | None  # what was measured, if the demand was fitted to it
     notes: tuple[str, ...]
 
     @property
-    def chosen(self) -> Option:
+    def chosen(self) -> PlanOption:
         return self.options[0]
 
 
@@ -100,74 +100,74 @@ def plan_text(
     """`make` for a TOML text; InputError with its line for what cannot be used, an objective below the zero-load latency too."""
     intent = parse(text, where)
     try:
-        return make(intent, forecast, source, measured_per_s)
-    except capacity.ZeroLoad as error:
+        return make_plan(intent, forecast, source, measured_per_s)
+    except capacity.UnreachableLatencyError as error:
         raise InputError(f"{place_of(text, where, ('objective', 'latency_ms'))}: {error}") from None
 
 
-def make(
+def make_plan(
     intent: Intent, forecast: Estimate | None = None, source: str = "", measured_per_s: float | None = None
 ) -> Plan | Refusal:
     """A plan for the intent. `forecast`: the peak of the load until the horizon, in requests per second, instead of the intent's
     own load; `source`: where it is from; `measured_per_s`: today's peak. Raises ZeroLoad if no node type is quick enough when
     idle, InputError without a load."""
     points = intent.demand.points
-    intent, notes = fitted(intent)
-    coming = expected(intent, forecast, source, measured_per_s)
-    found, groups, why = search(intent, coming)
-    needs = [one for one in found if isinstance(one, Need)]
-    bad = [one for one in found if isinstance(one, Impossible)]
-    if not any(one.scenario == coming.middle.name for one in needs):
-        bad = [one for one in bad if one.scenario == coming.middle.name]
+    intent, notes = fit_load_test(intent)
+    demand_forecast = project_load(intent, forecast, source, measured_per_s)
+    found, groups, why = search_node_counts(intent, demand_forecast)
+    needs = [one for one in found if isinstance(one, NodeCount)]
+    bad = [one for one in found if isinstance(one, InfeasibleType)]
+    if not any(one.scenario == demand_forecast.middle.name for one in needs):
+        bad = [one for one in bad if one.scenario == demand_forecast.middle.name]
         slow = [one.zero_load_ms for one in bad if one.zero_load_ms is not None]
         if bad and len(slow) == len(bad):
-            raise capacity.ZeroLoad(min(slow), intent.objective)
+            raise capacity.UnreachableLatencyError(min(slow), intent.objective)
         reasons = dict.fromkeys([*why, *(f"{one.kind.name}: {one.why}" for one in bad)])
-        return Refusal(intent, tuple(reasons), nearly(intent, coming))
-    options = rank(intent, coming, needs, groups)
+        return Refusal(intent, tuple(reasons), suggest_relaxations(intent, demand_forecast))
+    options = rank_options(intent, demand_forecast, needs, groups)
     best = options[0]
     today = None
-    if coming.today is not None:
-        now = need(intent, best.kind, coming.today, groups)
-        today = now if isinstance(now, Need) else None
+    if demand_forecast.today is not None:
+        now = count_nodes(intent, best.kind, demand_forecast.today, groups)
+        today = now if isinstance(now, NodeCount) else None
     return Plan(
         intent,
-        coming,
+        demand_forecast,
         tuple(options),
         tuple(bad),
         groups,
-        tuple(tuple(region) for region in layout(best.nodes, intent.site)),
+        tuple(tuple(region) for region in spread_over_zones(best.nodes, intent.site)),
         today,
-        partitions(intent, coming, best.nodes, today.nodes if today else best.nodes, groups),
-        unreached(needs, bad),
+        plan_partitions(intent, demand_forecast, best.nodes, today.nodes if today else best.nodes, groups),
+        unreached_scenarios(needs, bad),
         points,
         tuple(notes),
     )
 
 
-def unreached(needs: list[Need], bad: list[Impossible]) -> dict[str, str]:
+def unreached_scenarios(needs: list[NodeCount], bad: list[InfeasibleType]) -> dict[str, str]:
     """Scenarios that no type carries."""
     carried = [one.scenario for one in needs]
     return {one.scenario: one.why for one in bad if one.scenario not in carried}
 
 
-def search(intent: Intent, coming: Expected) -> tuple[list[Need | Impossible], dict[str, Group], list[str]]:
+def search_node_counts(intent: Intent, demand_forecast: ExpectedLoad) -> tuple[list[NodeCount | InfeasibleType], dict[str, QuorumGroup], list[str]]:
     """What each type needs in each scenario, with the fewest voters and replicas that leave room for the nodes' own failures."""
     outage = 1 - intent.objective.availability
-    found: list[Need | Impossible] = []
-    groups: dict[str, Group] = {}
+    found: list[NodeCount | InfeasibleType] = []
+    groups: dict[str, QuorumGroup] = {}
     for stricter in range(PLAN_STRICTER_TRIES):
-        tried, why = chosen_parts(intent, 1 - outage / 2**stricter)
+        tried, why = choose_groups(intent, 1 - outage / 2**stricter)
         if why:
             return (found, groups, []) if found else ([], tried, why)
         groups = tried
-        found = [need(intent, kind, scenario, groups) for kind in intent.node for scenario in coming.scenarios]
-        if any(isinstance(one, Need) and one.scenario == coming.middle.name for one in found) or not groups:
+        found = [count_nodes(intent, kind, scenario, groups) for kind in intent.node for scenario in demand_forecast.scenarios]
+        if any(isinstance(one, NodeCount) and one.scenario == demand_forecast.middle.name for one in found) or not groups:
             break
     return found, groups, []
 
 
-def fitted(intent: Intent) -> tuple[Intent, list[str]]:
+def fit_load_test(intent: Intent) -> tuple[Intent, list[str]]:
     """Measured points replaced by the law that was fitted to them, with its intervals."""
     points = intent.demand.points
     if points is None:
@@ -187,22 +187,22 @@ def fitted(intent: Intent) -> tuple[Intent, list[str]]:
     return msgspec.structs.replace(intent, demand=demand), [note]
 
 
-def rank(intent: Intent, coming: Expected, needs: list[Need], groups: dict[str, Group]) -> list[Option]:
+def rank_options(intent: Intent, demand_forecast: ExpectedLoad, needs: list[NodeCount], groups: dict[str, QuorumGroup]) -> list[PlanOption]:
     """Every type at every scenario's number of nodes, least regret first."""
     by_kind = {kind.name: [one for one in needs if one.kind.name == kind.name] for kind in intent.node}
-    reached = [scenario for scenario in coming.scenarios if any(one.scenario == scenario.name for one in needs)]
+    reached = [scenario for scenario in demand_forecast.scenarios if any(one.scenario == scenario.name for one in needs)]
     best = {}
     for scenario in reached:
         best[scenario.name] = min(one.nodes * one.kind.price_per_month for one in needs if one.scenario == scenario.name)
     options = []
     for own in by_kind.values():
         for nodes in dict.fromkeys(sorted(one.nodes for one in own)):
-            regrets = [hindsight(intent, nodes, own, scenario.name) - best[scenario.name] for scenario in reached]
-            options.append(option(intent, coming, nodes, own, max(regrets), groups))
+            regrets = [cost_in_scenario(intent, nodes, own, scenario.name) - best[scenario.name] for scenario in reached]
+            options.append(build_option(intent, demand_forecast, nodes, own, max(regrets), groups))
     return sorted(options, key=lambda option: (option.regret, option.cost, option.kind.name))
 
 
-def hindsight(intent: Intent, nodes: int, needs: list[Need], scenario: str) -> float:
+def cost_in_scenario(intent: Intent, nodes: int, needs: list[NodeCount], scenario: str) -> float:
     """The cost per month if this scenario comes true: missing nodes are bought in a hurry."""
     wanted = next((one.nodes for one in needs if one.scenario == scenario), None)
     if wanted is None:
@@ -210,30 +210,30 @@ def hindsight(intent: Intent, nodes: int, needs: list[Need], scenario: str) -> f
     return needs[0].kind.price_per_month * (nodes + intent.shortfall_factor * max(0, wanted - nodes))
 
 
-def option(
-    intent: Intent, coming: Expected, nodes: int, needs: list[Need], regret: float, groups: dict[str, Group]
-) -> Option:
+def build_option(
+    intent: Intent, demand_forecast: ExpectedLoad, nodes: int, needs: list[NodeCount], regret: float, groups: dict[str, QuorumGroup]
+) -> PlanOption:
     kind = needs[0].kind
-    left = min(survivors(nodes, intent.site, case) for case in cases(intent.survive))
+    left = min(survivors(nodes, intent.site, case) for case in loss_cases(intent.survive))
     before: list[float] = []
     after: list[float] = []
     busy: list[float] = []
     carried = 0.0
-    for scenario in coming.scenarios:
+    for scenario in demand_forecast.scenarios:
         try:
             model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
-        except capacity.ZeroLoad as error:
+        except capacity.UnreachableLatencyError as error:
             before, after, busy = [*before, error.zero_load_ms], [*after, inf], [*busy, busy[-1] if busy else inf]
             continue
         before.append(model.latency_ms(scenario.per_s, nodes))
         after.append(model.latency_ms(scenario.per_s, left) if left else inf)
         busy.append(model.utilisation(scenario.per_s, nodes))
-        if scenario.name == coming.middle.name:
-            carried = model.carried(left) if left else 0.0
+        if scenario.name == demand_forecast.middle.name:
+            carried = model.max_load(left) if left else 0.0
     wanted = {one.scenario: one for one in needs}
-    fails = [s.name for s in coming.scenarios if s.name not in wanted or wanted[s.name].nodes > nodes]
-    middle = wanted.get(coming.middle.name, needs[-1])
-    return Option(
+    fails = [s.name for s in demand_forecast.scenarios if s.name not in wanted or wanted[s.name].nodes > nodes]
+    middle = wanted.get(demand_forecast.middle.name, needs[-1])
+    return PlanOption(
         kind,
         nodes,
         left,
@@ -242,26 +242,26 @@ def option(
         Estimate(before[1], before[0], before[2]),
         Estimate(after[1], after[0], after[2]),
         Estimate(busy[1], busy[0], busy[2]),
-        carried / coming.middle.per_s - 1 if coming.middle.per_s else inf,
+        carried / demand_forecast.middle.per_s - 1 if demand_forecast.middle.per_s else inf,
         availability(intent, nodes, min(middle.alive, nodes), groups),
         tuple(fails),
         tuple(needs),
     )
 
 
-def partitions(intent: Intent, coming: Expected, nodes: int, today: int, groups: dict[str, Group]) -> Partitions | None:
+def plan_partitions(intent: Intent, demand_forecast: ExpectedLoad, nodes: int, today: int, groups: dict[str, QuorumGroup]) -> PartitionPlan | None:
     """How many partitions, and how evenly they lie; planned for the high scenario, since their number is hard to change."""
     streams = intent.streams
     if streams is None:
         return None
-    high: Scenario = coming.scenarios[-1]
+    high: LoadScenario = demand_forecast.scenarios[-1]
     count, why = streams.partitions or 1, "fixed by the application"
     if streams.partitions is None:
-        by_flow = up(high.produce_mb_per_s / streams.partition_produce_mb_per_s)
-        by_use = up(high.consume_mb_per_s / streams.partition_consume_mb_per_s)
+        by_flow = round_up(high.produce_mb_per_s / streams.partition_produce_mb_per_s)
+        by_use = round_up(high.consume_mb_per_s / streams.partition_consume_mb_per_s)
         count = max(by_flow, by_use)
-        why = f"{by_flow} to take in {figure(high.produce_mb_per_s, 'MB/s')}, {by_use} to give out"
-        why += f" {figure(high.consume_mb_per_s, 'MB/s')}"
+        why = f"{by_flow} to take in {format_number(high.produce_mb_per_s, 'MB/s')}, {by_use} to give out"
+        why += f" {format_number(high.consume_mb_per_s, 'MB/s')}"
     replication = groups["streams"].total
     today = max(replication, min(today, nodes))
     if count * replication > PLAN_REPLICAS_PLACED_MAX:
@@ -269,13 +269,13 @@ def partitions(intent: Intent, coming: Expected, nodes: int, today: int, groups:
         led = (count // nodes, -(-count // nodes))
         moved = count * replication * (nodes - today) // nodes
         why += "; too many to place one by one: counted"
-        return Partitions(count, replication, (floor, ceiling), led, moved, today, why)
+        return PartitionPlan(count, replication, (floor, ceiling), led, moved, today, why)
     zone_of = zones_in_order(intent, nodes)
-    placed = place(count, replication, zone_of)
-    moved = regrow(place(count, replication, zone_of[:today]), zone_of).moved if today < nodes else 0
+    placed = place_replicas(count, replication, zone_of)
+    moved = reassign(place_replicas(count, replication, zone_of[:today]), zone_of).moved if today < nodes else 0
     each, led_by = placed.per_node, placed.leaders
     spread = (int(each.min()), int(each.max())), (int(led_by.min()), int(led_by.max()))
-    return Partitions(count, replication, *spread, moved, today, why)
+    return PartitionPlan(count, replication, *spread, moved, today, why)
 
 
 def zones_in_order(intent: Intent, nodes: int) -> list[int]:
@@ -283,7 +283,7 @@ def zones_in_order(intent: Intent, nodes: int) -> list[int]:
     return [node % intent.zones for node in range(nodes)]
 
 
-def nearly(intent: Intent, coming: Expected) -> tuple[str, ...]:
+def suggest_relaxations(intent: Intent, demand_forecast: ExpectedLoad) -> tuple[str, ...]:
     """Changes of the intent, one at a time, with which there is a plan."""
     survive, objective = intent.survive, intent.objective
     tries: list[tuple[str, Intent]] = []
@@ -302,27 +302,27 @@ def nearly(intent: Intent, coming: Expected) -> tuple[str, ...]:
     for factor in (1.25, 1.5, 2, 3):
         slower = msgspec.structs.replace(objective, latency_ms=objective.latency_ms * factor)
         tries.append((f"objective.latency_ms = {slower.latency_ms:g}", msgspec.structs.replace(intent, objective=slower)))
-    said: list[str] = []
+    suggestions: list[str] = []
     done: list[str] = []
     for words, changed in tries:
         knob = words.split(" ")[0]
         if knob in done:
             continue
-        found, groups, _ = search(changed, coming)
-        needs = [one for one in found if isinstance(one, Need)]
-        if any(one.scenario == coming.middle.name for one in needs):
-            best = rank(changed, coming, needs, groups)[0]
+        found, groups, _ = search_node_counts(changed, demand_forecast)
+        needs = [one for one in found if isinstance(one, NodeCount)]
+        if any(one.scenario == demand_forecast.middle.name for one in needs):
+            best = rank_options(changed, demand_forecast, needs, groups)[0]
             done.append(knob)
-            said.append(f"{words} would give {best.nodes} × {best.kind.name}, {best.cost:,.0f} {intent.currency} a month")
-    return tuple(said)
+            suggestions.append(f"{words} would give {best.nodes} × {best.kind.name}, {best.cost:,.0f} {intent.currency} a month")
+    return tuple(suggestions)
 
 
-def group_words(groups: dict[str, Group]) -> list[str]:
+def describe_groups(groups: dict[str, QuorumGroup]) -> list[str]:
     """One line for each: how many, where, and how often they are up."""
     lines = []
     for key, group in groups.items():
         where = "; ".join("+".join(str(size) for size in region) for region in group.per_zone)
-        what = f"{group.total} {member(key)}" + ("" if key == "voters" else f" of each partition of {key}")
+        what = f"{group.total} {member_noun(key)}" + ("" if key == "voters" else f" of each partition of {key}")
         needs = f"{group.needed} needed" if key != "voters" else f"a majority of {quorum.majority(group.total)} needed"
         why = f" ({group.why})" if group.why else ""
         lines.append(f"{what} over zones {where}, {needs}: up for {group.availability:.7g} of the time{why}")

@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 
 from loggos.base.limits import PLANNER_MEMBERS_MAX
 from loggos.planner.plan import capacity
-from loggos.planner.plan.demand import Scenario
+from loggos.planner.plan.demand import LoadScenario
 from loggos.planner.plan.intent import Intent, NodeType
-from loggos.planner.plan.quorum import Group
-from loggos.planner.plan.survival import Part, joint_availability, least_total
-from loggos.planner.plan.words import figure
+from loggos.planner.plan.quorum import QuorumGroup
+from loggos.planner.plan.survival import KOfN, joint_availability, min_total
+from loggos.planner.plan.words import format_number
 
 GB: Final = 1024.0  # MB of memory in one GB
 ROUND: Final = 1e-9  # relative: what arithmetic may add before a number is rounded up
@@ -30,7 +30,7 @@ class Requirement(NamedTuple):
     why: str
 
 
-class Need(NamedTuple):
+class NodeCount(NamedTuple):
     """How many nodes of a type one scenario needs. `alive` of them must work; `availability` is the share of time they do, voters
     and replicas included; `steps` are the numbers on the way with their reasons."""
 
@@ -47,7 +47,7 @@ class Need(NamedTuple):
         return max(self.requirements, key=lambda requirement: requirement.alive)
 
 
-class Impossible(NamedTuple):
+class InfeasibleType(NamedTuple):
     """This type cannot do it, because. `zero_load_ms`: if the objective is below it."""
 
     kind: NodeType
@@ -56,56 +56,56 @@ class Impossible(NamedTuple):
     zero_load_ms: float | None = None
 
 
-def up(amount: float) -> int:
+def round_up(amount: float) -> int:
     return max(1, ceil(amount * (1 - ROUND)))
 
 
-def requirements(intent: Intent, kind: NodeType, scenario: Scenario, groups: dict[str, Group]) -> list[Requirement] | Impossible:
+def resource_requirements(intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]) -> list[Requirement] | InfeasibleType:
     """What each resource asks for."""
     try:
         model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
-    except capacity.ZeroLoad as error:
-        return Impossible(kind, scenario.name, str(error), error.zero_load_ms)
-    alive = model.needed(scenario.per_s)
+    except capacity.UnreachableLatencyError as error:
+        return InfeasibleType(kind, scenario.name, str(error), error.zero_load_ms)
+    alive = model.nodes_needed(scenario.per_s)
     if alive is None:
-        return Impossible(kind, scenario.name, too_much(model, scenario))
-    carried = model.carried(alive) / alive
+        return InfeasibleType(kind, scenario.name, describe_overload(model, scenario))
+    carried = model.max_load(alive) / alive
     objective = f"{intent.objective.words} within {intent.objective.latency_ms:g} ms and {100 * intent.utilisation_max:g} % busy"
     if isnan(model.latency_ms(scenario.per_s, alive)):
         objective = f"{100 * intent.utilisation_max:g} % busy at the most; the law over nodes says nothing of latency"
-    why = f"{figure(scenario.per_s)} requests/s at {figure(carried)} a node ({objective})"
+    why = f"{format_number(scenario.per_s)} requests/s at {format_number(carried)} a node ({objective})"
     found = [Requirement("load", alive, why)]
-    found += memory(intent, kind, scenario, groups)
-    found += disks(intent, kind, scenario, groups)
-    return found + network(intent, kind, scenario, groups)
+    found += memory_requirements(intent, kind, scenario, groups)
+    found += disk_requirements(intent, kind, scenario, groups)
+    return found + network_requirements(intent, kind, scenario, groups)
 
 
-def too_much(model: capacity.Model, scenario: Scenario) -> str:
-    assert isinstance(model, capacity.Together), "other models carry twice as much with twice the nodes"
-    best = model.best()
-    far = f", as far as it is known (to {model.reach:g} nodes, twice what was measured)" if model.reach < inf else ""
+def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> str:
+    assert isinstance(model, capacity.ClusterUslModel), "other models carry twice as much with twice the nodes"
+    best = model.best_node_count()
+    far = f", as far as it is known (to {model.valid_up_to:g} nodes, twice what was measured)" if model.valid_up_to < inf else ""
     return (
-        f"{figure(scenario.per_s)} requests/s are more than the scalability law gives at its best{far}:"
-        f" {figure(model.carried(best))} on {best} nodes; split the load over independent"
+        f"{format_number(scenario.per_s)} requests/s are more than the scalability law gives at its best{far}:"
+        f" {format_number(model.max_load(best))} on {best} nodes; split the load over independent"
         " clusters, lower alpha and beta, or measure with more nodes"
     )
 
 
-def memory(intent: Intent, kind: NodeType, scenario: Scenario, groups: dict[str, Group]) -> list[Requirement]:
+def memory_requirements(intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]) -> list[Requirement]:
     """Requests in flight (Little's law, at the objective's latency) and the share of the data that is held in memory."""
-    flying_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / GB
+    in_flight_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / GB
     held_gb = 0.0
     if intent.data is not None:
         held_gb = scenario.data_gb * groups["data"].total * intent.data.memory_share
     free = kind.memory_gb * intent.utilisation_max - intent.demand.memory_base_gb
     assert free > 0, "the intent was checked"
-    if flying_gb + held_gb == 0:
+    if in_flight_gb + held_gb == 0:
         return []
-    why = f"{figure(flying_gb)} GB of requests in flight, {figure(held_gb)} GB of data in memory, {figure(free)} GB free a node"
-    return [Requirement("memory", up((flying_gb + held_gb) / free), why)]
+    why = f"{format_number(in_flight_gb)} GB of requests in flight, {format_number(held_gb)} GB of data in memory, {format_number(free)} GB free a node"
+    return [Requirement("memory", round_up((in_flight_gb + held_gb) / free), why)]
 
 
-def disks(intent: Intent, kind: NodeType, scenario: Scenario, groups: dict[str, Group]) -> list[Requirement]:
+def disk_requirements(intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]) -> list[Requirement]:
     """Room for every replica, and the rate at which replicas are written."""
     kept_gb, written, fill = 0.0, 0.0, 0.75
     if intent.data is not None:
@@ -118,73 +118,73 @@ def disks(intent: Intent, kind: NodeType, scenario: Scenario, groups: dict[str, 
         written += flow
     found = []
     if kept_gb and kind.disk_gb:
-        why = f"{figure(kept_gb)} GB with all replicas on disks of {figure(kind.disk_gb)} GB, filled to {100 * fill:g} %"
-        found.append(Requirement("disk", up(kept_gb / (kind.disk_gb * fill)), why))
+        why = f"{format_number(kept_gb)} GB with all replicas on disks of {format_number(kind.disk_gb)} GB, filled to {100 * fill:g} %"
+        found.append(Requirement("disk", round_up(kept_gb / (kind.disk_gb * fill)), why))
     if written and kind.disk_mb_per_s:
-        why = f"{figure(written)} MB/s written by all replicas on disks of {figure(kind.disk_mb_per_s)} MB/s"
-        found.append(Requirement("disk writes", up(written / (kind.disk_mb_per_s * intent.utilisation_max)), why))
+        why = f"{format_number(written)} MB/s written by all replicas on disks of {format_number(kind.disk_mb_per_s)} MB/s"
+        found.append(Requirement("disk writes", round_up(written / (kind.disk_mb_per_s * intent.utilisation_max)), why))
     return found
 
 
-def network(intent: Intent, kind: NodeType, scenario: Scenario, groups: dict[str, Group]) -> list[Requirement]:
+def network_requirements(intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]) -> list[Requirement]:
     """Requests, answers, and copies to the other replicas; the busier direction counts."""
     if not kind.network_mb_per_s:
         return []
     inward, outward = scenario.per_s * intent.load.request_kb / 1000, scenario.per_s * intent.load.response_kb / 1000
-    copies = 0.0
+    replication_mb_per_s = 0.0
     if intent.data is not None:
-        copies += inward * intent.load.write_share * (groups["data"].total - 1)
+        replication_mb_per_s += inward * intent.load.write_share * (groups["data"].total - 1)
     if intent.streams is not None:
-        copies += scenario.produce_mb_per_s * (groups["streams"].total - 1)
+        replication_mb_per_s += scenario.produce_mb_per_s * (groups["streams"].total - 1)
         inward, outward = inward + scenario.produce_mb_per_s, outward + scenario.consume_mb_per_s
-    busier = max(inward, outward) + copies
-    why = f"{figure(busier)} MB/s one way, {figure(copies)} of it copies to replicas, over"
-    why += f" {figure(kind.network_mb_per_s)} MB/s a node"
-    return [Requirement("network", up(busier / (kind.network_mb_per_s * intent.utilisation_max)), why)]
+    busier = max(inward, outward) + replication_mb_per_s
+    why = f"{format_number(busier)} MB/s one way, {format_number(replication_mb_per_s)} of it copies to replicas, over"
+    why += f" {format_number(kind.network_mb_per_s)} MB/s a node"
+    return [Requirement("network", round_up(busier / (kind.network_mb_per_s * intent.utilisation_max)), why)]
 
 
-def need(intent: Intent, kind: NodeType, scenario: Scenario, groups: dict[str, Group]) -> Need | Impossible:
+def count_nodes(intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]) -> NodeCount | InfeasibleType:
     """The fewest nodes of this type that satisfy the intent in this scenario, or why none do."""
-    found = requirements(intent, kind, scenario, groups)
-    if isinstance(found, Impossible):
+    found = resource_requirements(intent, kind, scenario, groups)
+    if isinstance(found, InfeasibleType):
         return found
     alive = max(requirement.alive for requirement in found)
-    total = least_total(alive, intent.site, intent.survive)
+    total = min_total(alive, intent.site, intent.survive)
     if total is None:
-        return Impossible(kind, scenario.name, "nothing would be left after the losses to be survived")
+        return InfeasibleType(kind, scenario.name, "nothing would be left after the losses to be survived")
     steps = [Requirement("losses", total, f"{alive} of them are left after every loss that is to be survived")]
     for key, group in groups.items():
         if group.total > total:
             total = group.total
-            steps.append(Requirement(key, total, f"each of {group.total} {member(key)} stands on a node of its own"))
-    reached = available_total(intent, total, alive, groups)
+            steps.append(Requirement(key, total, f"each of {group.total} {member_noun(key)} stands on a node of its own"))
+    reached = nodes_for_availability(intent, total, alive, groups)
     if reached is None:
         ceiling = availability(intent, PLANNER_MEMBERS_MAX, alive, groups)
         why = f"enough nodes are up for {ceiling:.7g} of the time at the most, and {intent.objective.availability:g} is asked for"
-        return Impossible(kind, scenario.name, f"{why}: name more zones or better ones, or relax the availability")
+        return InfeasibleType(kind, scenario.name, f"{why}: name more zones or better ones, or relax the availability")
     if reached > total:
         words = f"so that {alive} of them are up for {intent.objective.availability:g} of the time"
         steps.append(Requirement("availability", reached, words))
     model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
-    if isinstance(model, capacity.Together) and reached > model.best():
-        words = f"{reached} nodes would be needed with those that may be lost, and beyond {model.best()} more of them carry less"
-        return Impossible(kind, scenario.name, f"{words}, or were not measured: split the load over independent clusters")
+    if isinstance(model, capacity.ClusterUslModel) and reached > model.best_node_count():
+        words = f"{reached} nodes would be needed with those that may be lost, and beyond {model.best_node_count()} more of them carry less"
+        return InfeasibleType(kind, scenario.name, f"{words}, or were not measured: split the load over independent clusters")
     if kind.most is not None and reached > kind.most:
-        return Impossible(kind, scenario.name, f"{reached} nodes are needed, and {kind.most} can be had")
+        return InfeasibleType(kind, scenario.name, f"{reached} nodes are needed, and {kind.most} can be had")
     up_share = availability(intent, reached, alive, groups)
-    return Need(kind, scenario.name, reached, alive, up_share, tuple(found), tuple(steps))
+    return NodeCount(kind, scenario.name, reached, alive, up_share, tuple(found), tuple(steps))
 
 
-def member(key: str) -> str:
+def member_noun(key: str) -> str:
     return "voters" if key == "voters" else "replicas"
 
 
-def availability(intent: Intent, nodes: int, alive: int, groups: dict[str, Group]) -> float:
+def availability(intent: Intent, nodes: int, alive: int, groups: dict[str, QuorumGroup]) -> float:
     """Of nodes, voters and replicas together."""
-    return joint_availability([Part(alive, nodes), *(group.part for group in groups.values())], intent.site)
+    return joint_availability([KOfN(alive, nodes), *(group.part for group in groups.values())], intent.site)
 
 
-def available_total(intent: Intent, least: int, alive: int, groups: dict[str, Group]) -> int | None:
+def nodes_for_availability(intent: Intent, least: int, alive: int, groups: dict[str, QuorumGroup]) -> int | None:
     """The fewest nodes, `least` or more, with which the whole is available enough; None if no number is."""
     asked = intent.objective.availability
     if availability(intent, least, alive, groups) >= asked:

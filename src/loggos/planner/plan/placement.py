@@ -38,14 +38,14 @@ class Placement(NamedTuple):
         return np.bincount(self.replicas[:, 0], minlength=len(self.zone_of))
 
 
-class Growth(NamedTuple):
+class Reassignment(NamedTuple):
     """A placement after its nodes changed, and how many replicas moved."""
 
     placement: Placement
     moved: int
 
 
-def zone_shares(total: int, room: Sequence[int], nodes: Sequence[int], held: Sequence[int]) -> list[int]:
+def zone_shares(total: int, capacities: Sequence[int], nodes: Sequence[int], held: Sequence[int]) -> list[int]:
     """`total` replicas over zones of so many nodes: evenly per node, but at most `room` in a zone. Sums to `total`. What is left
     over by rounding goes to the zones that hold most beyond their share."""
     shares = [0] * len(nodes)
@@ -54,7 +54,7 @@ def zone_shares(total: int, room: Sequence[int], nodes: Sequence[int], held: Seq
     while left:
         assert open_zones, "the caller checked that all replicas fit"
         size = sum(nodes[zone] for zone in open_zones)
-        full = [zone for zone in open_zones if left * nodes[zone] > room[zone] * size]
+        full = [zone for zone in open_zones if left * nodes[zone] > capacities[zone] * size]
         if not full:
             for zone in open_zones:
                 shares[zone] = left * nodes[zone] // size
@@ -66,8 +66,8 @@ def zone_shares(total: int, room: Sequence[int], nodes: Sequence[int], held: Seq
                 shares[zone] += 1
             break
         for zone in full:
-            shares[zone] = room[zone]
-            left -= room[zone]
+            shares[zone] = capacities[zone]
+            left -= capacities[zone]
         open_zones = [zone for zone in open_zones if zone not in full]
     assert sum(shares) == total
     return shares
@@ -81,7 +81,7 @@ def per_zone_max(replication: int, nodes: Sequence[int]) -> int:
     raise InputError(f"{replication} replicas need {replication} nodes, and there are {sum(nodes)}: add nodes or replicate less")
 
 
-def place(partitions: int, replication: int, zone_of: Sequence[int]) -> Placement:
+def place_replicas(partitions: int, replication: int, zone_of: Sequence[int]) -> Placement:
     """A fresh placement. `zone_of[n]`: the zone of node n, from 0. InputError if there are fewer nodes than replicas."""
     checks.count("partitions", partitions)
     checks.count("replication", replication)
@@ -102,12 +102,12 @@ def place(partitions: int, replication: int, zone_of: Sequence[int]) -> Placemen
         slot += share
     order = np.argsort(np.concatenate(columns[0]), kind="stable")
     replicas = np.concatenate(columns[1])[order].reshape(partitions, replication)
-    placed = lead(Placement(replicas, tuple(zone_of)))
+    placed = balance_leaders(Placement(replicas, tuple(zone_of)))
     # parts of one zone may differ in size by a node: then some of its nodes hold more, until that is evened out
-    return placed if most == 1 else regrow(placed, zone_of).placement
+    return placed if most == 1 else reassign(placed, zone_of).placement
 
 
-def lead(placement: Placement) -> Placement:
+def balance_leaders(placement: Placement) -> Placement:
     """The same replicas with leaders chosen evenly: who leads least so far leads next, and then hands over what it leads beyond
     its share wherever one of the other replicas leads less."""
     led = [0] * len(placement.zone_of)
@@ -126,19 +126,19 @@ def lead(placement: Placement) -> Placement:
     return Placement(np.array(rows, dtype=np.int32), placement.zone_of)
 
 
-def regrow(placement: Placement, zone_of: Sequence[int], gone: Sequence[int] = ()) -> Growth:
+def reassign(placement: Placement, zone_of: Sequence[int], gone: Sequence[int] = ()) -> Reassignment:
     """The placement when nodes were added (`zone_of` is longer than before) or are `gone`. Replicas leave only nodes that have
     more than their new share, and zones that hold too many of one partition. InputError if replicas outnumber the nodes left."""
     assert tuple(zone_of[: len(placement.zone_of)]) == placement.zone_of, "a node keeps its number and its zone"
-    move = _Move(placement, tuple(zone_of), tuple(sorted(gone)))
-    move.separate()
+    move = _Reassigner(placement, tuple(zone_of), tuple(sorted(gone)))
+    move.separate_crowded()
     for crossing in (True, False):
         for node in range(len(zone_of)):
-            move.relieve(node, crossing)
-    return Growth(lead(Placement(np.array(move.rows, dtype=np.int32), tuple(zone_of))), move.moved)
+            move.move_surplus(node, crossing)
+    return Reassignment(balance_leaders(Placement(np.array(move.rows, dtype=np.int32), tuple(zone_of))), move.moved)
 
 
-class _Move:
+class _Reassigner:
     """One change of the nodes: what each holds, what it should hold, and the moves from the one to the other."""
 
     def __init__(self, placement: Placement, zone_of: tuple[int, ...], gone: tuple[int, ...]) -> None:
@@ -155,9 +155,9 @@ class _Move:
         sizes = [len(nodes) for nodes in self.members]
         partitions, replication = placement.replicas.shape
         self.most = per_zone_max(replication, sizes)
-        room = [partitions * min(self.most, size) for size in sizes]
+        capacities = [partitions * min(self.most, size) for size in sizes]
         held = [sum(len(self.holds[node]) for node in range(len(zone_of)) if zone_of[node] == zone) for zone in zones]
-        self.zone_target = zone_shares(partitions * replication, room, sizes, held)
+        self.zone_target = zone_shares(partitions * replication, capacities, sizes, held)
         self.zone_held = held
         self.target = [0] * len(zone_of)
         for zone, nodes in enumerate(self.members):
@@ -168,7 +168,7 @@ class _Move:
     def surplus(self, node: int) -> int:
         return len(self.holds[node]) - self.target[node]
 
-    def separate(self) -> None:
+    def separate_crowded(self) -> None:
         """Move replicas of one partition apart that stand too close for the zones there are now."""
         zones = np.sort(np.array(self.zone_of)[np.array(self.rows)], axis=1)
         crowded = (zones[:, self.most :] == zones[:, : -self.most]).any(axis=1)
@@ -177,10 +177,10 @@ class _Move:
                 for _ in range(self.in_zone(partition, zone) - self.most):
                     close = [node for node in self.rows[partition] if self.zone_of[node] == zone]
                     free = [other for other in range(len(self.members)) if self.in_zone(partition, other) < self.most]
-                    takers = [node for other in free for node in self.members[other] if partition not in self.holds[node]]
-                    self.move(partition, max(close, key=self.surplus), min(takers, key=self.surplus))
+                    targets = [node for other in free for node in self.members[other] if partition not in self.holds[node]]
+                    self.move(partition, max(close, key=self.surplus), min(targets, key=self.surplus))
 
-    def relieve(self, node: int, crossing: bool) -> None:
+    def move_surplus(self, node: int, crossing: bool) -> None:
         """Move what a node has too much to nodes that have too little: of other zones that lack replicas, or of its own."""
         own = self.zone_of[node]
         if self.surplus(node) <= 0 or (crossing and self.zone_held[own] <= self.zone_target[own]):
@@ -189,11 +189,11 @@ class _Move:
         for partition in sorted(crowded, key=lambda partition: (not crowded[partition], partition)):
             if self.surplus(node) <= 0 or (crossing and self.zone_held[own] <= self.zone_target[own]):
                 return
-            to = self.taker(partition, own, crossing)
+            to = self.find_target(partition, own, crossing)
             if to is not None:
                 self.move(partition, node, to)
 
-    def taker(self, partition: int, own: int, crossing: bool) -> int | None:
+    def find_target(self, partition: int, own: int, crossing: bool) -> int | None:
         """The neediest node that may take the partition."""
         zones = [own]
         if crossing:

@@ -12,7 +12,7 @@ from loggos.base.errors import InputError
 LATENCY_FACTOR = 6.0  # times that of a lone request: reached where machines are 5/6 busy, and 80 % binds before
 
 
-def assumed(per_node: float) -> str:
+def describe_assumptions(per_node: float) -> str:
     """What the intent adds to what was said."""
     alone = 1000 / per_node
     return (

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from loggos.base.limits import PLAN_REPLICAS_EACH_MAX
-from loggos.planner.plan.intent import Intent, Site, Survive
-from loggos.planner.plan.survival import Losses, Part, cases, layout, part_availability, survivors
+from loggos.planner.plan.intent import Intent, Topology, Survive
+from loggos.planner.plan.survival import Losses, KOfN, loss_cases, spread_over_zones, k_of_n_availability, survivors
 
 
-class Group(NamedTuple):
+class QuorumGroup(NamedTuple):
     """Voters of a cell, or replicas of one partition. `per_zone`: how many in each zone of each region. `read`: availability if
     one member is enough."""
 
@@ -27,59 +27,59 @@ class Group(NamedTuple):
     why: str
 
     @property
-    def part(self) -> Part:
-        return Part(self.needed, self.total)
+    def part(self) -> KOfN:
+        return KOfN(self.needed, self.total)
 
 
-class NoGroup(NamedTuple):
+class InfeasibleQuorum(NamedTuple):
     """None will do, and why; `nearly`: the best of those that were tried."""
 
     why: str
-    nearly: Group
+    nearly: QuorumGroup
 
 
 def majority(total: int) -> int:
     return total // 2 + 1
 
 
-def voters(site: Site, survive: Survive, availability: float, most: int, least: int = 1) -> Group | NoGroup:
+def choose_voters(site: Topology, survive: Survive, availability: float, most: int, least: int = 1) -> QuorumGroup | InfeasibleQuorum:
     """The smallest odd cell whose majority survives the losses and is up for that share of time."""
     counts = [count for count in range(1, most + 1, 2) if count >= least] or [most]
-    return fewest(counts, majority, site, survive, availability, "voters")
+    return smallest_group(counts, majority, site, survive, availability, "voters")
 
 
-def replicas(site: Site, survive: Survive, availability: float, least: int, in_sync_min: int) -> Group | NoGroup:
+def choose_replicas(site: Topology, survive: Survive, availability: float, least: int, in_sync_min: int) -> QuorumGroup | InfeasibleQuorum:
     """The fewest replicas, `least` or more, of which `in_sync_min` are left after the losses and for that share of time."""
     counts = range(least, PLAN_REPLICAS_EACH_MAX + 1)
-    return fewest(counts, lambda count: min(in_sync_min, count), site, survive, availability, "replicas")
+    return smallest_group(counts, lambda count: min(in_sync_min, count), site, survive, availability, "replicas")
 
 
-def fewest(
-    counts: Iterable[int], needed_of: Callable[[int], int], site: Site, survive: Survive, availability: float, what: str
-) -> Group | NoGroup:
+def smallest_group(
+    counts: Iterable[int], needed_of: Callable[[int], int], site: Topology, survive: Survive, availability: float, what: str
+) -> QuorumGroup | InfeasibleQuorum:
     """The first number that will do; what was wrong with the one before it is the reason for it."""
     before, nearly = "", None
     for count in counts:
-        group = examine(count, needed_of(count), site, before)
-        bad = shortcoming(group, site, survive, availability)
+        group = evaluate_group(count, needed_of(count), site, before)
+        bad = find_shortcoming(group, site, survive, availability)
         if not bad:
             return group
         if nearly is None or group.availability > nearly.availability:
             nearly = group
         before = f"with {count}, {bad}"
     assert nearly is not None
-    return NoGroup(impossible(before, what, site, survive), nearly)
+    return InfeasibleQuorum(explain_infeasible(before, what, site, survive), nearly)
 
 
-def examine(total: int, needed: int, site: Site, why: str = "") -> Group:
-    sizes = tuple(tuple(region) for region in layout(total, site))
-    up, read = part_availability(Part(needed, total), site), part_availability(Part(1, total), site)
-    return Group(total, needed, sizes, up, read, why)
+def evaluate_group(total: int, needed: int, site: Topology, why: str = "") -> QuorumGroup:
+    sizes = tuple(tuple(region) for region in spread_over_zones(total, site))
+    up, read = k_of_n_availability(KOfN(needed, total), site), k_of_n_availability(KOfN(1, total), site)
+    return QuorumGroup(total, needed, sizes, up, read, why)
 
 
-def shortcoming(group: Group, site: Site, survive: Survive, availability: float) -> str:
+def find_shortcoming(group: QuorumGroup, site: Topology, survive: Survive, availability: float) -> str:
     """What is wrong with it, or nothing."""
-    for case in cases(survive):
+    for case in loss_cases(survive):
         left = survivors(group.total, site, case)
         if left < group.needed:
             return f"{left} would be left after losing {case}, and {group.needed} are needed"
@@ -88,9 +88,9 @@ def shortcoming(group: Group, site: Site, survive: Survive, availability: float)
     return ""
 
 
-def impossible(last: str, what: str, site: Site, survive: Survive) -> str:
+def explain_infeasible(last: str, what: str, site: Topology, survive: Survive) -> str:
     """The reason when no number of members will do."""
-    lost = next((case for case in cases(survive) if case.zones or case.regions), Losses(0))
+    lost = next((case for case in loss_cases(survive) if case.zones or case.regions), Losses(0))
     zones = site.regions * site.zones
     if what == "voters" and 2 * (lost.zones + lost.regions * site.zones) >= zones:
         hint = "half of the zones can hold no majority: use one more zone or region, if only for a single voter"
@@ -99,13 +99,13 @@ def impossible(last: str, what: str, site: Site, survive: Survive) -> str:
     return f"{last}, and more are not tried: name more zones, relax the availability, or tolerate fewer losses{more}"
 
 
-def chosen_parts(intent: Intent, availability: float) -> tuple[dict[str, Group], list[str]]:
+def choose_groups(intent: Intent, availability: float) -> tuple[dict[str, QuorumGroup], list[str]]:
     """Voters and replicas as far as they are planned; and reasons if one of them is impossible."""
-    found: dict[str, Group | NoGroup] = {}
+    found: dict[str, QuorumGroup | InfeasibleQuorum] = {}
     if intent.voters is not None:
-        found["voters"] = voters(intent.site, intent.survive, availability, intent.voters.most)
+        found["voters"] = choose_voters(intent.site, intent.survive, availability, intent.voters.most)
     for key, kept in (("data", intent.data), ("streams", intent.streams)):
         if kept is not None:
-            found[key] = replicas(intent.site, intent.survive, availability, kept.replication, kept.in_sync_min)
-    good = {key: group for key, group in found.items() if isinstance(group, Group)}
-    return good, [f"{key}: {group.why}" for key, group in found.items() if isinstance(group, NoGroup)]
+            found[key] = choose_replicas(intent.site, intent.survive, availability, kept.replication, kept.in_sync_min)
+    good = {key: group for key, group in found.items() if isinstance(group, QuorumGroup)}
+    return good, [f"{key}: {group.why}" for key, group in found.items() if isinstance(group, InfeasibleQuorum)]

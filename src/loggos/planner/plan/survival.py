@@ -16,7 +16,7 @@ import numpy as np
 from loggos.base.errors import InputError
 from loggos.base.limits import PLANNER_MEMBERS_MAX
 from loggos.planner.maths import availability, checks
-from loggos.planner.plan.intent import Site, Survive
+from loggos.planner.plan.intent import Topology, Survive
 from loggos.planner.types import Floats
 
 ZONES_JOINT_MAX: Final = 14  # 2^14 states of zones are enumerated; with more zones parts are multiplied
@@ -34,14 +34,14 @@ class Losses(NamedTuple):
         return " and ".join(f"{count} {what}{'s' if count > 1 else ''}" for count, what in named if count) or "no loss"
 
 
-class Part(NamedTuple):
+class KOfN(NamedTuple):
     """Something that works while `needed` of its `total` equal members do, spread over the zones."""
 
     needed: int
     total: int
 
 
-def cases(survive: Survive) -> list[Losses]:
+def loss_cases(survive: Survive) -> list[Losses]:
     """The losses to be survived: each kind alone, or all at once."""
     if survive.together:
         return [Losses(survive.nodes, survive.zones, survive.regions)]
@@ -49,28 +49,28 @@ def cases(survive: Survive) -> list[Losses]:
     return [case for case in alone if any(case)] or [Losses(0)]
 
 
-def layout(total: int, site: Site) -> list[list[int]]:
+def spread_over_zones(total: int, site: Topology) -> list[list[int]]:
     """How many members stand in each zone of each region; regions take turns, then zones."""
     sizes = [[0] * site.zones for _ in range(site.regions)]
     order = [(region, zone) for zone in range(site.zones) for region in range(site.regions)]
-    for place, (region, zone) in enumerate(order):
-        sizes[region][zone] = total // len(order) + (place < total % len(order))
+    for index, (region, zone) in enumerate(order):
+        sizes[region][zone] = total // len(order) + (index < total % len(order))
     return sizes
 
 
-def survivors(total: int, site: Site, lost: Losses) -> int:
+def survivors(total: int, site: Topology, lost: Losses) -> int:
     """How many of `total` members are left when the fullest regions, then the fullest zones, then nodes are lost."""
-    regions = sorted(layout(total, site), key=sum, reverse=True)[lost.regions :]
+    regions = sorted(spread_over_zones(total, site), key=sum, reverse=True)[lost.regions :]
     zones = sorted((size for region in regions for size in region), reverse=True)[lost.zones :]
     return max(0, sum(zones) - lost.nodes)
 
 
-def least_total(needed: int, site: Site, survive: Survive) -> int | None:
+def min_total(needed: int, site: Topology, survive: Survive) -> int | None:
     """The fewest members of which `needed` are left in every case; None if no number of them does it."""
     low, high = needed - 1, max(1, needed)
 
     def enough(total: int) -> bool:
-        return all(survivors(total, site, case) >= needed for case in cases(survive))
+        return all(survivors(total, site, case) >= needed for case in loss_cases(survive))
 
     while not enough(high):
         low, high = high, high * 2
@@ -90,31 +90,31 @@ def utilisation_before_loss(nodes: int, lost: int, utilisation_max: float = 0.8)
     return checks.probability("utilisation_max", utilisation_max) * (nodes - lost) / nodes
 
 
-def groups(total: int, site: Site) -> tuple[availability.Group, ...]:
+def failure_domains(total: int, site: Topology) -> tuple[availability.FailureDomain, ...]:
     """The same layout as a tree of what fails together."""
     regions = []
-    for sizes in layout(total, site):
+    for sizes in spread_over_zones(total, site):
         zones = availability.zones([size for size in sizes if size], site.node_availability, site.zone_availability)
         if zones:
-            regions.append(availability.Group(site.region_availability, zones))
+            regions.append(availability.FailureDomain(site.region_availability, zones))
     return tuple(regions)
 
 
-def part_availability(part: Part, site: Site) -> float:
+def k_of_n_availability(part: KOfN, site: Topology) -> float:
     """The share of time in which enough members of one part work: exact."""
     if part.needed > part.total:
         return 0.0
     return joint_availability([part], site)
 
 
-def joint_availability(parts: list[Part], site: Site) -> float:
+def joint_availability(parts: list[KOfN], site: Topology) -> float:
     """The share of time in which every part works: exact for one part, a lower bound for several (see the top of this file)."""
     if any(part.needed > part.total for part in parts):
         return 0.0
     if site.regions * site.zones > ZONES_JOINT_MAX:
         whole = 1.0
         for part in parts:
-            whole *= availability.k_of_n(part.needed, groups(part.total, site)) if part.needed else 1.0
+            whole *= availability.k_of_n(part.needed, failure_domains(part.total, site)) if part.needed else 1.0
         return whole
     from scipy.special import bdtrc
 
@@ -122,7 +122,7 @@ def joint_availability(parts: list[Part], site: Site) -> float:
     # unlikely states come first in the sum, so that small digits are kept
     failing = np.ones(len(states))
     for part in parts:
-        reached = states @ np.array([size for region in layout(part.total, site) for size in region], dtype=np.float64)
+        reached = states @ np.array([size for region in spread_over_zones(part.total, site) for size in region], dtype=np.float64)
         works = np.where(reached >= part.needed, 1.0, 0.0)
         if part.needed:
             inside = np.maximum(reached, part.needed).astype(np.int64)
@@ -131,7 +131,7 @@ def joint_availability(parts: list[Part], site: Site) -> float:
     return 1.0 - float(np.sort((1.0 - failing) * shares).sum())
 
 
-def zone_states(site: Site) -> tuple[Floats, Floats]:
+def zone_states(site: Topology) -> tuple[Floats, Floats]:
     """Every pattern of zones that work (one row each, 1 or 0), and how likely it is."""
     zones = site.regions * site.zones
     patterns = np.arange(1 << zones)[:, None] >> np.arange(zones) & 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import isinf, isnan
 
 
-def figure(value: float, unit: str = "") -> str:
+def format_number(value: float, unit: str = "") -> str:
     """A number for people: four significant digits, thousands apart, never an exponent for large ones."""
     if isnan(value):
         return "not known"

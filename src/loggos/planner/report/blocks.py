@@ -9,12 +9,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import isinf, isnan
 
-from loggos.planner.plan.words import figure
+from loggos.planner.plan.words import format_number
 from loggos.planner.types import Estimate
 
 
 @dataclass(frozen=True, slots=True)
-class Words:
+class Paragraph:
     """A paragraph. `soft`: an aside."""
 
     text: str
@@ -22,7 +22,7 @@ class Words:
 
 
 @dataclass(frozen=True, slots=True)
-class Items:
+class BulletList:
     """A list of sentences."""
 
     lines: Sequence[str]
@@ -45,14 +45,14 @@ class Table:
 
 
 @dataclass(frozen=True, slots=True)
-class Proofs:
+class Checklist:
     """Claims that hold, fail, or only inform: (claim, evidence, True, False or None)."""
 
     shown: Sequence[tuple[str, str, bool | None]]
 
 
 @dataclass(frozen=True, slots=True)
-class Groups:
+class DefinitionList:
     """Sentences under short names: (name, sentences)."""
 
     shown: Sequence[tuple[str, Sequence[str]]]
@@ -66,7 +66,7 @@ class Plot:
     words: str
 
 
-Block = Words | Items | Groups | Tiles | Table | Proofs | Plot
+Block = Paragraph | BulletList | DefinitionList | Tiles | Table | Checklist | Plot
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,19 +87,19 @@ class Report:
     sections: Sequence[Section] = field(default_factory=tuple)
 
 
-def interval(estimate: Estimate, unit: str = "") -> str:
+def format_interval(estimate: Estimate, unit: str = "") -> str:
     """A number with its interval; alone if it is exact."""
     if isnan(estimate.value) or estimate.low == estimate.value == estimate.high:
-        return figure(estimate.value, unit)
-    return f"{figure(estimate.value)} [{figure(estimate.low)}, {figure(estimate.high)}] {unit}".rstrip()
+        return format_number(estimate.value, unit)
+    return f"{format_number(estimate.value)} [{format_number(estimate.low)}, {format_number(estimate.high)}] {unit}".rstrip()
 
 
-def share(value: float) -> str:
+def format_percent(value: float) -> str:
     return f"{100 * value:.0f} %"
 
 
-def share_interval(estimate: Estimate) -> str:
+def format_percent_interval(estimate: Estimate) -> str:
     if estimate.low == estimate.value == estimate.high:
-        return share(estimate.value)
-    high = share(estimate.high) if not isinf(estimate.high) else "overloaded"
-    return f"{share(estimate.value)} [{share(estimate.low)}, {high}]"
+        return format_percent(estimate.value)
+    high = format_percent(estimate.high) if not isinf(estimate.high) else "overloaded"
+    return f"{format_percent(estimate.value)} [{format_percent(estimate.low)}, {high}]"

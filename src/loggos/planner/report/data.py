@@ -10,34 +10,34 @@ from typing import Any
 
 from loggos.planner.advise.advice import Advice
 from loggos.planner.plan.crosschecks import crosschecks
-from loggos.planner.plan.make import Option, Plan, Refusal
+from loggos.planner.plan.make import PlanOption, Plan, Refusal
 from loggos.planner.plan.sensitivity import sensitivity
 from loggos.planner.types import Estimate
 
 
-def known(value: float) -> float | None:
+def finite_or_none(value: float) -> float | None:
     return value if isfinite(value) else None
 
 
-def between(estimate: Estimate) -> dict[str, float | None]:
-    return {"value": known(estimate.value), "low": known(estimate.low), "high": known(estimate.high)}
+def estimate_to_dict(estimate: Estimate) -> dict[str, float | None]:
+    return {"value": finite_or_none(estimate.value), "low": finite_or_none(estimate.low), "high": finite_or_none(estimate.high)}
 
 
-def of_plan(answer: Plan | Refusal) -> dict[str, Any]:
+def plan_to_dict(answer: Plan | Refusal) -> dict[str, Any]:
     """What `loggos plan make --json` prints."""
     if isinstance(answer, Refusal):
         return {"name": answer.intent.name, "plan": None, "why": list(answer.why), "nearly": list(answer.nearly)}
     return {
         "name": answer.intent.name,
-        "plan": of_option(answer.chosen),
+        "plan": option_to_dict(answer.chosen),
         "nodes_per_zone": [list(region) for region in answer.per_zone],
         "because": [requirement._asdict() for requirement in (*answer.chosen.binding.requirements, *answer.chosen.binding.steps)],
         "groups": {key: group._asdict() for key, group in answer.groups.items()},
         "partitions": answer.partitions._asdict() if answer.partitions is not None else None,
-        "load": {"source": answer.expected.source, **between(answer.expected.load)},
+        "load": {"source": answer.expected.source, **estimate_to_dict(answer.expected.load)},
         "scenarios": [scenario._asdict() for scenario in answer.expected.scenarios],
         "not_carried": answer.unreached,
-        "alternatives": [of_option(option) for option in answer.options[1:]],
+        "alternatives": [option_to_dict(option) for option in answer.options[1:]],
         "impossible": [{"type": one.kind.name, "scenario": one.scenario, "why": one.why} for one in answer.impossible],
         "sensitivity": [change._asdict() for change in sensitivity(answer)],
         "crosschecks": [check._asdict() for check in crosschecks(answer)],
@@ -45,23 +45,23 @@ def of_plan(answer: Plan | Refusal) -> dict[str, Any]:
     }
 
 
-def of_option(option: Option) -> dict[str, Any]:
+def option_to_dict(option: PlanOption) -> dict[str, Any]:
     return {
         "type": option.kind.name,
         "nodes": option.nodes,
         "left_after_losses": option.alive,
         "cost_per_month": option.cost,
-        "regret": known(option.regret),
-        "latency_ms": between(option.latency_ms),
-        "latency_after_losses_ms": between(option.after_loss_ms),
-        "utilisation": between(option.utilisation),
-        "slack": known(option.slack),
+        "regret": finite_or_none(option.regret),
+        "latency_ms": estimate_to_dict(option.latency_ms),
+        "latency_after_losses_ms": estimate_to_dict(option.after_loss_ms),
+        "utilisation": estimate_to_dict(option.utilisation),
+        "slack": finite_or_none(option.slack),
         "availability": option.availability,
         "fails_in": list(option.fails),
     }
 
 
-def of_advice(advice: Advice) -> dict[str, Any]:
+def advice_to_dict(advice: Advice) -> dict[str, Any]:
     """What `loggos plan advise --json` prints."""
     return {
         "name": advice.needs.name,

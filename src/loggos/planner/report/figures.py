@@ -9,22 +9,22 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from loggos.draw import plots
-from loggos.draw.plots import Level, Line, Stack
+from loggos.draw.plots import ReferenceLine, Line, StackedBar
 from loggos.planner.maths import usl
 from loggos.planner.plan import capacity
 from loggos.planner.plan.intent import estimate
-from loggos.planner.plan.make import Option, Plan
-from loggos.planner.plan.words import figure
-from loggos.planner.report.blocks import Plot, interval
+from loggos.planner.plan.make import PlanOption, Plan
+from loggos.planner.plan.words import format_number
+from loggos.planner.report.blocks import Plot, format_interval
 
 CURVE_POINTS: Final = 60
-LATE_S: Final = 28 * 86_400.0  # in which today's peak is looked for
+RECENT_S: Final = 28 * 86_400.0  # in which today's peak is looked for
 OPTIONS_SHOWN_MAX: Final = 8
-NAMES_MAX: Final = 7  # of an axis of time
+TICKS_MAX: Final = 7  # of an axis of time
 POINTS_MAX: Final = 300  # of a measured load and its forecast: more are gathered, the highest of each group
 
 
-class Ahead(NamedTuple):
+class PeakUntil(NamedTuple):
     """The highest load until a time that is ahead, with its interval."""
 
     at: float
@@ -41,7 +41,7 @@ class Outlook(NamedTuple):
     forecast: Sequence[tuple[float, float, float, float]]
     say: Callable[[float], str]
     findings: Sequence[str] = ()
-    peaks: Sequence[Ahead] = ()
+    peaks: Sequence[PeakUntil] = ()
 
     @property
     def begin(self) -> float:
@@ -51,51 +51,51 @@ class Outlook(NamedTuple):
     @property
     def today(self) -> float:
         """The highest load of late."""
-        since = self.begin - LATE_S
+        since = self.begin - RECENT_S
         return max((value for at, value in self.history if at > since), default=self.forecast[0][1])
 
 
-def load(plan: Plan, outlook: Outlook | None, path: Sequence[Ahead], levels: Sequence[Level], moments: Sequence[Level]) -> Plot:
+def load_plot(plan: Plan, outlook: Outlook | None, path: Sequence[PeakUntil], levels: Sequence[ReferenceLine], moments: Sequence[ReferenceLine]) -> Plot:
     """What comes, what is carried (`levels`), and when that is too little (`moments`). `path`: the highest load so far."""
     middle = plan.expected.load
-    words = f"At the horizon's peak {interval(middle, 'requests/s')} are expected."
+    words = f"At the horizon's peak {format_interval(middle, 'requests/s')} are expected."
     if outlook is None:
         low, high = [one.low for one in path], [one.high for one in path]
         band = [Line("expected", [(at, value) for at, value, _, _ in path], low, high, dashed=True)]
         label = "load over the months ahead"
-        return Plot(plots.lines(label, band, "months from now", "requests/s", levels, moments=moments), words)
+        return Plot(plots.line_chart(label, band, "months from now", "requests/s", levels, moments=moments), words)
     span = outlook.forecast[-1][0] - (outlook.history or outlook.forecast)[0][0]
-    each, each_ahead = (values_in(span / POINTS_MAX, rows) for rows in (outlook.history, outlook.forecast))
-    lines = [Line("measured", highest(outlook.history, each))] if outlook.history else []
-    ahead, least, most = (highest([(row[0], row[place]) for row in outlook.forecast], each_ahead) for place in (1, 2, 3))
+    each, each_ahead = (rows_per_span(span / POINTS_MAX, rows) for rows in (outlook.history, outlook.forecast))
+    lines = [Line("measured", downsample_max(outlook.history, each))] if outlook.history else []
+    ahead, least, most = (downsample_max([(row[0], row[place]) for row in outlook.forecast], each_ahead) for place in (1, 2, 3))
     lines.append(Line("forecast", ahead, [value for _, value in least], [value for _, value in most], dashed=True))
     if plan.expected.is_grown:
         lines.append(Line("with the stated growth", [(at, value) for at, value, _, _ in path], dashed=True))
     words += f" Each measured point is the highest of {each} values." if each > 1 else ""
-    named = dates(lines[0].points[0][0], ahead[-1][0])
-    drawn = plots.lines("load over time", lines, "", "requests/s", levels, outlook.say, named=named, moments=moments)
+    named = date_ticks(lines[0].points[0][0], ahead[-1][0])
+    drawn = plots.line_chart("load over time", lines, "", "requests/s", levels, outlook.say, x_ticks=named, moments=moments)
     return Plot(drawn, words)
 
 
-def dates(begin: float, end: float) -> list[Level]:
+def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
     """The names of a time axis: months, days or hours that begin, in UTC. None, where times are no dates."""
     if not 1e8 <= begin <= end <= 1e11:
         return []
     first, last = (int(np.datetime64(int(at), "s").astype("M8[M]").astype(np.int64)) for at in (begin, end))
     for each in (1, 2, 3, 6, 12, 24, 60):
-        if 3 <= last - first <= NAMES_MAX * each:
+        if 3 <= last - first <= TICKS_MAX * each:
             months = [np.datetime64(month, "M") for month in range(first + 1, last + 1) if month % each == 0]
             return [
-                Level(f"{_month(str(month))} {str(month)[:4]}", float(month.astype("M8[s]").astype(np.int64))) for month in months
+                ReferenceLine(f"{_month(str(month))} {str(month)[:4]}", float(month.astype("M8[s]").astype(np.int64))) for month in months
             ]
     for hours in (1, 3, 6, 24, 48, 168, 336):
-        if end - begin <= NAMES_MAX * hours * 3_600:
+        if end - begin <= TICKS_MAX * hours * 3_600:
             step = hours * 3_600
             seconds = range(int(begin // step + 1) * step, int(end) + 1, step)
             texts = [str(np.datetime64(second, "s")) for second in seconds]
             days = [f"{int(text[8:10])} {_month(text)}" if hours >= 6 else "" for text in texts]
             clocks = [text[11:16] if hours < 24 else "" for text in texts]
-            return [Level(f"{day} {clock}".strip(), float(at)) for at, day, clock in zip(seconds, days, clocks, strict=True)]
+            return [ReferenceLine(f"{day} {clock}".strip(), float(at)) for at, day, clock in zip(seconds, days, clocks, strict=True)]
     return []
 
 
@@ -104,13 +104,13 @@ def _month(text: str) -> str:
     return ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"][int(text[5:7]) - 1]
 
 
-def values_in(span: float, rows: Sequence[Sequence[float]]) -> int:
+def rows_per_span(span: float, rows: Sequence[Sequence[float]]) -> int:
     """How many of these come in so much time, one at least: a forecast may have longer steps than its history."""
     whole = rows[-1][0] - rows[0][0] if rows else 0.0
     return max(1, int(len(rows) * span / whole)) if whole else 1
 
 
-def highest(points: Sequence[tuple[float, float]], each: int) -> list[tuple[float, float]]:
+def downsample_max(points: Sequence[tuple[float, float]], each: int) -> list[tuple[float, float]]:
     """The highest of about every so many values, at the first of their times: capacity is for peaks. The line goes on to the
     last time, and no short rest makes it dip there."""
     count = max(len(points) // each, 1)
@@ -119,44 +119,44 @@ def highest(points: Sequence[tuple[float, float]], each: int) -> list[tuple[floa
     return found if len(groups[-1]) == 1 else [*found, (points[-1][0], found[-1][1])]
 
 
-def latency(plan: Plan) -> Plot | None:
+def latency_plot(plan: Plan) -> Plot | None:
     """Latency against load, with all nodes and after the losses."""
     best, objective = plan.chosen, plan.intent.objective
     model = capacity.model(plan.intent.demand, best.kind, objective, plan.intent.utilisation_max, "value")
-    if isinstance(model, capacity.Together):
+    if isinstance(model, capacity.ClusterUslModel):
         return None
     lines = []
     for name, nodes in dict.fromkeys(((f"{best.nodes} nodes", best.nodes), (f"{best.alive} left", best.alive))):
         if nodes:
-            top = 1.25 * max(model.carried(best.nodes), plan.expected.middle.per_s)
+            top = 1.25 * max(model.max_load(best.nodes), plan.expected.middle.per_s)
             loads = [top * (step + 1) / CURVE_POINTS for step in range(CURVE_POINTS)]
             values = [(at, model.latency_ms(at, nodes)) for at in loads]
             shown = [(at, value) for at, value in values if isfinite(value) and value <= 2.5 * objective.latency_ms]
             lines += [Line(name, shown, dashed=nodes != best.nodes)] if shown else []
     if not lines:
         return None
-    words = f"At {figure(plan.expected.middle.per_s)} requests/s the {objective.words} is {figure(best.latency_ms.value)} ms, and"
-    words += f" {figure(best.after_loss_ms.value)} ms after the losses; {objective.latency_ms:g} ms are allowed."
-    levels = [Level("objective", objective.latency_ms)]
-    return Plot(plots.lines("latency against load", lines, "requests/s", f"{objective.words}, ms", levels), words)
+    words = f"At {format_number(plan.expected.middle.per_s)} requests/s the {objective.words} is {format_number(best.latency_ms.value)} ms, and"
+    words += f" {format_number(best.after_loss_ms.value)} ms after the losses; {objective.latency_ms:g} ms are allowed."
+    levels = [ReferenceLine("objective", objective.latency_ms)]
+    return Plot(plots.line_chart("latency against load", lines, "requests/s", f"{objective.words}, ms", levels), words)
 
 
-def costs(plan: Plan) -> Plot:
+def cost_plot(plan: Plan) -> Plot:
     """What each option costs, and for what."""
-    rows = [stack(plan, option) for option in plan.options[:OPTIONS_SHOWN_MAX]]
+    rows = [cost_bar(plan, option) for option in plan.options[:OPTIONS_SHOWN_MAX]]
     parts = ("carries the load", "for losses and availability")
     words = "Each option's price a month: nodes that must be alive, and those that are there to be lost."
-    return Plot(plots.stacked("cost of the options", parts, rows, f" {plan.intent.currency}"), words)
+    return Plot(plots.stacked_bar_chart("cost of the options", parts, rows, f" {plan.intent.currency}"), words)
 
 
-def stack(plan: Plan, option: Option) -> Stack:
+def cost_bar(plan: Plan, option: PlanOption) -> StackedBar:
     price = option.kind.price_per_month
     alive = min(option.nodes, option.binding.alive)
     note = "chosen" if option is plan.chosen else f"fails {', '.join(option.fails)}" if option.fails else ""
-    return Stack(f"{option.nodes} × {option.kind.name}", (alive * price, (option.nodes - alive) * price), note)
+    return StackedBar(f"{option.nodes} × {option.kind.name}", (alive * price, (option.nodes - alive) * price), note)
 
 
-def scaling(plan: Plan) -> Plot | None:
+def scaling_plot(plan: Plan) -> Plot | None:
     """Measured points and the law that was fitted to them."""
     law, points = plan.intent.demand.scaling, plan.points
     if law is None or points is None:
@@ -167,8 +167,8 @@ def scaling(plan: Plan) -> Plot | None:
     curve = Line("scalability law", [(load, usl.usl(load, alpha, beta, gamma)) for load in at])
     over = "requests at once" if law.over == "requests" else "nodes"
     best = usl.peak(alpha, beta, gamma)
-    words = f"gamma {figure(gamma)}, alpha {alpha:.4g}, beta {beta:.4g}"
+    words = f"gamma {format_number(gamma)}, alpha {alpha:.4g}, beta {beta:.4g}"
     if isfinite(best.load):
-        words += f": the peak is {figure(best.throughput_per_s)}/s at {figure(best.load)} {over}"
+        words += f": the peak is {format_number(best.throughput_per_s)}/s at {format_number(best.load)} {over}"
     measured = list(zip(points.n, points.per_s, strict=True))
-    return Plot(plots.scatter("scalability law", measured, [curve], over, "requests/s"), words + ".")
+    return Plot(plots.scatter_chart("scalability law", measured, [curve], over, "requests/s"), words + ".")

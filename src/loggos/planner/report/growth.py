@@ -11,14 +11,14 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.planner.plan import capacity
-from loggos.planner.plan.demand import LEVELS, grown, scenario
+from loggos.planner.plan.demand import LEVELS, apply_growth, scenario
 from loggos.planner.plan.intent import estimate
 from loggos.planner.plan.make import Plan
-from loggos.planner.plan.options import Need, need
-from loggos.planner.plan.survival import cases, survivors
-from loggos.planner.plan.words import figure
+from loggos.planner.plan.options import NodeCount, count_nodes
+from loggos.planner.plan.survival import loss_cases, survivors
+from loggos.planner.plan.words import format_number
 from loggos.planner.report.blocks import Table
-from loggos.planner.report.figures import Ahead, Outlook
+from loggos.planner.report.figures import PeakUntil, Outlook
 from loggos.planner.types import Floats
 
 STEPS: Final = 60  # at which the load ahead is looked at
@@ -26,7 +26,7 @@ ROWS_MAX: Final = 10  # of the table; of more steps some are shown
 YEAR_S: Final = 365.25 * 86_400.0
 
 
-class Step(NamedTuple):
+class ScaleUpStep(NamedTuple):
     """So many nodes are needed from this time on, as expected and at the earliest; None: not before the horizon."""
 
     nodes: int
@@ -34,34 +34,34 @@ class Step(NamedTuple):
     earliest: float | None
 
 
-class Growth(NamedTuple):
+class GrowthSchedule(NamedTuple):
     """`today`: nodes that today's peak needs; `steps`: more of them, one after another; `say`: a time in words."""
 
     today: int
-    steps: tuple[Step, ...]
-    say: Callable[[float], str]
+    steps: tuple[ScaleUpStep, ...]
+    format_time: Callable[[float], str]
 
 
-def peaks(times: Floats, paths: Floats, level: float = 0.95) -> list[Ahead]:
+def peaks_from_paths(times: Floats, paths: Floats, level: float = 0.95) -> list[PeakUntil]:
     """The highest load until each of some times, out of simulated futures (count × steps), with its interval."""
-    found: list[Ahead] = []
+    found: list[PeakUntil] = []
     highest = np.full(len(paths), -np.inf)
     edges = np.unique(np.linspace(0, len(times), min(STEPS, len(times)) + 1).astype(int)).tolist()
     for begin, end in pairwise(edges):
         highest = np.maximum(highest, paths[:, begin:end].max(axis=1))
         low, value, high = np.quantile(highest, [(1 - level) / 2, 0.5, (1 + level) / 2]).tolist()
-        found.append(Ahead(float(times[end - 1]), value, low, high))
+        found.append(PeakUntil(float(times[end - 1]), value, low, high))
     return found
 
 
-def so_far(forecast: Sequence[Sequence[float]]) -> list[Ahead]:
+def running_peaks(forecast: Sequence[Sequence[float]]) -> list[PeakUntil]:
     """The highest of a forecast (time, value, low, high) until times ahead."""
     rows = np.asarray(forecast, dtype=np.float64)
     rows[:, 1:] = np.maximum.accumulate(rows[:, 1:], axis=0)
-    return [Ahead(*row) for row in rows[:: -max(1, len(rows) // STEPS)][::-1].tolist()]
+    return [PeakUntil(*row) for row in rows[:: -max(1, len(rows) // STEPS)][::-1].tolist()]
 
 
-def coming(plan: Plan, outlook: Outlook | None) -> list[Ahead]:
+def projected_peaks(plan: Plan, outlook: Outlook | None) -> list[PeakUntil]:
     """The highest load until times ahead: the forecast, or the growth that the intent states, if that counts."""
     load, years = plan.intent.load, plan.intent.years
     extra = estimate(load.extra_per_s)
@@ -69,85 +69,85 @@ def coming(plan: Plan, outlook: Outlook | None) -> list[Ahead]:
         if load.per_s is None:
             return []
         months = [12 * years * step / STEPS for step in range(STEPS + 1)]
-        rows = [[at, *(grown(load.per_s, load.growth_per_year, at / 12, LEVELS[name]) for name in ("middle", "low", "high"))]
+        rows = [[at, *(apply_growth(load.per_s, load.growth_per_year, at / 12, LEVELS[name]) for name in ("middle", "low", "high"))]
                 for at in months]  # fmt: skip
     else:
-        rows = [list(row) for row in outlook.peaks or so_far(outlook.forecast)]
+        rows = [list(row) for row in outlook.peaks or running_peaks(outlook.forecast)]
         for row in rows if plan.expected.is_grown else ():
             for place, name in ((1, "middle"), (2, "low"), (3, "high")):
-                stated = grown(outlook.today, load.growth_per_year, (row[0] - outlook.begin) / YEAR_S, LEVELS[name])
+                stated = apply_growth(outlook.today, load.growth_per_year, (row[0] - outlook.begin) / YEAR_S, LEVELS[name])
                 row[place] = max(row[place], stated)
-    return [Ahead(at, value + extra.value, low + extra.low, high + extra.high) for at, value, low, high in rows]
+    return [PeakUntil(at, value + extra.value, low + extra.low, high + extra.high) for at, value, low, high in rows]
 
 
-def growth(plan: Plan, outlook: Outlook | None) -> Growth | None:
+def growth_schedule(plan: Plan, outlook: Outlook | None) -> GrowthSchedule | None:
     """None: it is not known when what comes."""
-    path = coming(plan, outlook)
+    path = projected_peaks(plan, outlook)
     if not path:
         return None
     first = path[0].at if outlook is None else outlook.begin
     in_year = 12.0 if outlook is None else YEAR_S
     now = path[0].value if outlook is None else outlook.today
-    today = needed(plan, "middle", now, 0.0) or plan.chosen.nodes
+    today = nodes_needed(plan, "middle", now, 0.0) or plan.chosen.nodes
     reached = [
-        [(one.at, needed(plan, name, per_s, (one.at - first) / in_year) or 0) for one, per_s in rows]
+        [(one.at, nodes_needed(plan, name, per_s, (one.at - first) / in_year) or 0) for one, per_s in rows]
         for name, rows in (("middle", [(one, one.value) for one in path]), ("high", [(one, one.high) for one in path]))
     ]
     numbers = sorted({nodes for one in reached for _, nodes in one if nodes > today})
-    found = [Step(number, *(next((at for at, nodes in one if nodes >= number), None) for one in reached)) for number in numbers]
-    say = outlook.say if outlook is not None else lambda months: f"month {ceil(months)}" if months else "today"
-    return Growth(today, tuple(found), say)
+    found = [ScaleUpStep(number, *(next((at for at, nodes in one if nodes >= number), None) for one in reached)) for number in numbers]
+    format_time = outlook.say if outlook is not None else lambda months: f"month {ceil(months)}" if months else "today"
+    return GrowthSchedule(today, tuple(found), format_time)
 
 
-def needed(plan: Plan, name: str, per_s: float, years: float) -> int | None:
+def nodes_needed(plan: Plan, name: str, per_s: float, years: float) -> int | None:
     """Nodes of the chosen type for a load some years from now. None: no number does."""
-    asked = scenario(plan.intent, name, LEVELS[name], per_s, years)
-    found = need(plan.intent, plan.chosen.kind, asked, plan.groups)
-    return found.nodes if isinstance(found, Need) else None
+    load_scenario = scenario(plan.intent, name, LEVELS[name], per_s, years)
+    found = count_nodes(plan.intent, plan.chosen.kind, load_scenario, plan.groups)
+    return found.nodes if isinstance(found, NodeCount) else None
 
 
-def carried(plan: Plan, nodes: int) -> float:
+def max_load_after_losses(plan: Plan, nodes: int) -> float:
     """The load that so many nodes carry even after the losses that are to be survived."""
     intent = plan.intent
     try:
         model = capacity.model(intent.demand, plan.chosen.kind, intent.objective, intent.utilisation_max, "value")
     except InputError:
         return float("nan")
-    left = min(survivors(nodes, intent.site, case) for case in cases(intent.survive))
-    return model.carried(left) if left else 0.0
+    left = min(survivors(nodes, intent.site, case) for case in loss_cases(intent.survive))
+    return model.max_load(left) if left else 0.0
 
 
-def crossing(plan: Plan, found: Growth) -> str:
+def describe_schedule(plan: Plan, found: GrowthSchedule) -> str:
     """When the number that does today no longer does, and what then."""
-    kind, say = plan.chosen.kind.name, found.say
+    kind, format_time = plan.chosen.kind.name, found.format_time
     begin = f"Today's peak needs {found.today} × {kind}"
     if not found.steps:
         return f"{begin}: that does until the horizon."
     first, last = found.steps[0], found.steps[-1]
     likely = [(step.expected, step.nodes) for step in found.steps if step.expected is not None]
     if not likely:
-        return f"{begin}, and so does what is expected; if more comes, {last.nodes} from {say(first.earliest or 0.0)} on."
+        return f"{begin}, and so does what is expected; if more comes, {last.nodes} from {format_time(first.earliest or 0.0)} on."
     (at, _), (end, most) = likely[0], likely[-1]
     then = max(nodes for when, nodes in likely if when == at)
-    early = "" if first.earliest is None or first.earliest == at else f" ({say(first.earliest)} at the earliest)"
-    words = f"{begin}. From {say(at)} on{early} {then} are needed"
-    words += f", from {say(end)} on {most}" if most > then else ""
+    early = "" if first.earliest is None or first.earliest == at else f" ({format_time(first.earliest)} at the earliest)"
+    words = f"{begin}. From {format_time(at)} on{early} {then} are needed"
+    words += f", from {format_time(end)} on {most}" if most > then else ""
     words += f"; {last.nodes} if more comes than expected" if last.nodes > most else ""
     days = plan.intent.lead_time_days
     return f"{words}." + (f" An order takes {days:g} day{'s' if days != 1 else ''}: place it that much earlier." if days else "")
 
 
-def table(plan: Plan, found: Growth) -> Table:
+def schedule_table(plan: Plan, found: GrowthSchedule) -> Table:
     """A row for each number of nodes."""
     shown = found.steps
     if len(shown) > ROWS_MAX:
         shown = tuple(shown[round(place * (len(shown) - 1) / (ROWS_MAX - 1))] for place in range(ROWS_MAX))
     rows = []
-    for nodes, expected, earliest in (Step(found.today, None, None), *shown):
+    for nodes, expected, earliest in (ScaleUpStep(found.today, None, None), *shown):
         is_first = nodes == found.today
-        dates = ("today", "") if is_first else tuple("–" if at is None else found.say(at) for at in (expected, earliest))
-        most = carried(plan, nodes)
-        price = figure(nodes * plan.chosen.kind.price_per_month)
-        rows.append((str(nodes), price, *dates, figure(most) if isfinite(most) else "–"))
+        dates = ("today", "") if is_first else tuple("–" if at is None else found.format_time(at) for at in (expected, earliest))
+        most = max_load_after_losses(plan, nodes)
+        price = format_number(nodes * plan.chosen.kind.price_per_month)
+        rows.append((str(nodes), price, *dates, format_number(most) if isfinite(most) else "–"))
     columns = (plan.chosen.kind.name, f"{plan.intent.currency} a month", "needed from", "at the earliest", "carry, /s")
     return Table(columns, rows)

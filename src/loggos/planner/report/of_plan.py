@@ -7,28 +7,28 @@ from collections.abc import Iterator
 from math import isfinite, isnan
 from typing import Final
 
-from loggos.draw.plots import Level
+from loggos.draw.plots import ReferenceLine
 from loggos.planner.maths.availability import downtime_s_per_year
 from loggos.planner.plan.crosschecks import crosschecks
-from loggos.planner.plan.demand import Expected
+from loggos.planner.plan.demand import ExpectedLoad
 from loggos.planner.plan.intent import Intent, Interval
-from loggos.planner.plan.make import Partitions, Plan, Refusal, group_words
-from loggos.planner.plan.sensitivity import Change, sensitivity
-from loggos.planner.plan.survival import cases
-from loggos.planner.plan.words import figure
+from loggos.planner.plan.make import PartitionPlan, Plan, Refusal, describe_groups
+from loggos.planner.plan.sensitivity import SensitivityResult, sensitivity
+from loggos.planner.plan.survival import loss_cases
+from loggos.planner.plan.words import format_number
 from loggos.planner.report import figures, growth
 from loggos.planner.report.blocks import (
     Block,
-    Items,
-    Proofs,
+    BulletList,
+    Checklist,
     Report,
     Section,
     Table,
     Tiles,
-    Words,
-    interval,
-    share,
-    share_interval,
+    Paragraph,
+    format_interval,
+    format_percent,
+    format_percent_interval,
 )
 from loggos.planner.report.figures import Outlook
 from loggos.planner.types import Estimate
@@ -39,128 +39,128 @@ TITLE: Final = "The load, and what is carried"
 
 def report(answer: Plan | Refusal, outlook: Outlook | None = None) -> Report:
     """The whole report. `outlook`: the measured load and its forecast, if there was one."""
-    return refused(answer) if isinstance(answer, Refusal) else planned(answer, outlook)
+    return refusal_report(answer) if isinstance(answer, Refusal) else plan_report(answer, outlook)
 
 
 def question(intent: Intent) -> str:
     objective = intent.objective
-    lost = " or ".join(str(case) for case in cases(intent.survive))
+    lost = " or ".join(str(case) for case in loss_cases(intent.survive))
     return (
         f"How many machines keep the {objective.words} within {objective.latency_ms:g} ms and the service up for"
         f" {objective.availability:g} of the time, {intent.horizon_months:g} months ahead, also after losing {lost}?"
     )
 
 
-def sentence(plan: Plan) -> str:
+def answer_text(plan: Plan) -> str:
     """The answer."""
     best, currency = plan.chosen, plan.intent.currency
     zones = [size for region in plan.per_zone for size in region]
     where = f" over {len(zones)} zones ({' + '.join(str(size) for size in zones)})" if 1 < len(zones) <= 12 else ""
     fails = "".join(f" It does not carry the {name} scenario: {reason}." for name, reason in plan.unreached.items())
-    return f"{best.nodes} × {best.kind.name}{where}, {figure(best.cost)} {currency} a month.{fails}"
+    return f"{best.nodes} × {best.kind.name}{where}, {format_number(best.cost)} {currency} a month.{fails}"
 
 
-def planned(plan: Plan, outlook: Outlook | None) -> Report:
+def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
     best = plan.chosen
     down = downtime_s_per_year(min(1.0, best.availability)) / 60
     tiles = [
-        (f"{best.nodes} × {best.kind.name}", f"also after losing {' or '.join(map(str, cases(plan.intent.survive)))}"),
-        (figure(best.cost, plan.intent.currency), f"a month, {figure(best.kind.price_per_month)} each"),
-        (figure(best.latency_ms.value, "ms"), f"{plan.intent.objective.words} at the horizon's peak{within(best.latency_ms)}"),
+        (f"{best.nodes} × {best.kind.name}", f"also after losing {' or '.join(map(str, loss_cases(plan.intent.survive)))}"),
+        (format_number(best.cost, plan.intent.currency), f"a month, {format_number(best.kind.price_per_month)} each"),
+        (format_number(best.latency_ms.value, "ms"), f"{plan.intent.objective.words} at the horizon's peak{interval_suffix(best.latency_ms)}"),
         (
-            share(best.utilisation.value),
-            f"busy at that peak, before losses [{share(best.utilisation.low)}, {share(best.utilisation.high)}]",
+            format_percent(best.utilisation.value),
+            f"busy at that peak, before losses [{format_percent(best.utilisation.low)}, {format_percent(best.utilisation.high)}]",
         ),
-        (f"{best.availability:.6g}", f"available, or {figure(down)} minutes a year without"),
+        (f"{best.availability:.6g}", f"available, or {format_number(down)} minutes a year without"),
     ]
     if "voters" in plan.groups:
         tiles.append((str(plan.groups["voters"].total), "voters"))
     if plan.partitions is not None:
-        tiles.append((figure(plan.partitions.total), f"partitions, {plan.partitions.replication} replicas each"))
-    curves = [plot for plot in (figures.latency(plan), figures.scaling(plan)) if plot is not None]
+        tiles.append((format_number(plan.partitions.total), f"partitions, {plan.partitions.replication} replicas each"))
+    curves = [plot for plot in (figures.latency_plot(plan), figures.scaling_plot(plan)) if plot is not None]
     sections = [
-        drawn(plan, outlook),
-        Section("What it costs", regret_words(plan), [figures.costs(plan), alternatives(plan)]),
-        Section("What would change it", "The best option when one input changes and the others stay.", [changes(plan)]),
-        Section("Why", "", [*why(plan), scenario_table(plan.expected, plan), *curves]),
-        Section("Cross-checks", "Rules that others use. They do not make the plan; where one disagrees, look.", [checks(plan)]),
-        Section("Measured, and assumed", "", [Items(list(grounds(plan, outlook)))]),
-        Section("What to measure next", "", [Items(list(measure_next(plan, outlook)))]),
+        growth_section(plan, outlook),
+        Section("What it costs", describe_regret(plan), [figures.cost_plot(plan), alternatives_table(plan)]),
+        Section("What would change it", "The best option when one input changes and the others stay.", [sensitivity_table(plan)]),
+        Section("Why", "", [*reason_blocks(plan), scenario_table(plan.expected, plan), *curves]),
+        Section("Cross-checks", "Rules that others use. They do not make the plan; where one disagrees, look.", [crosscheck_list(plan)]),
+        Section("Measured, and assumed", "", [BulletList(list(assumptions(plan, outlook)))]),
+        Section("What to measure next", "", [BulletList(list(measure_next(plan, outlook)))]),
     ]
-    return Report(f"A plan for {plan.intent.name}", question(plan.intent), sentence(plan), Tiles(tiles), sections)
+    return Report(f"A plan for {plan.intent.name}", question(plan.intent), answer_text(plan), Tiles(tiles), sections)
 
 
-def within(estimate: Estimate) -> str:
+def interval_suffix(estimate: Estimate) -> str:
     """The interval of a number that stands elsewhere; nothing if it is exact."""
     if estimate.low == estimate.high or isnan(estimate.value):
         return ""
-    return f" [{figure(estimate.low)}, {figure(estimate.high)}]"
+    return f" [{format_number(estimate.low)}, {format_number(estimate.high)}]"
 
 
-def drawn(plan: Plan, outlook: Outlook | None) -> Section:
+def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
     """When the load outgrows the machines: the plot, the same in words, and in numbers."""
-    path = growth.coming(plan, outlook)
-    ahead = growth.growth(plan, outlook)
+    path = growth.projected_peaks(plan, outlook)
+    ahead = growth.growth_schedule(plan, outlook)
     if ahead is None:
         source = plan.expected.source
         return Section(TITLE, source[:1].upper() + source[1:], [scenario_table(plan.expected, plan)])
     counts = dict.fromkeys((plan.chosen.nodes, ahead.today))
-    levels = [Level(f"{nodes} × {plan.chosen.kind.name} carry", float(f"{growth.carried(plan, nodes):.4g}")) for nodes in counts]
+    levels = [ReferenceLine(f"{nodes} × {plan.chosen.kind.name} carry", float(f"{growth.max_load_after_losses(plan, nodes):.4g}")) for nodes in counts]
     first = next((step for step in ahead.steps if step.expected is not None), None)
-    moments = [Level(f"{ahead.say(first.expected)}: {first.nodes} needed", first.expected)] if first and first.expected else []
+    moments = [ReferenceLine(f"{ahead.format_time(first.expected)}: {first.nodes} needed", first.expected)] if first and first.expected else []
     shown = [level for level in levels if isfinite(level.value)]
-    plot = figures.load(plan, outlook, path, shown, moments)
-    return Section(TITLE, growth.crossing(plan, ahead), [plot, growth.table(plan, ahead)])
+    plot = figures.load_plot(plan, outlook, path, shown, moments)
+    return Section(TITLE, growth.describe_schedule(plan, ahead), [plot, growth.schedule_table(plan, ahead)])
 
 
-def scenario_table(coming: Expected, plan: Plan) -> Table:
+def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
     """What is asked for in each; only what there is."""
     needed = {need.scenario: str(need.nodes) for need in plan.chosen.needs}
     columns = {
-        "scenario": [one.name for one in coming.scenarios],
-        "requests/s": [figure(one.per_s) for one in coming.scenarios],
-        "data GB": [figure(one.data_gb) for one in coming.scenarios if one.data_gb],
-        "produced MB/s": [figure(one.produce_mb_per_s) for one in coming.scenarios if one.produce_mb_per_s],
-        f"{plan.chosen.kind.name} nodes needed": [needed.get(one.name, "none will do") for one in coming.scenarios],
+        "scenario": [one.name for one in expected_load.scenarios],
+        "requests/s": [format_number(one.per_s) for one in expected_load.scenarios],
+        "data GB": [format_number(one.data_gb) for one in expected_load.scenarios if one.data_gb],
+        "produced MB/s": [format_number(one.produce_mb_per_s) for one in expected_load.scenarios if one.produce_mb_per_s],
+        f"{plan.chosen.kind.name} nodes needed": [needed.get(one.name, "none will do") for one in expected_load.scenarios],
     }
-    there = {name: cells for name, cells in columns.items() if len(cells) == len(coming.scenarios)}
+    there = {name: cells for name, cells in columns.items() if len(cells) == len(expected_load.scenarios)}
     return Table(list(there), list(zip(*there.values(), strict=True)))
 
 
-def why(plan: Plan) -> Iterator[Block]:
+def reason_blocks(plan: Plan) -> Iterator[Block]:
     """What each requirement asks for, and how it became the number of nodes."""
     need = plan.chosen.binding
     binding = need.binding
-    yield Words(f"{binding.what.capitalize()} binds: {binding.why} ask for {binding.alive} nodes that are alive.")
+    yield Paragraph(f"{binding.what.capitalize()} binds: {binding.why} ask for {binding.alive} nodes that are alive.")
     rows = [(one.what, str(one.alive), one.why) for one in sorted(need.requirements, key=lambda one: -one.alive)]
     rows += [(one.what, str(one.alive), one.why) for one in need.steps]
     yield Table(("requirement", "nodes", "because"), rows, words=(2,))
-    lines = group_words(plan.groups)
+    lines = describe_groups(plan.groups)
     if plan.partitions is not None:
-        lines += partition_words(plan.partitions)
+        lines += describe_partitions(plan.partitions)
     if lines:
-        yield Items(lines)
+        yield BulletList(lines)
 
 
-def partition_words(placed: Partitions) -> list[str]:
+def describe_partitions(placed: PartitionPlan) -> list[str]:
     low, high = placed.per_node
     led = f"leads {placed.leaders[0]} to {placed.leaders[1]}"
     lines = [f"{placed.total:,} partitions: {placed.why}. A node holds {low} to {high} replicas and {led}."]
     if placed.moved:
         share_moved = placed.moved / (placed.total * placed.replication)
-        grown = f"Growing from today's {placed.nodes_today} nodes moves {placed.moved:,} replicas, {share(share_moved)} of all"
+        grown = f"Growing from today's {placed.nodes_today} nodes moves {placed.moved:,} replicas, {format_percent(share_moved)} of all"
         lines.append(f"{grown}: no more than the new shares ask for.")
     return lines
 
 
-def regret_words(plan: Plan) -> str:
+def describe_regret(plan: Plan) -> str:
     return (
         "Ranked by the largest regret over the scenarios: the cost above the best choice in hindsight, where a node that is"
         f" missing then costs {plan.intent.shortfall_factor:g} times its price."
     )
 
 
-def alternatives(plan: Plan) -> Table:
+def alternatives_table(plan: Plan) -> Table:
     columns = ("option", "fails in", "cost", "regret", "latency ms", "after losses", "busy", "slack", "available")
     rows = []
     for option in plan.options[: figures.OPTIONS_SHOWN_MAX]:
@@ -168,12 +168,12 @@ def alternatives(plan: Plan) -> Table:
             (
                 f"{option.nodes} × {option.kind.name}",
                 ", ".join(option.fails) or NOTHING_FAILS,
-                figure(option.cost),
-                figure(option.regret),
-                interval(option.latency_ms),
-                interval(option.after_loss_ms),
-                share_interval(option.utilisation),
-                share(option.slack),
+                format_number(option.cost),
+                format_number(option.regret),
+                format_interval(option.latency_ms),
+                format_interval(option.after_loss_ms),
+                format_percent_interval(option.utilisation),
+                format_percent(option.slack),
                 f"{option.availability:.6g}",
             )
         )
@@ -183,25 +183,25 @@ def alternatives(plan: Plan) -> Table:
     return Table(columns, rows, words=(1,))
 
 
-def changes(plan: Plan) -> Table:
-    def cells(change: Change) -> tuple[str, ...]:
+def sensitivity_table(plan: Plan) -> Table:
+    def cells(change: SensitivityResult) -> tuple[str, ...]:
         if change.nodes is None:
             return (change.what, "none", "–", "–", change.words.split(":")[0])
         more = change.cost / plan.chosen.cost - 1
         difference = f"{100 * more:+.0f} %" if abs(more) >= 0.005 else "the same"
-        return (change.what, f"{change.nodes} × {change.kind}", figure(change.cost), difference, change.words)
+        return (change.what, f"{change.nodes} × {change.kind}", format_number(change.cost), difference, change.words)
 
     return Table(("change", "best option", "cost", "to the plan", "binds"), [cells(c) for c in sensitivity(plan)], words=(4,))
 
 
-def checks(plan: Plan) -> Proofs:
-    return Proofs([(check.rule, check.words, check.agrees) for check in crosschecks(plan)])
+def crosscheck_list(plan: Plan) -> Checklist:
+    return Checklist([(check.rule, check.words, check.agrees) for check in crosschecks(plan)])
 
 
-def grounds(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
+def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
     """What the figures rest on."""
     intent = plan.intent
-    yield f"Load: {plan.expected.source}: {interval(plan.expected.load, 'requests/s')} at the horizon."
+    yield f"Load: {plan.expected.source}: {format_interval(plan.expected.load, 'requests/s')} at the horizon."
     yield from outlook.findings if outlook is not None else ()
     if intent.demand.service is not None:
         given = intent.demand.service.mean_ms
@@ -240,7 +240,7 @@ def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
     elif load.low == load.high:
         yield "The load: it was given as one number. A year of hourly requests (--data) gives a forecast with its interval."
     elif load.high > 1.5 * load.low:
-        yield f"The load: from {figure(load.low)} to {figure(load.high)} is wide; more history or known events would narrow it."
+        yield f"The load: from {format_number(load.low)} to {format_number(load.high)} is wide; more history or known events would narrow it."
     if service is not None and not isinstance(service.mean_ms, Interval):
         yield "The service time and its variation, over several hours (busy core-seconds / requests): it was given as one number."
     if service is not None:
@@ -251,9 +251,9 @@ def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
     yield "The plan again when the forecast leaves its interval, or a month before an order must be placed."
 
 
-def refused(answer: Refusal) -> Report:
+def refusal_report(answer: Refusal) -> Report:
     nearly = list(answer.nearly) or ["Nothing that was tried does: the cause above must go first."]
-    sections = [Section("Why", "", [Items(list(answer.why))]), Section("What nearly does", "", [Items(nearly)])]
+    sections = [Section("Why", "", [BulletList(list(answer.why))]), Section("What nearly does", "", [BulletList(nearly)])]
     tiles = Tiles([("no plan", "satisfies the intent as it stands")])
     first = answer.why[0] if answer.why else "nothing satisfies it"
     return Report(f"No plan for {answer.intent.name}", question(answer.intent), f"None: {first}.", tiles, sections)

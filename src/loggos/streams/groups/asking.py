@@ -7,7 +7,7 @@ from typing import NamedTuple
 from loggos.streams.errors import Code
 
 
-class Join(NamedTuple):
+class JoinRequest(NamedTuple):
     """`member`: "" for one that has no id yet; it gets `new_id`, and must come again with it where `needs_id`. `protocols`: its
     assignors, the one that it likes best first, each with what the leader must know. `may_skip`: it understands that it leads and
     has nothing to assign."""
@@ -26,7 +26,7 @@ class Join(NamedTuple):
     may_skip: bool = False
 
 
-class Joined(NamedTuple):
+class JoinResult(NamedTuple):
     """`members`: for the leader: id, instance, metadata. `skips`: it leads, and has nothing to assign."""
 
     error: Code
@@ -36,10 +36,10 @@ class Joined(NamedTuple):
     protocol: str | None = None
     leader: str = ""
     members: tuple[tuple[str, str | None, bytes], ...] = ()
-    skips: bool = False
+    skip_assignment: bool = False
 
 
-class Who(NamedTuple):
+class MemberIdentity(NamedTuple):
     """A member as it calls itself."""
 
     member: str
@@ -47,16 +47,16 @@ class Who(NamedTuple):
     instance: str | None = None
 
 
-class Sync(NamedTuple):
+class SyncRequest(NamedTuple):
     """`protocol_type`, `protocol`: where the client tells them. `assignments`: the leader's."""
 
-    who: Who
+    identity: MemberIdentity
     protocol_type: str | None
     protocol: str | None
     assignments: tuple[tuple[str, bytes], ...]
 
 
-class Synced(NamedTuple):
+class SyncResult(NamedTuple):
     error: Code
     protocol_type: str | None = None
     protocol: str | None = None

@@ -11,56 +11,56 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from loggos.base.errors import NotReadyError, OverloadedError
-from loggos.base.limits import GROUP_COMMIT_BYTES_MAX
+from loggos.base.limits import OFFSET_COMMIT_BYTES_MAX
 from loggos.base.machine import Outcome
-from loggos.base.ports import Urgency
+from loggos.base.ports import Priority
 from loggos.streams.errors import Code
-from loggos.streams.groups.rules import Commit, CommitOffsets, Groups
+from loggos.streams.groups.rules import OffsetCommit, CommitOffsets, Groups
 
 if TYPE_CHECKING:
-    from loggos.streams.broker import Site
+    from loggos.streams.broker import BrokerContext
 
-Waiting = tuple[Commit, "asyncio.Future[Code]"]
+Waiting = tuple[OffsetCommit, "asyncio.Future[Code]"]
 
 
-class Commits:
-    def __init__(self, site: Site, log: Groups) -> None:
-        self._site, self._log = site, log
+class OffsetCommitBatcher:
+    def __init__(self, context: BrokerContext, log: Groups) -> None:
+        self._context, self._log = context, log
         self._waiting: deque[Waiting] = deque()
-        self._is_out = False
+        self._is_in_flight = False
         self._last: dict[str, asyncio.Future[Code]] = {}  # of each group that has some on their way
 
-    async def commit(self, commit: Commit) -> Code:
+    async def commit(self, commit: OffsetCommit) -> Code:
         """What became of it. Of more positions than a command may have, the first piece that fails says it."""
-        if _names_size(commit) > GROUP_COMMIT_BYTES_MAX:
+        if _names_size(commit) > OFFSET_COMMIT_BYTES_MAX:
             return Code.INVALID_COMMIT_OFFSET_SIZE
-        codes = [self._put(piece) for piece in _pieces(replace(commit, node=self._site.config.id))]
+        codes = [self._enqueue(piece) for piece in _split(replace(commit, node=self._context.config.id))]
         found = [await code for code in codes]
         return next((code for code in found if code != Code.NONE), Code.NONE)
 
-    async def behind(self, group: str) -> None:
+    async def wait_for_group(self, group: str) -> None:
         """Wait for those of the group that are on their way. Clients send what follows a commit without waiting for its answer,
         and count on the order: one that is overtaken by the next generation is refused."""
         if group in self._last:
             await asyncio.shield(self._last[group])
 
-    def _put(self, commit: Commit) -> asyncio.Future[Code]:
-        code: asyncio.Future[Code] = self._site.world.loop.create_future()
+    def _enqueue(self, commit: OffsetCommit) -> asyncio.Future[Code]:
+        code: asyncio.Future[Code] = self._context.env.loop.create_future()
         self._waiting.append((commit, code))
         self._last[commit.group] = code
-        if not self._is_out:
-            self._is_out = True
-            self._site.world.loop.call_soon(self._send)
+        if not self._is_in_flight:
+            self._is_in_flight = True
+            self._context.env.loop.call_soon(self._send)
         return code
 
     def _send(self) -> None:
         """As many as one command may have."""
         taken: list[Waiting] = []
-        room = GROUP_COMMIT_BYTES_MAX
-        while self._waiting and (not taken or _size(self._waiting[0][0]) <= room):
+        bytes_left = OFFSET_COMMIT_BYTES_MAX
+        while self._waiting and (not taken or _size(self._waiting[0][0]) <= bytes_left):
             taken.append(self._waiting.popleft())
-            room -= _size(taken[-1][0])
-        self._is_out = bool(taken)
+            bytes_left -= _size(taken[-1][0])
+        self._is_in_flight = bool(taken)
         if not taken:
             return
 
@@ -74,26 +74,26 @@ class Commits:
 
         command = CommitOffsets(tuple([commit for commit, _ in taken])).encoded()
         try:
-            self._site.log.propose(self._site.machine.ID, command, answer, urgency=Urgency.OFFSETS)
+            self._context.log.propose(self._context.machine.ID, command, answer, priority=Priority.OFFSETS)
         except (NotReadyError, OverloadedError):
-            self._site.world.loop.call_soon(answer, None)
+            self._context.env.loop.call_soon(answer, None)
 
 
-def _size(commit: Commit) -> int:
+def _size(commit: OffsetCommit) -> int:
     """In bytes, about."""
     return 200 + _names_size(commit) + sum([100 + len(position.metadata) for position in commit.positions])
 
 
-def _names_size(commit: Commit) -> int:
+def _names_size(commit: OffsetCommit) -> int:
     return len(commit.group) + len(commit.member) + len(commit.instance or "")
 
 
-def _pieces(commit: Commit) -> Iterator[Commit]:
+def _split(commit: OffsetCommit) -> Iterator[OffsetCommit]:
     """Each fits into a command."""
     size, first = 0, 0
     for at, position in enumerate(commit.positions):
         size += 100 + len(position.metadata)
-        if size > GROUP_COMMIT_BYTES_MAX:
+        if size > OFFSET_COMMIT_BYTES_MAX:
             yield replace(commit, positions=commit.positions[first:at])
             size, first = 0, at
     yield replace(commit, positions=commit.positions[first:])

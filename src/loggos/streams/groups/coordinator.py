@@ -13,47 +13,47 @@ from typing import TYPE_CHECKING, TypeVar
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import Index
-from loggos.base.limits import COMMAND_BYTES_MAX, GROUP_PATIENCE_MS, GROUP_REVIEW_MS, GROUP_TICK_MS
+from loggos.base.limits import COMMAND_BYTES_MAX, GROUP_COORDINATOR_WAIT_MS, GROUP_REVIEW_MS, GROUP_TICK_MS
 from loggos.base.machine import Command, Outcome
-from loggos.base.ports import Urgency
-from loggos.node.followers import Listening
-from loggos.streams.coordinators import coordinator
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.groups.classic import ClassicGroup, Phase
-from loggos.streams.groups.commits import Commits
-from loggos.streams.groups.consumers.group import Beat, Beaten, ConsumerGroup
-from loggos.streams.groups.consumers.patterns import Patterns
-from loggos.streams.groups.records import Kind, Member
-from loggos.streams.groups.rules import Commit
-from loggos.streams.groups.turns import Turns
+from loggos.base.ports import Priority
+from loggos.node.followers import BaseLogListener
+from loggos.streams.coordinators import coordinator_for
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.groups.classic import ClassicGroup, ClassicGroupState
+from loggos.streams.groups.commits import OffsetCommitBatcher
+from loggos.streams.groups.consumers.group import ConsumerHeartbeat, HeartbeatResult, ConsumerGroup
+from loggos.streams.groups.consumers.patterns import PatternCache
+from loggos.streams.groups.records import GroupType, Member
+from loggos.streams.groups.rules import OffsetCommit
+from loggos.streams.groups.turns import BaseGroup
 
 if TYPE_CHECKING:
-    from loggos.streams.broker import Site
+    from loggos.streams.broker import BrokerContext
 
 T = TypeVar("T")
-G = TypeVar("G", bound=Turns)
+G = TypeVar("G", bound=BaseGroup)
 
 
-class Coordinator(Listening):
+class GroupCoordinator(BaseLogListener):
     """Implements Follower of the machine of streams."""
 
-    def __init__(self, site: Site) -> None:
-        self._site, self._loop, self._clock = site, site.world.loop, site.world.clock
-        self.log = site.machine.groups
-        self._brokers = site.machine.topics.brokers
-        self._topics = site.machine.topics
-        self._changed, self._moved, self._retopiced = self.log.groups.watch(), self._brokers.watch(), self._topics.topics.watch()
-        self.groups: dict[str, Turns] = {}
-        self._patterns = Patterns(self._topics)
+    def __init__(self, context: BrokerContext) -> None:
+        self._context, self._loop, self._clock = context, context.env.loop, context.env.clock
+        self.log = context.machine.groups
+        self._brokers = context.machine.topics.brokers
+        self._topics = context.machine.topics
+        self._changed_groups, self._changed_brokers, self._changed_topics = self.log.groups.watch(), self._brokers.watch(), self._topics.topics.watch()
+        self.groups: dict[str, BaseGroup] = {}
+        self._patterns = PatternCache(self._topics)
         self._to_match: dict[ConsumerGroup, None] = {}  # they hear of topics once their patterns know them
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._view = 0  # of who is live
         self._ready: asyncio.Future[Code | None] = self._loop.create_future()  # None: another view has come since
-        self._commits = Commits(site, self.log)
-        self._last_asker: dict[str, asyncio.Event] = {}  # of each group for which some wait in `error_of`; set when it is through
-        site.log.follow(site.machine.ID, self)
-        self._look_around()
-        self._loop.call_later(GROUP_REVIEW_MS / 1000, self._review)
+        self._commits = OffsetCommitBatcher(context, self.log)
+        self._last_request: dict[str, asyncio.Event] = {}  # of each group for which some wait in `coordinator_error`; set when it is through
+        context.log.subscribe(context.machine.ID, self)
+        self._on_brokers_changed()
+        self._loop.call_later(GROUP_REVIEW_MS / 1000, self._clean_up)
 
     def now_ms(self) -> int:
         return int(self._clock.monotonic() * 1000)
@@ -61,42 +61,42 @@ class Coordinator(Listening):
     # --- which are ours ------------------------------------------------------------------------------------------------------
 
     def is_ours(self, name: str) -> bool:
-        return self._site.registration.is_confirmed() and self._names_us(name)
+        return self._context.registration.is_confirmed() and self._is_assigned_here(name)
 
-    def _names_us(self, name: str) -> bool:
+    def _is_assigned_here(self, name: str) -> bool:
         """The log, as this broker knows it."""
-        return coordinator(name, self._brokers) == self._site.config.id
+        return coordinator_for(name, self._brokers) == self._context.config.id
 
-    def is_attended(self) -> bool:
+    def has_waiters(self) -> bool:
         return True
 
     def batch_done(self, index: Index) -> None:
-        if self._moved:
-            self._look_around()
+        if self._changed_brokers:
+            self._on_brokers_changed()
             return
-        if self._retopiced:
-            self._retopiced.clear()
+        if self._changed_topics:
+            self._changed_topics.clear()
             self._topics_changed([group for group in self.groups.values() if isinstance(group, ConsumerGroup)])
-        if self._changed:
-            changed = [self.groups[name] for name in self._changed if name in self.groups]
-            self._changed.clear()
+        if self._changed_groups:
+            changed = [self.groups[name] for name in self._changed_groups if name in self.groups]
+            self._changed_groups.clear()
             for group in changed:
-                group.look(self.now_ms())
-                self._arm(group)
+                group.on_row_changed(self.now_ms())
+                self._arm_timer(group)
 
     def restored(self) -> None:
-        self._look_around()
+        self._on_brokers_changed()
 
-    def _look_around(self) -> None:
+    def _on_brokers_changed(self) -> None:
         """Who is live has changed."""
-        for watch in (self._moved, self._changed, self._retopiced):
+        for watch in (self._changed_brokers, self._changed_groups, self._changed_topics):
             watch.clear()
         self._view += 1
-        for group in [group for name, group in self.groups.items() if not self._names_us(name)]:
+        for group in [group for name, group in self.groups.items() if not self._is_assigned_here(name)]:
             self._drop(group)
-            group.give_up()
+            group.unload()
         self._answer_waiting(None)
-        self._ask_barrier(self._view)
+        self._request_barrier(self._view)
 
     def _answer_waiting(self, error: Code | None) -> None:
         """Whoever asks from now on waits for the next look."""
@@ -104,19 +104,19 @@ class Coordinator(Listening):
         if not before.done():
             before.set_result(error)
 
-    def _ask_barrier(self, view: int) -> None:
+    def _request_barrier(self, view: int) -> None:
         def done(index: Index | None) -> None:
             if view == self._view and index is None:
                 self._answer_waiting(Code.COORDINATOR_NOT_AVAILABLE)
-                self._ask_barrier(view)
+                self._request_barrier(view)
             elif view == self._view:
-                self._take_over()
+                self._load_groups()
 
-        self._site.log.read_barrier(done)
+        self._context.log.read_barrier(done)
 
-    def _take_over(self) -> None:
-        ours = [row for row in self.log.groups if self.log.has_members(row.name) and self._names_us(row.name)]
-        taken = [self._consumers(row.name) if row.kind is Kind.CONSUMER else self._classic(row.name) for row in ours]
+    def _load_groups(self) -> None:
+        ours = [row for row in self.log.groups if self.log.has_members(row.name) and self._is_assigned_here(row.name)]
+        taken = [self._consumer_group(row.name) if row.kind is GroupType.CONSUMER else self._classic_group(row.name) for row in ours]
         self._topics_changed([group for group in taken if isinstance(group, ConsumerGroup)])
         self._ready.set_result(Code.NONE)
 
@@ -130,78 +130,78 @@ class Coordinator(Listening):
                 group.topics_changed(self.now_ms())
                 continue
             if not self._to_match:
-                self._site.world.spawner.spawn(self._match(), "match-topics")
+                self._context.env.spawner.spawn(self._match(), "match-topics")
             self._to_match[group] = None
 
     async def _match(self) -> None:
         while self._to_match:
             group = next(iter(self._to_match))
             for pattern in group.patterns:
-                with suppress(Wrong):  # the group knows what to do then
-                    await self._learn(pattern)
+                with suppress(KafkaError):  # the group knows what to do then
+                    await self._match_pattern(pattern)
             if self.groups.get(group.name) is group:
                 group.topics_changed(self.now_ms())
             del self._to_match[group]
 
-    async def _learn(self, pattern: str) -> None:
+    async def _match_pattern(self, pattern: str) -> None:
         """Others run in between. Wrong: it cannot be matched."""
-        for _ in self._patterns.learn(pattern):
+        for _ in self._patterns.match_new_topics(pattern):
             await asyncio.sleep(0)
 
     # --- requests ------------------------------------------------------------------------------------------------------------
 
-    async def ask(
-        self, name: str, event: Callable[[ClassicGroup, int, Callable[[T], None]], None], refused: Callable[[Code], T]
+    async def call_classic(
+        self, name: str, event: Callable[[ClassicGroup, int, Callable[[T], None]], None], on_rejected: Callable[[Code], T]
     ) -> T:
         """What a group of the classic kind answers to an event."""
-        error = await self.error_of(name)
-        group = self._classic(name) if error == Code.NONE else None
+        error = await self.coordinator_error(name)
+        group = self._classic_group(name) if error == Code.NONE else None
         if group is None:
-            return refused(error if error != Code.NONE else Code.INCONSISTENT_GROUP_PROTOCOL)
+            return on_rejected(error if error != Code.NONE else Code.INCONSISTENT_GROUP_PROTOCOL)
         answer: asyncio.Future[T] = self._loop.create_future()
         event(group, self.now_ms(), lambda given: None if answer.done() else answer.set_result(given))
-        self._arm(group)
+        self._arm_timer(group)
         return await answer
 
-    async def beat(self, name: str, beat: Beat) -> Beaten:
+    async def heartbeat(self, name: str, heartbeat: ConsumerHeartbeat) -> HeartbeatResult:
         """What a group whose partitions its coordinator shares out answers to a heartbeat."""
-        if beat.epoch < 0 or beat.owned is not None:  # it may give partitions away
-            await self.behind_commits(name)
-        if beat.pattern:
+        if heartbeat.epoch < 0 or heartbeat.owned is not None:  # it may give partitions away
+            await self.wait_for_commits(name)
+        if heartbeat.pattern:
             try:
-                await self._learn(beat.pattern)
-            except Wrong as wrong:
-                return Beaten(wrong.code, wrong.why)
-        error = await self.error_of(name)
-        group = self._consumers(name) if error == Code.NONE else None
+                await self._match_pattern(heartbeat.pattern)
+            except KafkaError as failure:
+                return HeartbeatResult(failure.code, failure.reason)
+        error = await self.coordinator_error(name)
+        group = self._consumer_group(name) if error == Code.NONE else None
         if group is None:
-            why = f"the members of group {name} share out partitions among themselves: stop them first"
-            return Beaten(error) if error != Code.NONE else Beaten(Code.GROUP_ID_NOT_FOUND, why)
-        answer: asyncio.Future[Beaten] = self._loop.create_future()
-        group.beat(self.now_ms(), beat, lambda beaten: None if answer.done() else answer.set_result(beaten))
-        self._arm(group)
+            reason = f"the members of group {name} share out partitions among themselves: stop them first"
+            return HeartbeatResult(error) if error != Code.NONE else HeartbeatResult(Code.GROUP_ID_NOT_FOUND, reason)
+        answer: asyncio.Future[HeartbeatResult] = self._loop.create_future()
+        group.heartbeat(self.now_ms(), heartbeat, lambda beaten: None if answer.done() else answer.set_result(beaten))
+        self._arm_timer(group)
         return await answer
 
-    async def commit(self, commit: Commit) -> Code:
+    async def commit(self, commit: OffsetCommit) -> Code:
         """Offsets of a member, who thereby says that it is there, or of anybody else."""
-        error = await self.error_of(commit.group)
+        error = await self.coordinator_error(commit.group)
         if error != Code.NONE:
             return error
         if commit.group in self.groups:
-            self.groups[commit.group].heard(self.now_ms(), commit.member)
+            self.groups[commit.group].record_activity(self.now_ms(), commit.member)
         return await self._commits.commit(commit)
 
-    async def behind_commits(self, name: str) -> None:
+    async def wait_for_commits(self, name: str) -> None:
         """Wait for those of the group that have come by now."""
-        if name in self._last_asker:
-            await self._last_asker[name].wait()
-        await self._commits.behind(name)
+        if name in self._last_request:
+            await self._last_request[name].wait()
+        await self._commits.wait_for_group(name)
 
-    async def error_of(self, name: str) -> Code:
+    async def coordinator_error(self, name: str) -> Code:
         """Why this broker cannot speak for the group. Its requests hear that in the order in which they came: a commit that had
         to wait would take the group back behind a later one."""
-        before = self._last_asker.get(name)
-        own = self._last_asker[name] = asyncio.Event()
+        before = self._last_request.get(name)
+        own = self._last_request[name] = asyncio.Event()
         try:
             error = await self._find_error(name)
             if before is None or before.is_set():
@@ -210,8 +210,8 @@ class Coordinator(Listening):
             return error or await self._find_error(name)
         finally:
             own.set()
-            if self._last_asker.get(name) is own:
-                del self._last_asker[name]
+            if self._last_request.get(name) is own:
+                del self._last_request[name]
 
     async def _find_error(self, name: str) -> Code:
         if not name:
@@ -220,10 +220,10 @@ class Coordinator(Listening):
         if error != Code.NONE or self.is_ours(name):
             return error
         met: asyncio.Future[Index | None] = self._loop.create_future()
-        self._site.log.read_barrier(lambda index: None if met.done() else met.set_result(index))
+        self._context.log.read_barrier(lambda index: None if met.done() else met.set_result(index))
         await met  # whoever named this broker to the client may know more than this copy of the log
-        until_ms = self.now_ms() + GROUP_PATIENCE_MS
-        while self._names_us(name) and not self.is_ours(name) and self.now_ms() < until_ms:  # noqa: ASYNC110 (nobody tells of it)
+        until_ms = self.now_ms() + GROUP_COORDINATOR_WAIT_MS
+        while self._is_assigned_here(name) and not self.is_ours(name) and self.now_ms() < until_ms:  # noqa: ASYNC110 (nobody tells of it)
             await asyncio.sleep(GROUP_TICK_MS / 1000)
         error = await self.ready()
         return Code.NOT_COORDINATOR if error == Code.NONE and not self.is_ours(name) else error
@@ -237,26 +237,26 @@ class Coordinator(Listening):
 
     def state(self, name: str) -> str:
         """Of a group of ours, as Apache Kafka names it to its users."""
-        return self.groups[name].state if name in self.groups else Phase.EMPTY.value
+        return self.groups[name].state if name in self.groups else ClassicGroupState.EMPTY.value
 
     def members(self, name: str) -> list[Member]:
         """Of a group of ours that is of the classic kind, with those that are on their way to the next generation."""
         group = self.groups.get(name)
         return group.rows() if isinstance(group, ClassicGroup) else []
 
-    def _classic(self, name: str) -> ClassicGroup | None:
+    def _classic_group(self, name: str) -> ClassicGroup | None:
         """None: it has members of the other kind."""
         propose = lambda command: self._propose(name, command)
-        delay_ms = self._site.section.first_rebalance_ms
-        return self._group(ClassicGroup, name, lambda: ClassicGroup(name, self.log, propose, self.now_ms(), delay_ms))
+        delay_ms = self._context.section.first_rebalance_ms
+        return self._get_or_create(ClassicGroup, name, lambda: ClassicGroup(name, self.log, propose, self.now_ms(), delay_ms))
 
-    def _consumers(self, name: str) -> ConsumerGroup | None:
+    def _consumer_group(self, name: str) -> ConsumerGroup | None:
         """None: it has members of the other kind."""
         propose = lambda command: self._propose(name, command)
         make = lambda: ConsumerGroup(name, self.log, propose, self.now_ms(), self._topics, self._patterns)
-        return self._group(ConsumerGroup, name, make)
+        return self._get_or_create(ConsumerGroup, name, make)
 
-    def _group(self, kind: type[G], name: str, make: Callable[[], G]) -> G | None:
+    def _get_or_create(self, kind: type[G], name: str, make: Callable[[], G]) -> G | None:
         present = self.groups.get(name)
         if isinstance(present, kind):
             return present
@@ -265,44 +265,44 @@ class Coordinator(Listening):
         if present is not None:
             self._drop(present)
         group = self.groups[name] = make()
-        self._arm(group)
+        self._arm_timer(group)
         return group
 
     def _propose(self, name: str, command: Command) -> None:
         group = self.groups[name]
 
         def answer(outcome: Outcome | None) -> None:
-            group.settled(self.now_ms(), outcome is not None and outcome.is_done)
-            self._arm(group)
+            group.on_proposal_done(self.now_ms(), outcome is not None and outcome.is_done)
+            self._arm_timer(group)
 
         encoded = command.encoded()
         try:
             if len(encoded) > COMMAND_BYTES_MAX:
                 raise OverloadedError(f"a command of {len(encoded)} bytes about group {name}")
-            self._site.log.propose(self._site.machine.ID, encoded, answer)
+            self._context.log.propose(self._context.machine.ID, encoded, answer)
         except (NotReadyError, OverloadedError):
             self._loop.call_later(GROUP_TICK_MS / 1000, answer, None)
 
     # --- what nobody needs any more ------------------------------------------------------------------------------------------
 
-    def _review(self) -> None:
+    def _clean_up(self) -> None:
         """Offsets are kept as long as their group has members, and for a while after that."""
-        self._loop.call_later(GROUP_REVIEW_MS / 1000, self._review)
+        self._loop.call_later(GROUP_REVIEW_MS / 1000, self._clean_up)
         for idle in [group for group in self.groups.values() if group.is_idle]:  # their clocks may never ring
             self._drop(idle)
         consumers = [group for group in self.groups.values() if isinstance(group, ConsumerGroup)]
-        self._patterns.keep({pattern for group in consumers for pattern in group.patterns})
-        before_ms = self._site.log.cell_ms - self._site.section.offsets_retention_minutes * 60_000
-        commands = [self.log.outdated(group, before_ms) for group in self.log.groups if self.is_ours(group.name)]
+        self._patterns.retain({pattern for group in consumers for pattern in group.patterns})
+        before_ms = self._context.log.cluster_ms - self._context.section.offsets_retention_minutes * 60_000
+        commands = [self.log.expired_offsets(group, before_ms) for group in self.log.groups if self.is_ours(group.name)]
         for command in [command for command in commands if command is not None]:
             try:
-                self._site.log.propose(self._site.machine.ID, command.encoded(), urgency=Urgency.OFFSETS)
+                self._context.log.propose(self._context.machine.ID, command.encoded(), priority=Priority.OFFSETS)
             except (NotReadyError, OverloadedError):
                 return  # until the next time
 
     # --- clocks --------------------------------------------------------------------------------------------------------------
 
-    def _arm(self, group: Turns) -> None:
+    def _arm_timer(self, group: BaseGroup) -> None:
         """See that its clock is looked at in time."""
         if self.groups.get(group.name) is not group:
             return
@@ -314,15 +314,15 @@ class Coordinator(Listening):
             timer.cancel()
         self._timers[group.name] = self._loop.call_at(at_s, self._tick, group)
 
-    def _tick(self, group: Turns) -> None:
+    def _tick(self, group: BaseGroup) -> None:
         del self._timers[group.name]
         group.tick(self.now_ms())
         if group.is_idle:
             self._drop(group)
         else:
-            self._arm(group)
+            self._arm_timer(group)
 
-    def _drop(self, group: Turns) -> None:
+    def _drop(self, group: BaseGroup) -> None:
         del self.groups[group.name]
         timer = self._timers.pop(group.name, None)
         if timer is not None:

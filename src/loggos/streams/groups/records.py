@@ -12,7 +12,7 @@ MemberKey = tuple[str, str]  # group, member
 OffsetKey = tuple[str, TopicId, int]  # group, topic, partition
 
 
-class Kind(IntEnum):
+class GroupType(IntEnum):
     """Who shares out the partitions: one of the members, or the coordinator."""
 
     CLASSIC = 0
@@ -42,10 +42,10 @@ class Group(Record, frozen=True):
     is_assigned: bool = False
     empty_ms: int = 0
     rebalances: tuple[Rebalance, ...] = ()
-    kind: Kind = Kind.CLASSIC
+    kind: GroupType = GroupType.CLASSIC
 
 
-def latest(group: Group, rebalance: Rebalance) -> tuple[Rebalance, ...]:
+def with_rebalance(group: Group, rebalance: Rebalance) -> tuple[Rebalance, ...]:
     """Its rebalances with this one, as many as are kept."""
     return (*group.rebalances, rebalance)[-GROUP_REBALANCES_KEPT:]
 

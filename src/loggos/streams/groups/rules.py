@@ -15,17 +15,17 @@ from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import GROUP_OFFSETS_PER_COMMAND_MAX
-from loggos.base.machine import Command, Refused, Rule
+from loggos.base.machine import Command, CommandRejectedError, CommandHandler
 from loggos.base.table import Record, Table
-from loggos.streams.coordinators import coordinator
+from loggos.streams.coordinators import coordinator_for
 from loggos.streams.errors import Code
-from loggos.streams.groups.consumers.rules import Consumers
-from loggos.streams.groups.records import Group, Kind, Member, MemberKey, Offset, OffsetKey, Rebalance, latest
+from loggos.streams.groups.consumers.rules import ConsumerGroups
+from loggos.streams.groups.records import Group, GroupType, Member, MemberKey, Offset, OffsetKey, Rebalance, with_rebalance
 from loggos.streams.topics.records import TopicId
 from loggos.streams.topics.rules import Topics
 
 
-class Form(Command, frozen=True, tag=20):
+class StartGeneration(Command, frozen=True, tag=20):
     """The next generation after `was`, with these members and no others. Without members the group is empty."""
 
     group: str
@@ -37,7 +37,7 @@ class Form(Command, frozen=True, tag=20):
     leader: str = ""
 
 
-class Assign(Command, frozen=True, tag=21):
+class AssignPartitions(Command, frozen=True, tag=21):
     """What the leader of this generation gives to whom."""
 
     group: str
@@ -45,7 +45,7 @@ class Assign(Command, frozen=True, tag=21):
     assignments: tuple[tuple[str, bytes], ...]
 
 
-class Succeed(Command, frozen=True, tag=22):
+class ReplaceStaticMember(Command, frozen=True, tag=22):
     """A static member is back under another id, and has what it had."""
 
     group: str
@@ -54,7 +54,7 @@ class Succeed(Command, frozen=True, tag=22):
     new: str
 
 
-class Position(Record, frozen=True):
+class PartitionOffset(Record, frozen=True):
     """How far a group has read a partition."""
 
     topic: TopicId
@@ -64,12 +64,12 @@ class Position(Record, frozen=True):
     metadata: str = ""
 
 
-class Commit(Record, frozen=True):
+class OffsetCommit(Record, frozen=True):
     """Of one member; generation -1 and no member: of somebody who has no need of the group. `node`: the coordinator that took
     it. One that it hands to the log late, when another has taken newer ones, is refused."""
 
     group: str
-    positions: tuple[Position, ...]
+    positions: tuple[PartitionOffset, ...]
     generation: int = -1
     member: str = ""
     instance: str | None = None
@@ -80,10 +80,10 @@ class CommitOffsets(Command, frozen=True, tag=23):
     """Of many members at once: those that may not commit are left out. `Groups.commit_error` says which, and says the same right
     after this command. Gives how many were done."""
 
-    commits: tuple[Commit, ...]
+    commits: tuple[OffsetCommit, ...]
 
 
-class ForgetOffsets(Command, frozen=True, tag=24):
+class DeleteOffsets(Command, frozen=True, tag=24):
     """Those of these that were not committed since: topic, partition, committed_ms. The group must still have this generation.
     `and_group`: it goes too, if it has neither offsets nor members then."""
 
@@ -107,17 +107,17 @@ class Groups:
         self.groups: Table[str, Group] = Table(Group, lambda group: group.name)
         self.members: Table[MemberKey, Member] = Table(Member, lambda member: member.key)
         self.offsets: Table[OffsetKey, Offset] = Table(Offset, lambda offset: offset.key)
-        self.consumers = Consumers(self.groups)
+        self.consumers = ConsumerGroups(self.groups)
         self.tables = (self.groups, self.members, self.offsets, *self.consumers.tables)
         self.members_of = self.members.group(lambda member: member.group)
         self.offsets_of = self.offsets.group(lambda offset: offset.group)
-        self.on_commit: Callable[[Commit, Stamps], None] = lambda commit, stamps: None  # of offsets outside a transaction
-        self.rules: Mapping[type[Command], Rule] = {
-            Form: self._form,
-            Assign: self._assign,
-            Succeed: self._succeed,
+        self.on_commit: Callable[[OffsetCommit, Stamps], None] = lambda commit, stamps: None  # of offsets outside a transaction
+        self.rules: Mapping[type[Command], CommandHandler] = {
+            StartGeneration: self._start_generation,
+            AssignPartitions: self._assign,
+            ReplaceStaticMember: self._replace_static_member,
             CommitOffsets: self._commit_offsets,
-            ForgetOffsets: self._forget_offsets,
+            DeleteOffsets: self._delete_offsets,
             DropGroup: self._drop_group,
             **self.consumers.rules,
         }
@@ -145,19 +145,19 @@ class Groups:
                 return Code.FENCED_INSTANCE_ID
         return Code.NONE if (group, member) in self.members else Code.UNKNOWN_MEMBER_ID
 
-    def commit_error(self, commit: Commit, is_transactional: bool = False) -> Code:
+    def commit_error(self, commit: OffsetCommit, is_transactional: bool = False) -> Code:
         """Why its offsets cannot be committed; NONE: they can."""
-        if commit.node and commit.node != coordinator(commit.group, self._topics.brokers):
+        if commit.node and commit.node != coordinator_for(commit.group, self._topics.brokers):
             return Code.NOT_COORDINATOR
         group = self.groups.get(commit.group)
-        is_anybody = commit.generation < 0 and not commit.member and commit.instance is None
+        is_anonymous = commit.generation < 0 and not commit.member and commit.instance is None
         if commit.generation < 0 and not self.has_members(commit.group):
             return Code.NONE
         if group is None:
             return Code.ILLEGAL_GENERATION
-        if is_transactional and is_anybody:
+        if is_transactional and is_anonymous:
             return Code.NONE  # producers that know nothing of generations
-        if group.kind is Kind.CONSUMER:
+        if group.kind is GroupType.CONSUMER:
             reads = [(position.topic, position.partition) for position in commit.positions]
             return self.consumers.member_error(commit.group, commit.member, commit.generation, reads)
         error = self.member_error(commit.group, commit.member, commit.instance)
@@ -167,24 +167,24 @@ class Groups:
             return Code.REBALANCE_IN_PROGRESS
         return error
 
-    def outdated(self, group: Group, before_ms: int) -> ForgetOffsets | None:
+    def expired_offsets(self, group: Group, before_ms: int) -> DeleteOffsets | None:
         """Offsets of topics that are gone, and what an empty group has not needed since then, with the group if that is all.
         None: there is nothing of that."""
         is_unused = group.empty_ms <= before_ms and not self.has_members(group.name)
         rows = [self.offsets[key] for key in self.offsets_of.of(group.name)]
         old = [row for row in rows if row.topic not in self._topics.topics or (is_unused and row.committed_ms <= before_ms)]
         named = tuple([(row.topic, row.partition, row.committed_ms) for row in old[:GROUP_OFFSETS_PER_COMMAND_MAX]])
-        return ForgetOffsets(group.name, group.generation, named, is_unused) if old or (is_unused and not rows) else None
+        return DeleteOffsets(group.name, group.generation, named, is_unused) if old or (is_unused and not rows) else None
 
     # --- offsets -------------------------------------------------------------------------------------------------------------
 
-    def put_offsets(self, group: str, positions: tuple[Position, ...], stamps: Stamps) -> None:
+    def put_offsets(self, group: str, positions: tuple[PartitionOffset, ...], stamps: Stamps) -> None:
         """Of a commit that was found right. What is said of a topic that is gone is left out."""
         if group not in self.groups:
-            self.groups.put(Group(group, empty_ms=stamps.cell_ms))
+            self.groups.put(Group(group, empty_ms=stamps.cluster_ms))
         for each in positions:
             if each.topic in self._topics.topics:
-                now_ms = stamps.cell_ms
+                now_ms = stamps.cluster_ms
                 row = Offset(group, each.topic, each.partition, each.offset, each.leader_epoch, each.metadata, now_ms)
                 self.offsets.put(row)
 
@@ -195,10 +195,10 @@ class Groups:
             self.on_commit(commit, stamps)
         return len(right)
 
-    def _forget_offsets(self, command: ForgetOffsets, index: Index, stamps: Stamps) -> int:
+    def _delete_offsets(self, command: DeleteOffsets, index: Index, stamps: Stamps) -> int:
         group = self.groups.get(command.group)
         if group is None or group.generation != command.generation:
-            raise Refused(f"group {command.group} has changed since")
+            raise CommandRejectedError(f"group {command.group} has changed since")
         dropped = 0
         for topic, partition, committed_ms in command.offsets:
             offset = self.offsets.get((command.group, topic, partition))
@@ -211,43 +211,43 @@ class Groups:
 
     # --- generations ---------------------------------------------------------------------------------------------------------
 
-    def _form(self, command: Form, index: Index, stamps: Stamps) -> int:
+    def _start_generation(self, command: StartGeneration, index: Index, stamps: Stamps) -> int:
         group = self.groups.get(command.group) or Group(command.group)
         if group.generation != command.was:
-            raise Refused(f"group {command.group} is in generation {group.generation}, not {command.was}")
+            raise CommandRejectedError(f"group {command.group} is in generation {group.generation}, not {command.was}")
         if self.consumers.members_of.count(command.group):
-            raise Refused(f"the coordinator gives the members of group {command.group} their partitions")
+            raise CommandRejectedError(f"the coordinator gives the members of group {command.group} their partitions")
         ids = [member.id for member in command.members]
         if len(set(ids)) != len(ids) or any(member.group != command.group for member in command.members):
-            raise Refused("a generation has each member once")
+            raise CommandRejectedError("a generation has each member once")
         if command.leader not in (ids or [""]):
-            raise Refused("a generation is led by one of its members")
+            raise CommandRejectedError("a generation is led by one of its members")
         for key in self.members_of.of(command.group):
             self.members.drop(key)
         for member in command.members:
             self.members.put(member)
         generation = group.generation + 1
-        reasons = latest(group, Rebalance(generation, stamps.wall_ms, command.why))
+        reasons = with_rebalance(group, Rebalance(generation, stamps.wall_ms, command.why))
         formed = Group(command.group, generation, command.protocol_type, command.protocol, command.leader, rebalances=reasons)
-        self.groups.put(formed if ids else replace(formed, empty_ms=stamps.cell_ms))
+        self.groups.put(formed if ids else replace(formed, empty_ms=stamps.cluster_ms))
         return generation
 
-    def _assign(self, command: Assign, index: Index, stamps: Stamps) -> int:
+    def _assign(self, command: AssignPartitions, index: Index, stamps: Stamps) -> int:
         group = self.groups.get(command.group)
         if group is None or group.generation != command.generation or group.is_assigned or not group.leader:
-            raise Refused(f"group {command.group} awaits no assignment of generation {command.generation}")
+            raise CommandRejectedError(f"group {command.group} awaits no assignment of generation {command.generation}")
         given = dict(command.assignments)
         for member in self.members_in(command.group):
             self.members.put(replace(member, assignment=given.get(member.id, b"")))
         self.groups.put(replace(group, is_assigned=True))
         return 0
 
-    def _succeed(self, command: Succeed, index: Index, stamps: Stamps) -> int:
+    def _replace_static_member(self, command: ReplaceStaticMember, index: Index, stamps: Stamps) -> int:
         group, member = self.groups.get(command.group), self.members.get((command.group, command.old))
         if group is None or member is None or group.generation != command.generation:
-            raise Refused(f"group {command.group} has no member {command.old} in generation {command.generation}")
+            raise CommandRejectedError(f"group {command.group} has no member {command.old} in generation {command.generation}")
         if member.instance is None or (command.group, command.new) in self.members:
-            raise Refused("only a static member has a successor, who is no member yet")
+            raise CommandRejectedError("only a static member has a successor, who is no member yet")
         self.members.drop(member.key)
         self.members.put(replace(member, id=command.new))
         if group.leader == command.old:
@@ -256,12 +256,12 @@ class Groups:
 
     def _drop_group(self, command: DropGroup, index: Index, stamps: Stamps) -> int:
         if command.group not in self.groups:
-            raise Refused(f"there is no group {command.group}")
+            raise CommandRejectedError(f"there is no group {command.group}")
         if self.has_members(command.group):
-            raise Refused(f"group {command.group} has members: stop them first")
+            raise CommandRejectedError(f"group {command.group} has members: stop them first")
         offsets = self.offsets_of.of(command.group)
         if len(offsets) > GROUP_OFFSETS_PER_COMMAND_MAX:
-            raise Refused(f"group {command.group} has {len(offsets)} offsets: forget them first, in pieces")
+            raise CommandRejectedError(f"group {command.group} has {len(offsets)} offsets: forget them first, in pieces")
         for key in offsets:
             self.offsets.drop(key)
         self.groups.drop(command.group)

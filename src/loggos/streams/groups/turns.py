@@ -20,53 +20,53 @@ from loggos.streams.groups.rules import Groups
 NEVER_MS: Final = 1 << 62
 
 
-class Turns(ABC):
+class BaseGroup(ABC):
     """`propose(command)`: to the log; `settled` must follow. `due_ms`: when to call `tick` at the latest."""
 
     def __init__(self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int) -> None:
         self.name, self._log, self._propose, self._now_ms = name, log, propose, now_ms
         self._waiting: deque[tuple[Callable[[], None], Callable[[Code], None]]] = deque()
-        self._out: Callable[[], None] | None = None  # what follows once the log has taken the command that is out
+        self._on_applied: Callable[[], None] | None = None  # what follows once the log has taken the command that is out
         self.due_ms = NEVER_MS
-        self.is_over = False  # another broker coordinates it
-        self._known = self._row()
+        self.is_unloaded = False  # another broker coordinates it
+        self._stored = self._read_row()
 
     def tick(self, now_ms: int) -> None:
         """Time has passed."""
-        if self._out is None:
-            self._do(now_ms, self._look_at_clock, lambda error: None)
+        if self._on_applied is None:
+            self._enqueue(now_ms, self._expire_deadlines, lambda error: None)
 
-    def settled(self, now_ms: int, is_done: bool) -> None:
+    def on_proposal_done(self, now_ms: int, is_done: bool) -> None:
         """What became of the command that was proposed."""
-        then, self._out = self._out, None
-        if self.is_over or then is None:
+        then, self._on_applied = self._on_applied, None
+        if self.is_unloaded or then is None:
             return
         self._now_ms = max(self._now_ms, now_ms)
         if is_done:
-            self._known = self._row()
+            self._stored = self._read_row()
             then()
         else:
-            self._start_anew()
-        self._go_on()
+            self._reload()
+        self._drain()
 
-    def look(self, now_ms: int) -> None:
+    def on_row_changed(self, now_ms: int) -> None:
         """The log says something of this group."""
-        row, known = self._row(), self._known
+        row, known = self._read_row(), self._stored
         is_known = (row.generation, row.is_assigned, row.leader) == (known.generation, known.is_assigned, known.leader)
-        if self._out is None and not is_known:
+        if self._on_applied is None and not is_known:
             self._now_ms = max(self._now_ms, now_ms)
-            self._start_anew()
+            self._reload()
 
-    def give_up(self) -> None:
+    def unload(self) -> None:
         """Another broker coordinates it from now on: its members look for that."""
-        self.is_over, self.due_ms, self._out = True, NEVER_MS, None
-        self._refuse_all()
-        self._go_on()
+        self.is_unloaded, self.due_ms, self._on_applied = True, NEVER_MS, None
+        self._reject_waiters()
+        self._drain()
 
     @property
     def is_idle(self) -> bool:
         """Nothing is lost if it is forgotten here."""
-        return not (self.has_members or self._waiting or self._out)
+        return not (self.has_members or self._waiting or self._on_applied)
 
     # --- what each kind does its own way -------------------------------------------------------------------------------------
 
@@ -76,7 +76,7 @@ class Turns(ABC):
         """As Apache Kafka names it to its users."""
 
     @abstractmethod
-    def heard(self, now_ms: int, member: str) -> None:
+    def record_activity(self, now_ms: int, member: str) -> None:
         """It said something else, such as how far it has read."""
 
     @property
@@ -85,43 +85,43 @@ class Turns(ABC):
         """Or somebody who is about to be one?"""
 
     @abstractmethod
-    def _take_from_log(self) -> None:
+    def _load_members(self) -> None:
         """Its members, each with a full fresh session."""
 
     @abstractmethod
-    def _refuse_all(self) -> None:
+    def _reject_waiters(self) -> None:
         """Whoever waits for an answer hears that this is not the coordinator."""
 
     @abstractmethod
-    def _look_at_clock(self) -> None: ...
+    def _expire_deadlines(self) -> None: ...
 
     # --- one at a time -------------------------------------------------------------------------------------------------------
 
-    def _start_anew(self) -> None:
-        self._refuse_all()
-        self._known = self._row()
-        self._take_from_log()
+    def _reload(self) -> None:
+        self._reject_waiters()
+        self._stored = self._read_row()
+        self._load_members()
 
-    def _do(self, now_ms: int, event: Callable[[], None], refuse: Callable[[Code], None]) -> None:
+    def _enqueue(self, now_ms: int, event: Callable[[], None], reject: Callable[[Code], None]) -> None:
         self._now_ms = max(self._now_ms, now_ms)
-        self._waiting.append((event, refuse))
-        self._go_on()
+        self._waiting.append((event, reject))
+        self._drain()
 
-    def _go_on(self) -> None:
-        while self._waiting and self._out is None:
-            event, refuse = self._waiting.popleft()
-            if self.is_over:
-                refuse(Code.NOT_COORDINATOR)
+    def _drain(self) -> None:
+        while self._waiting and self._on_applied is None:
+            event, reject = self._waiting.popleft()
+            if self.is_unloaded:
+                reject(Code.NOT_COORDINATOR)
             else:
                 event()
 
-    def _ask_log(self, command: Command, then: Callable[[], None]) -> None:
-        assert self._out is None
-        self._out = then
+    def _submit(self, command: Command, then: Callable[[], None]) -> None:
+        assert self._on_applied is None
+        self._on_applied = then
         self._propose(command)
 
-    def _row(self) -> Group:
+    def _read_row(self) -> Group:
         return self._log.groups.get(self.name) or Group(self.name)
 
-    def _due(self, at_ms: int) -> None:
+    def _schedule(self, at_ms: int) -> None:
         self.due_ms = min(self.due_ms, at_ms)

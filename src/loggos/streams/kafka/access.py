@@ -9,52 +9,52 @@ from typing import Any
 
 from loggos.streams.broker import Broker
 from loggos.streams.errors import Code
-from loggos.streams.kafka.apis import Answer, Api, Ask
+from loggos.streams.kafka.apis import Response, Api, Request
 
 NO_ACLS = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker has no authorizer: everybody may do everything"}
 NO_USERS = {"error_code": Code.RESOURCE_NOT_FOUND, "error_message": "this broker has no users with passwords"}
 
 
-def describe_acls(broker: Broker, ask: Ask) -> Answer:
+def describe_acls(broker: Broker, request: Request) -> Response:
     return NO_ACLS
 
 
-def create_acls(broker: Broker, ask: Ask) -> Answer:
-    return {"results": [NO_ACLS for _ in ask.message.creations]}
+def create_acls(broker: Broker, request: Request) -> Response:
+    return {"results": [NO_ACLS for _ in request.message.creations]}
 
 
-def delete_acls(broker: Broker, ask: Ask) -> Answer:
-    return {"filter_results": [NO_ACLS for _ in ask.message.filters]}
+def delete_acls(broker: Broker, request: Request) -> Response:
+    return {"filter_results": [NO_ACLS for _ in request.message.filters]}
 
 
-def describe_users(broker: Broker, ask: Ask) -> Answer:
+def describe_users(broker: Broker, request: Request) -> Response:
     """None named: all, of whom there are none."""
-    return {"error_message": None, "results": [_no_user(asked) for asked in ask.message.users or ()]}
+    return {"error_message": None, "results": [_no_user(entry) for entry in request.message.users or ()]}
 
 
-def alter_users(broker: Broker, ask: Ask) -> Answer:
+def alter_users(broker: Broker, request: Request) -> Response:
     refused = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker keeps no users: clients come in without one"}
-    answers = {each.name: _no_user(each) for each in ask.message.deletions}
-    answers |= {each.name: {"user": each.name, **refused} for each in ask.message.upsertions}
+    answers = {each.name: _no_user(each) for each in request.message.deletions}
+    answers |= {each.name: {"user": each.name, **refused} for each in request.message.upsertions}
     return {"results": list(answers.values())}
 
 
-def _no_user(asked: Any) -> dict[str, Any]:
-    return {"user": asked.name, **NO_USERS}
+def _no_user(entry: Any) -> dict[str, Any]:
+    return {"user": entry.name, **NO_USERS}
 
 
-def handshake(broker: Broker, ask: Ask) -> Answer:
+def sasl_handshake(broker: Broker, request: Request) -> Response:
     return {"error_code": Code.ILLEGAL_SASL_STATE}
 
 
-def authenticate(broker: Broker, ask: Ask) -> Answer:
-    why = "this door takes clients without authentication: use security.protocol=PLAINTEXT"
-    return {"error_code": Code.ILLEGAL_SASL_STATE, "error_message": why}
+def sasl_authenticate(broker: Broker, request: Request) -> Response:
+    reason = "this door takes clients without authentication: use security.protocol=PLAINTEXT"
+    return {"error_code": Code.ILLEGAL_SASL_STATE, "error_message": reason}
 
 
 APIS = (
-    Api("SaslHandshake", range(2), handshake),
-    Api("SaslAuthenticate", range(3), authenticate),
+    Api("SaslHandshake", range(2), sasl_handshake),
+    Api("SaslAuthenticate", range(3), sasl_authenticate),
     Api("DescribeAcls", range(1, 4), describe_acls),
     Api("CreateAcls", range(1, 4), create_acls),
     Api("DeleteAcls", range(1, 4), delete_acls),

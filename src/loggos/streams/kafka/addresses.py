@@ -11,17 +11,17 @@ from __future__ import annotations
 from functools import cache
 from typing import NamedTuple
 
-from loggos.node.config import ip_of
-from loggos.node.members.machine import Part
+from loggos.node.config import parse_ip
+from loggos.node.members.machine import Registration
 from loggos.streams.broker import Broker
-from loggos.streams.kafka.connection import Connection
+from loggos.streams.kafka.connection import KafkaConnection
 
 PROTOCOL = "kafka"
 ADVERTISED = "kafka-advertised"  # the same door, as the configuration names it
 _MAPPED = "::ffff:"  # IPv4 in IPv6's form
 
 
-class End(NamedTuple):
+class BrokerEndpoint(NamedTuple):
     """A broker's door. `rack`: None where the node has no place."""
 
     node: int
@@ -31,31 +31,31 @@ class End(NamedTuple):
     is_fenced: bool = False
 
 
-def ends(broker: Broker, connection: Connection, *, fenced: bool = False) -> list[End]:
+def broker_endpoints(broker: Broker, connection: KafkaConnection, *, fenced: bool = False) -> list[BrokerEndpoint]:
     """Of the live brokers, for whoever came by this connection; `fenced`: of those that are gone, too."""
-    parts = [part for part in broker.site.members.parts if _at(part, PROTOCOL) is not None]
-    came_to = connection.reached_at[0].removeprefix(_MAPPED) if _is_wildcard(broker.site.config.host) else ""
-    is_one_machine = len({_split(_at(part, PROTOCOL) or "")[0] for part in parts}) == 1 and came_to != ""
+    registrations = [registration for registration in broker.context.members.registrations if _address_of(registration, PROTOCOL) is not None]
+    local_host = connection.local_address[0].removeprefix(_MAPPED) if _is_wildcard(broker.context.config.host) else ""
+    is_one_machine = len({_split_address(_address_of(registration, PROTOCOL) or "")[0] for registration in registrations}) == 1 and local_host != ""
     found = []
-    for part in parts:
-        told, own = _at(part, ADVERTISED), _at(part, PROTOCOL)
-        host, port = _split(told or own or "")
-        rack = part.place.rack or None if part.place is not None else None
-        if not part.is_fenced or fenced:
-            found.append(End(part.node, came_to if is_one_machine and not told else host, port, rack, part.is_fenced))
+    for registration in registrations:
+        advertised, own = _address_of(registration, ADVERTISED), _address_of(registration, PROTOCOL)
+        host, port = _split_address(advertised or own or "")
+        rack = registration.place.rack or None if registration.place is not None else None
+        if not registration.is_fenced or fenced:
+            found.append(BrokerEndpoint(registration.node, local_host if is_one_machine and not advertised else host, port, rack, registration.is_fenced))
     return found
 
 
 @cache
 def _is_wildcard(host: str) -> bool:
-    address = ip_of(host)
+    address = parse_ip(host)
     return address is not None and address.is_unspecified
 
 
-def _at(part: Part, protocol: str) -> str | None:
-    return next((address.at for address in part.addresses if address.protocol == protocol), None)
+def _address_of(registration: Registration, protocol: str) -> str | None:
+    return next((address.at for address in registration.addresses if address.protocol == protocol), None)
 
 
-def _split(at: str) -> tuple[str, int]:
+def _split_address(at: str) -> tuple[str, int]:
     host, _, port = at.rpartition(":")
     return host.strip("[]"), int(port)

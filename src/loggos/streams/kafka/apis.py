@@ -15,51 +15,51 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from loggos.base.ports import Buffer
-from loggos.streams.kafka.connection import Connection
+from loggos.streams.kafka.connection import KafkaConnection
 
 if TYPE_CHECKING:
     from loggos.streams.broker import Broker
 
-Answer = Mapping[str, Any] | None  # None: the client wants none
+Response = Mapping[str, Any] | None  # None: the client wants none
 
 
-class Ask(NamedTuple):
+class Request(NamedTuple):
     """`client`: how it calls itself."""
 
     message: Any
     version: int
     client: str
-    connection: Connection
+    connection: KafkaConnection
 
 
-class Later:
+class DeferredResponse:
     """An answer that is given when something has happened: cheaper than a coroutine that waits for it."""
 
-    __slots__ = ("_answer", "_then")
+    __slots__ = ("_response", "_callback")
 
     def __init__(self) -> None:
-        self._answer: Answer = None
-        self._then: Callable[[Answer], None] | None = None
+        self._response: Response = None
+        self._callback: Callable[[Response], None] | None = None
 
-    def give(self, answer: Answer) -> None:
+    def complete(self, response: Response) -> None:
         """Once."""
-        if self._then is None:
-            self._answer, self._then = answer, _given
+        if self._callback is None:
+            self._response, self._callback = response, _already_completed
         else:
-            self._then(answer)
+            self._callback(response)
 
-    def then(self, then: Callable[[Answer], None]) -> None:
-        if self._then is None:
-            self._then = then
+    def then(self, then: Callable[[Response], None]) -> None:
+        if self._callback is None:
+            self._callback = then
         else:
-            then(self._answer)
+            then(self._response)
 
 
-def _given(answer: Answer) -> None:
+def _already_completed(answer: Response) -> None:
     raise AssertionError("a request is answered once")
 
 
-Handler = Callable[["Broker", Ask], Answer | Awaitable[Answer] | Later]
+Handler = Callable[["Broker", Request], Response | Awaitable[Response] | DeferredResponse]
 
 
 class Api(NamedTuple):
@@ -69,8 +69,8 @@ class Api(NamedTuple):
 
     name: str
     versions: range
-    answer: Handler
+    handler: Handler
     read: Callable[[Buffer, int], Any] | None = None
     write: Callable[[Mapping[str, Any], int], list[Buffer]] | None = None
-    told: range | None = None
+    advertised: range | None = None
     is_pipelined: bool = False

@@ -34,23 +34,23 @@ _GROUP: Final = 0  # the kind of a coordinator
 class KafkaFailure(ClientError):
     """What was asked for cannot be had. `code`: as the protocol names it; None: no answer."""
 
-    def __init__(self, why: str, code: Code | None = None) -> None:
-        super().__init__(why)
+    def __init__(self, reason: str, code: Code | None = None) -> None:
+        super().__init__(reason)
         self.code = code
 
 
-def refuse(error: int, what: str, why: str | None = None) -> None:
+def raise_for_error(error: int, what: str, reason: str | None = None) -> None:
     """KafkaFailure, if there is an error."""
     if error:
         code = Code(error) if error in Code._value2member_map_ else Code.UNKNOWN_SERVER_ERROR
-        raise KafkaFailure(f"{what}: {why or code.name.lower().replace('_', ' ')}", code)
+        raise KafkaFailure(f"{what}: {reason or code.name.lower().replace('_', ' ')}", code)
 
 
-class Caller:
+class BrokerConnection:
     """A connection to one broker. KafkaFailure: it is not there, or does not answer in time."""
 
     def __init__(self, address: tuple[str, int], timeout_s: float) -> None:
-        self._address, self._count = address, 0
+        self._address, self._correlation_id = address, 0
         try:
             self._socket = socket.create_connection(address, timeout_s)
         except OSError as error:
@@ -69,9 +69,9 @@ class Caller:
         return self._call(name, min(known[-1], _NEWEST.get(name, known[-1])), message)
 
     def _call(self, name: str, version: int, message: Mapping[str, Any]) -> Any:
-        self._count += 1
+        self._correlation_id += 1
         request, response = messages()[name, "request"], messages()[name, "response"]
-        out = bytearray(_HEAD.pack(request.key, version, self._count, len(CLIENT)) + CLIENT)
+        out = bytearray(_HEAD.pack(request.key, version, self._correlation_id, len(CLIENT)) + CLIENT)
         if version >= request.flexible_from:
             out.append(0)
         writer(name, "request", version)(out, message)
@@ -108,15 +108,15 @@ class Kafka:
     def __init__(self, servers: str, timeout_s: float = 10.0) -> None:
         self._servers = [_address(server) for server in servers.split(",") if server.strip()]
         self._timeout_s = timeout_s
-        self._callers: dict[tuple[str, int], Caller] = {}
+        self._connections: dict[tuple[str, int], BrokerConnection] = {}
         self._brokers: dict[int, tuple[str, int]] = {}
 
     def __enter__(self) -> Kafka:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None) -> None:
-        for caller in self._callers.values():
-            caller.close()
+        for connection in self._connections.values():
+            connection.close()
 
     def retry(self, action: Callable[[], R], transient: Collection[Code]) -> R:
         """Return the result of `action`, repeating it for up to the time-out while it fails with one of these codes."""
@@ -130,39 +130,39 @@ class Kafka:
             self._brokers = {}  # the next attempt may need a broker that has just joined
             time.sleep(RETRY_S)
 
-    def any(self) -> Caller:
+    def any(self) -> BrokerConnection:
         """The first broker that answers. One that is connected comes first, so that a hung one costs its time-out only once."""
         failure: KafkaFailure | None = None
-        for address in sorted(self._servers, key=lambda address: address not in self._callers):
+        for address in sorted(self._servers, key=lambda address: address not in self._connections):
             try:
-                return self._at(address)
+                return self._connect(address)
             except KafkaFailure as error:
                 failure = error
         raise failure or KafkaFailure("no address of a broker is given: write for example 127.0.0.1:9092")
 
-    def _at(self, address: tuple[str, int]) -> Caller:
-        if address not in self._callers:
-            self._callers[address] = Caller(address, self._timeout_s)
-        return self._callers[address]
+    def _connect(self, address: tuple[str, int]) -> BrokerConnection:
+        if address not in self._connections:
+            self._connections[address] = BrokerConnection(address, self._timeout_s)
+        return self._connections[address]
 
     def brokers(self) -> dict[int, tuple[str, int]]:
         """Where each is."""
         if not self._brokers:
-            told = self.any().ask("Metadata", {"topics": []})
-            self._brokers = {broker.node_id: (broker.host, broker.port) for broker in told.brokers}
+            response = self.any().ask("Metadata", {"topics": []})
+            self._brokers = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
         return self._brokers
 
-    def broker(self, node: int) -> Caller:
+    def broker(self, node: int) -> BrokerConnection:
         if node not in self.brokers():
             raise KafkaFailure(f"broker {node} is not there")
-        return self._at(self.brokers()[node])
+        return self._connect(self.brokers()[node])
 
-    def coordinator(self, group: str) -> Caller:
+    def coordinator(self, group: str) -> BrokerConnection:
         """Who looks after this group."""
-        told = self.any().ask("FindCoordinator", {"key": group, "key_type": _GROUP, "coordinator_keys": [group]})
-        found = told.coordinators[0] if told.coordinators else told
-        refuse(found.error_code, f"group {group} has no coordinator", found.error_message)
-        return self._at((found.host, found.port))
+        response = self.any().ask("FindCoordinator", {"key": group, "key_type": _GROUP, "coordinator_keys": [group]})
+        found = response.coordinators[0] if response.coordinators else response
+        raise_for_error(found.error_code, f"group {group} has no coordinator", found.error_message)
+        return self._connect((found.host, found.port))
 
 
 def _address(text: str) -> tuple[str, int]:

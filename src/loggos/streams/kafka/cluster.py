@@ -7,21 +7,21 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from loggos.base.errors import NotReadyError
-from loggos.base.limits import FIRST_BROKER_WAIT_MS, KAFKA_PARTITIONS_PER_PAGE_MAX, LEADER_LOOK_MS
+from loggos.base.limits import FIRST_BROKER_WAIT_MS, KAFKA_PARTITIONS_PER_PAGE_MAX, LEADER_POLL_MS
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.kafka.addresses import End, ends
-from loggos.streams.kafka.apis import Answer, Api, Ask
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.kafka.addresses import BrokerEndpoint, broker_endpoints
+from loggos.streams.kafka.apis import Response, Api, Request
 from loggos.streams.kafka.schema import UUID_BYTES
-from loggos.streams.topics.planning import Wanted
-from loggos.streams.topics.records import Partition, Topic
-from loggos.streams.topics.rules import topic_error
+from loggos.streams.topics.planning import TopicSpec
+from loggos.streams.topics.records import PartitionRow, Topic
+from loggos.streams.topics.rules import topic_name_error
 
 _NO_ID: Final = bytes(UUID_BYTES)
-_UNASKED: Final = -(1 << 31)
+_NOT_REQUESTED: Final = -(1 << 31)
 _NULL_NAMES_FROM: Final = 12  # the version of Metadata from which a topic may have no name
 _BROKERS: Final = 1  # end points that DescribeCluster may be asked for
-METADATA: Final = "__cluster_metadata"  # the log of a Kafka cluster itself, as its tools call it
+METADATA_TOPIC: Final = "__cluster_metadata"  # the log of a Kafka cluster itself, as its tools call it
 
 
 def _bits(*operations: int) -> int:
@@ -35,79 +35,79 @@ CLUSTER_OPERATIONS: Final = _bits(5, 7, 8, 9, 10, 11, 12)  # create, alter, desc
 # --- Metadata ----------------------------------------------------------------------------------------------------------------
 
 
-async def metadata(broker: Broker, ask: Ask) -> Answer:
-    message = ask.message
-    await _first_broker_known(broker)
-    await leaders_known(broker, ask)
-    known = ends(broker, ask.connection, fenced=True)
+async def metadata(broker: Broker, request: Request) -> Response:
+    message = request.message
+    await _await_first_broker(broker)
+    await _await_new_leaders(broker, request)
+    known = broker_endpoints(broker, request.connection, fenced=True)
     # librdkafka gives up a broker that is not named, and for a second whatever it led, though the successor is named beside it
-    live = [end for end in known if not end.is_fenced or broker.has_just_lost(end.node)]
-    leads = controller(broker, live)
+    live = [endpoint for endpoint in known if not endpoint.is_fenced or broker.has_just_lost(endpoint.node)]
+    controller = controller_id(broker, live)
     wanted = message.topics
-    if wanted is None or (ask.version == 0 and not wanted):
+    if wanted is None or (request.version == 0 and not wanted):
         found = [_topic(broker, topic) for topic in broker.topics.topics]
     else:
         ids = dict.fromkeys([one.topic_id for one in wanted if one.topic_id != _NO_ID])
         names = {} if ids else dict.fromkeys([one.name for one in wanted])  # as in Kafka, ids take precedence over all names
-        found = [_by_id(broker, ask, topic_id) for topic_id in ids]
-        found += [_by_id(broker, ask, _NO_ID) if name is None else await _by_name(broker, ask, name) for name in names]
+        found = [_by_id(broker, request, topic_id) for topic_id in ids]
+        found += [_by_id(broker, request, _NO_ID) if name is None else await _by_name(broker, request, name) for name in names]
     if message.include_topic_authorized_operations:
         found = [each | {"topic_authorized_operations": TOPIC_OPERATIONS} if "partitions" in each else each for each in found]
     return {
-        "brokers": brokers(live),
-        "cluster_id": broker.site.config.cell,
-        "controller_id": leads,
+        "brokers": broker_entries(live),
+        "cluster_id": broker.context.config.cell,
+        "controller_id": controller,
         "topics": found,
-        "cluster_authorized_operations": CLUSTER_OPERATIONS if message.include_cluster_authorized_operations else _UNASKED,
+        "cluster_authorized_operations": CLUSTER_OPERATIONS if message.include_cluster_authorized_operations else _NOT_REQUESTED,
     }
 
 
-async def _first_broker_known(broker: Broker) -> None:
+async def _await_first_broker(broker: Broker) -> None:
     """The port opens a moment before the broker registers. A request that arrives in between waits, as it does in Kafka."""
-    for _ in range(FIRST_BROKER_WAIT_MS // LEADER_LOOK_MS):
+    for _ in range(FIRST_BROKER_WAIT_MS // LEADER_POLL_MS):
         if broker.topics.brokers:
             return
-        await asyncio.sleep(LEADER_LOOK_MS / 1000)
+        await asyncio.sleep(LEADER_POLL_MS / 1000)
 
 
-async def leaders_known(broker: Broker, ask: Ask) -> None:
+async def _await_new_leaders(broker: Broker, request: Request) -> None:
     """Clients ask at once when they lose a leader. If they are told of the same one, they ask again after a second or two: so
     they wait for its successor. They may be a moment ahead of this broker, which loses it, too."""
-    others = {row.leader: None for row in _asked_for(broker, ask) if row.leader != broker.node}
+    others = {row.leader: None for row in _requested_partitions(broker, request) if row.leader != broker.node}
     if others:
-        await asyncio.sleep(LEADER_LOOK_MS / 1000)
+        await asyncio.sleep(LEADER_POLL_MS / 1000)
     lost = [node for node in others if broker.has_just_lost(node)]
-    while lost and any(row.leader in lost for row in _asked_for(broker, ask)):
-        await asyncio.sleep(LEADER_LOOK_MS / 1000)
+    while lost and any(row.leader in lost for row in _requested_partitions(broker, request)):
+        await asyncio.sleep(LEADER_POLL_MS / 1000)
         lost = [node for node in lost if broker.has_just_lost(node)]
 
 
-def _asked_for(broker: Broker, ask: Ask) -> Iterator[Partition]:
-    if ask.message.topics is None:
+def _requested_partitions(broker: Broker, request: Request) -> Iterator[PartitionRow]:
+    if request.message.topics is None:
         yield from broker.topics.partitions
         return
-    for one in ask.message.topics:
+    for one in request.message.topics:
         topic = broker.topics.topics.get(one.topic_id) if one.topic_id != _NO_ID else broker.topics.named(one.name or "")
         if topic is not None:
             yield from [broker.topics.partitions[topic.id, number] for number in range(topic.partitions)]
 
 
-def _by_id(broker: Broker, ask: Ask, topic_id: bytes) -> dict[str, Any]:
+def _by_id(broker: Broker, request: Request, topic_id: bytes) -> dict[str, Any]:
     topic = broker.topics.topics.get(topic_id)
     if topic is not None:
         return _topic(broker, topic)
-    no_name = None if ask.version >= _NULL_NAMES_FROM else ""
+    no_name = None if request.version >= _NULL_NAMES_FROM else ""
     return {"error_code": Code.UNKNOWN_TOPIC_ID, "topic_id": topic_id, "name": no_name}
 
 
-async def _by_name(broker: Broker, ask: Ask, name: str) -> dict[str, Any]:
+async def _by_name(broker: Broker, request: Request, name: str) -> dict[str, Any]:
     topic = broker.topics.named(name)
-    error = Code.INVALID_TOPIC_EXCEPTION if topic_error(name) else Code.UNKNOWN_TOPIC_OR_PARTITION
-    if topic is None and ask.message.allow_auto_topic_creation and broker.site.section.create_topics:
+    error = Code.INVALID_TOPIC_EXCEPTION if topic_name_error(name) else Code.UNKNOWN_TOPIC_OR_PARTITION
+    if topic is None and request.message.allow_auto_topic_creation and broker.context.section.create_topics:
         try:
-            await broker.create_topic(Wanted(name))
-        except Wrong as wrong:
-            error = wrong.code
+            await broker.create_topic(TopicSpec(name))
+        except KafkaError as failure:
+            error = failure.code
         topic = broker.topics.named(name)
     return _topic(broker, topic) if topic is not None else {"error_code": error, "name": name, "topic_id": _NO_ID}
 
@@ -117,8 +117,8 @@ def _topic(broker: Broker, topic: Topic) -> dict[str, Any]:
     return {"name": topic.name, "topic_id": topic.id, "partitions": [_partition(broker, row) for row in rows]}
 
 
-def _partition(broker: Broker, row: Partition) -> dict[str, Any]:
-    is_led = broker.topics.is_led(row)
+def _partition(broker: Broker, row: PartitionRow) -> dict[str, Any]:
+    is_led = broker.topics.has_leader(row)
     return {
         "error_code": Code.NONE if is_led else Code.LEADER_NOT_AVAILABLE,
         "partition_index": row.number,
@@ -130,18 +130,18 @@ def _partition(broker: Broker, row: Partition) -> dict[str, Any]:
     }
 
 
-def _way(end: End) -> dict[str, Any]:
-    return {"host": end.host, "port": end.port, "rack": end.rack}
+def _address_fields(endpoint: BrokerEndpoint) -> dict[str, Any]:
+    return {"host": endpoint.host, "port": endpoint.port, "rack": endpoint.rack}
 
 
-def brokers(found: Iterable[End]) -> list[dict[str, Any]]:
-    return [{"node_id": end.node, **_way(end)} for end in found]
+def broker_entries(found: Iterable[BrokerEndpoint]) -> list[dict[str, Any]]:
+    return [{"node_id": endpoint.node, **_address_fields(endpoint)} for endpoint in found]
 
 
-def controller(broker: Broker, found: Iterable[End]) -> int:
+def controller_id(broker: Broker, found: Iterable[BrokerEndpoint]) -> int:
     """Any broker will do: what changes something goes to the log. NotReadyError: none is known yet, as when the first one starts.
     A client that heard so might ask again only after a minute; one that is sent away comes back at once."""
-    live = [end.node for end in found if not end.is_fenced and end.node in broker.topics.brokers]
+    live = [endpoint.node for endpoint in found if not endpoint.is_fenced and endpoint.node in broker.topics.brokers]
     if not live:
         raise NotReadyError("no broker is known yet")
     return min(live)
@@ -150,30 +150,30 @@ def controller(broker: Broker, found: Iterable[End]) -> int:
 # --- its kin -----------------------------------------------------------------------------------------------------------------
 
 
-async def describe_cluster(broker: Broker, ask: Ask) -> Answer:
-    message = ask.message
+async def describe_cluster(broker: Broker, request: Request) -> Response:
+    message = request.message
     if message.endpoint_type != _BROKERS:
         what = "clients reach brokers here, and no controllers"
-        return {"error_code": Code.MISMATCHED_ENDPOINT_TYPE, "error_message": what, "cluster_id": broker.site.config.cell}
-    await _first_broker_known(broker)
-    found = ends(broker, ask.connection, fenced=message.include_fenced_brokers)
+        return {"error_code": Code.MISMATCHED_ENDPOINT_TYPE, "error_message": what, "cluster_id": broker.context.config.cell}
+    await _await_first_broker(broker)
+    found = broker_endpoints(broker, request.connection, fenced=message.include_fenced_brokers)
     return {
-        "cluster_id": broker.site.config.cell,
-        "controller_id": controller(broker, found),
-        "brokers": [{"broker_id": end.node, "is_fenced": end.is_fenced, **_way(end)} for end in found],
-        "cluster_authorized_operations": CLUSTER_OPERATIONS if message.include_cluster_authorized_operations else _UNASKED,
+        "cluster_id": broker.context.config.cell,
+        "controller_id": controller_id(broker, found),
+        "brokers": [{"broker_id": endpoint.node, "is_fenced": endpoint.is_fenced, **_address_fields(endpoint)} for endpoint in found],
+        "cluster_authorized_operations": CLUSTER_OPERATIONS if message.include_cluster_authorized_operations else _NOT_REQUESTED,
     }
 
 
-def describe_partitions(broker: Broker, ask: Ask) -> Answer:
+def describe_topic_partitions(broker: Broker, request: Request) -> Response:
     """Topics by their names, so many partitions at a time; the answer's cursor says where the next page begins."""
-    message = ask.message
+    message = request.message
     left = max(1, min(message.response_partition_limit, KAFKA_PARTITIONS_PER_PAGE_MAX))
     topics: list[dict[str, Any]] = []
     for name, topic, first in _from_cursor(broker, message):
         if topic is None:
-            error = Code.INVALID_TOPIC_EXCEPTION if topic_error(name) else Code.UNKNOWN_TOPIC_OR_PARTITION
-            topics.append({"name": name, "topic_id": _NO_ID, "error_code": error, "topic_authorized_operations": _UNASKED})
+            error = Code.INVALID_TOPIC_EXCEPTION if topic_name_error(name) else Code.UNKNOWN_TOPIC_OR_PARTITION
+            topics.append({"name": name, "topic_id": _NO_ID, "error_code": error, "topic_authorized_operations": _NOT_REQUESTED})
             continue
         if not left:
             return {"topics": topics, "next_cursor": {"topic_name": name, "partition_index": first}}
@@ -197,21 +197,21 @@ def _from_cursor(broker: Broker, message: Any) -> Iterator[tuple[str, Topic | No
             yield name, broker.topics.named(name), max(cursor.partition_index, 0) if is_begun else 0
 
 
-def describe_quorum(broker: Broker, ask: Ask) -> Answer:
+def describe_quorum(broker: Broker, request: Request) -> Response:
     """Of the cell's log: its voters, and how far this node's copy is. How far the others are is not known here, nor under
     which ballot the leader leads."""
     topics = []
-    for asked in ask.message.topics:
-        found = [_quorum(broker, asked.topic_name, one.partition_index) for one in asked.partitions]
-        topics.append({"topic_name": asked.topic_name, "partitions": found})
+    for entry in request.message.topics:
+        found = [_quorum(broker, entry.topic_name, one.partition_index) for one in entry.partitions]
+        topics.append({"topic_name": entry.topic_name, "partitions": found})
     return {"topics": topics}
 
 
 def _quorum(broker: Broker, topic: str, number: int) -> dict[str, Any]:
-    log, config = broker.site.log, broker.site.config
-    if (topic, number) != (METADATA, 0):
-        wrong = {"error_code": Code.UNKNOWN_TOPIC_OR_PARTITION, "error_message": f"ask for partition 0 of {METADATA}"}
-        return {"partition_index": number, "leader_id": -1, "leader_epoch": -1, "high_watermark": -1, **wrong}
+    log, config = broker.context.log, broker.context.config
+    if (topic, number) != (METADATA_TOPIC, 0):
+        failure = {"error_code": Code.UNKNOWN_TOPIC_OR_PARTITION, "error_message": f"ask for partition 0 of {METADATA_TOPIC}"}
+        return {"partition_index": number, "leader_id": -1, "leader_epoch": -1, "high_watermark": -1, **failure}
 
     def members(names: Iterable[str]) -> list[dict[str, int]]:
         nodes = sorted(map(int, names))
@@ -231,6 +231,6 @@ def _quorum(broker: Broker, topic: str, number: int) -> dict[str, Any]:
 APIS = (
     Api("Metadata", range(14), metadata),
     Api("DescribeCluster", range(3), describe_cluster),
-    Api("DescribeTopicPartitions", range(1), describe_partitions),
+    Api("DescribeTopicPartitions", range(1), describe_topic_partitions),
     Api("DescribeQuorum", range(3), describe_quorum),
 )

@@ -40,13 +40,13 @@ _LAYOUTS: Final = {
 _INT16, _INT32 = _LAYOUTS["int16"], _LAYOUTS["int32"]
 
 
-class Source:
+class Cursor:
     """Bytes that are read, and how far. `room`: how many items its arrays may still have."""
 
-    __slots__ = ("at", "data", "room")
+    __slots__ = ("at", "data", "items_left")
 
-    def __init__(self, data: Buffer, at: int = 0, room: int = KAFKA_ITEMS_MAX) -> None:
-        self.data, self.at, self.room = data, at, room
+    def __init__(self, data: Buffer, at: int = 0, items_left: int = KAFKA_ITEMS_MAX) -> None:
+        self.data, self.at, self.items_left = data, at, items_left
 
     def take(self, size: int) -> Buffer:
         start = self.at
@@ -72,7 +72,7 @@ class Source:
                 raise FrameError("a length of more than five bytes")
 
 
-Read = Callable[[Source], Any]
+Read = Callable[[Cursor], Any]
 Write = Callable[[bytearray, Any], None]
 
 
@@ -85,7 +85,7 @@ def put_varint(out: bytearray, value: int) -> None:
 
 def after_tags(data: Buffer) -> Buffer:
     """What follows the tagged fields of a request's header: none of them is known."""
-    source = Source(data)
+    source = Cursor(data)
     for _ in range(source.varint()):
         source.varint()
         source.take(source.varint())
@@ -101,7 +101,7 @@ def reader(name: str, kind: str, version: int) -> Callable[[Buffer], Any]:
 
     def whole(data: Buffer) -> Any:
         try:
-            return read(Source(data))
+            return read(Cursor(data))
         except (struct.error, IndexError):
             raise FrameError(f"a {name} {kind} of version {version} ends too soon") from None
         except UnicodeDecodeError as error:
@@ -122,34 +122,34 @@ def writer(name: str, kind: str, version: int) -> Write:
 
 
 @cache
-def _record_kind(fields: tuple[Field, ...]) -> type[msgspec.Struct]:
-    return msgspec.defstruct("Fields", [(field.name, Any, _absent(field)) for field in fields], frozen=True)
+def _record_type(fields: tuple[Field, ...]) -> type[msgspec.Struct]:
+    return msgspec.defstruct("Fields", [(field.name, Any, _default_value(field)) for field in fields], frozen=True)
 
 
-def _absent(field: Field) -> Any:
+def _default_value(field: Field) -> Any:
     is_record = field.kind == "{}" and not field.is_array and field.default is not None
-    return _record_kind(field.fields)() if is_record else field.default
+    return _record_type(field.fields)() if is_record else field.default
 
 
 def _record_reader(fields: tuple[Field, ...], version: int, is_flexible: bool) -> Read:
-    kind = _record_kind(fields)
-    defaults = [_absent(field) for field in fields]
+    kind = _record_type(fields)
+    defaults = [_default_value(field) for field in fields]
     present = [(slot, field) for slot, field in enumerate(fields) if version in field.versions]
     steps = [(slot, _field_reader(field, version, is_flexible)) for slot, field in present if field.tag is None]
     tagged = {field.tag: (slot, _field_reader(field, version, is_flexible)) for slot, field in present if field.tag is not None}
 
-    def read(source: Source) -> Any:
+    def read(source: Cursor) -> Any:
         values = defaults.copy()
         for slot, step in steps:
             values[slot] = step(source)
         if is_flexible:
             for _ in range(source.varint()):
                 tag, size = source.varint(), source.varint()
-                inner = Source(source.take(size), room=source.room)
+                inner = Cursor(source.take(size), items_left=source.items_left)
                 if tag in tagged:
                     slot, step = tagged[tag]
                     values[slot] = step(inner)
-                    source.room = inner.room
+                    source.items_left = inner.items_left
         return kind(*values)
 
     return read
@@ -170,7 +170,7 @@ def _plain_reader(kind: str, is_flexible: bool, may_be_null: bool) -> Read:
     if kind in _LAYOUTS:
         size, unpack = _LAYOUTS[kind].size, _LAYOUTS[kind].unpack_from
 
-        def read_number(source: Source) -> Any:
+        def read_number(source: Cursor) -> Any:
             at = source.at
             source.at = at + size
             return unpack(source.data, at)[0]
@@ -183,7 +183,7 @@ def _plain_reader(kind: str, is_flexible: bool, may_be_null: bool) -> Read:
     made = kinds[kind]
     size_max = KAFKA_STRING_BYTES_MAX if kind == "string" else KAFKA_FRAME_BYTES_MAX
 
-    def read_sized(source: Source) -> Any:
+    def read_sized(source: Cursor) -> Any:
         size = length(source)
         if size == -1 and may_be_null:
             return None
@@ -194,13 +194,13 @@ def _plain_reader(kind: str, is_flexible: bool, may_be_null: bool) -> Read:
     return read_sized
 
 
-def _length_reader(layout: struct.Struct, is_flexible: bool) -> Callable[[Source], int]:
+def _length_reader(layout: struct.Struct, is_flexible: bool) -> Callable[[Cursor], int]:
     """-1 for null."""
     if is_flexible:
         return lambda source: source.varint() - 1
     size, unpack = layout.size, layout.unpack_from
 
-    def read(source: Source) -> int:
+    def read(source: Cursor) -> int:
         at = source.at
         source.at = at + size
         length: int = unpack(source.data, at)[0]
@@ -212,12 +212,12 @@ def _length_reader(layout: struct.Struct, is_flexible: bool) -> Callable[[Source
 def _array_reader(item: Read, is_flexible: bool, may_be_null: bool) -> Read:
     length = _length_reader(_INT32, is_flexible)
 
-    def read(source: Source) -> Any:
+    def read(source: Cursor) -> Any:
         count = length(source)
         if count == -1 and may_be_null:
             return None
-        source.room -= count
-        if not 0 <= count <= len(source.data) - source.at or source.room < 0:  # each takes a byte at least
+        source.items_left -= count
+        if not 0 <= count <= len(source.data) - source.at or source.items_left < 0:  # each takes a byte at least
             raise FrameError(f"an array of {count} items in {len(source.data) - source.at} bytes")
         return [item(source) for _ in range(count)]
 
@@ -241,9 +241,9 @@ def _record_writer(fields: Sequence[Field], version: int, is_flexible: bool) -> 
             step(out, record.get(name, default))
         if not is_flexible:
             return
-        told = [(tag, step, record[name]) for tag, name, default, step in tagged if _is_told(record.get(name, default), default)]
-        put_varint(out, len(told))
-        for tag, step, value in told:
+        tags = [(tag, step, record[name]) for tag, name, default, step in tagged if _differs_from_default(record.get(name, default), default)]
+        put_varint(out, len(tags))
+        for tag, step, value in tags:
             inner = bytearray()
             step(inner, value)
             put_varint(out, tag)
@@ -253,7 +253,7 @@ def _record_writer(fields: Sequence[Field], version: int, is_flexible: bool) -> 
     return write
 
 
-def _is_told(value: Any, default: Any) -> bool:
+def _differs_from_default(value: Any, default: Any) -> bool:
     """Has it to be written, where what is left out has its default?"""
     return value != default and not (default == () and value is not None and not value)
 
@@ -263,13 +263,13 @@ def _field_writer(field: Field, version: int, is_flexible: bool) -> Write:
     if field.kind == "{}":
         write = _record_writer(field.fields, version, is_flexible)
         if not field.is_array:
-            return _perhaps_null(write) if may_be_null else lambda out, record: write(out, record or {})
+            return _nullable_writer(write) if may_be_null else lambda out, record: write(out, record or {})
     else:
         write = _plain_writer(field, is_flexible, may_be_null and not field.is_array)
     return _array_writer(field.name, write, is_flexible, may_be_null) if field.is_array else write
 
 
-def _perhaps_null(write: Write) -> Write:
+def _nullable_writer(write: Write) -> Write:
     def write_either(out: bytearray, record: Any) -> None:
         out.append(0xFF if record is None else 1)
         if record is not None:
@@ -297,7 +297,7 @@ def _plain_writer(field: Field, is_flexible: bool, may_be_null: bool) -> Write:
 
     def write_sized(out: bytearray, value: Any) -> None:
         if value is None:
-            _refuse_null(field.name, may_be_null)
+            _check_nullable(field.name, may_be_null)
             length(out, -1)
             return
         data = value.encode() if isinstance(value, str) else value
@@ -307,7 +307,7 @@ def _plain_writer(field: Field, is_flexible: bool, may_be_null: bool) -> Write:
     return write_sized
 
 
-def _refuse_null(name: str, may_be_null: bool) -> None:
+def _check_nullable(name: str, may_be_null: bool) -> None:
     if not may_be_null:
         raise InternalError(f"{name} cannot be null in this version of the message")
 
@@ -328,7 +328,7 @@ def _array_writer(name: str, item: Write, is_flexible: bool, may_be_null: bool) 
 
     def write(out: bytearray, values: Sequence[Any] | None) -> None:
         if values is None:
-            _refuse_null(name, may_be_null)
+            _check_nullable(name, may_be_null)
             length(out, -1)
             return
         length(out, len(values))

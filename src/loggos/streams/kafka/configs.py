@@ -13,20 +13,20 @@ from typing import Any
 
 from loggos.base.limits import SETTINGS_TRIES
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.kafka.apis import Answer, Api, Ask
-from loggos.streams.kafka.config_entries import broker_configs, facts, shared_configs, topic_configs
-from loggos.streams.topics.changes import ChangeBrokers, ChangeSettings
-from loggos.streams.topics.defaults import ALL, KNOWN_TO_BROKERS, checked_for
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.kafka.apis import Response, Api, Request
+from loggos.streams.kafka.config_entries import broker_configs, static_configs, cluster_default_configs, topic_configs
+from loggos.streams.topics.changes import ChangeBrokerSettings, ChangeSettings
+from loggos.streams.topics.defaults import ALL_BROKERS, BROKER_SETTINGS, check_broker_settings
 from loggos.streams.topics.records import Setting, Topic
-from loggos.streams.topics.rules import topic_error
-from loggos.streams.topics.settings import KNOWN, BadSetting, Known, checked_for_topic
+from loggos.streams.topics.rules import topic_name_error
+from loggos.streams.topics.settings import KNOWN, InvalidSettingError, SettingDefinition, check_topic_settings
 
 # what was told, what is asked, and what may be → what is told from now on
-Change = Callable[[tuple[Setting, ...], Iterable[Any], Mapping[str, Known]], Iterable[tuple[str, str | None]]]
+Change = Callable[[tuple[Setting, ...], Iterable[Any], Mapping[str, SettingDefinition]], Iterable[tuple[str, str | None]]]
 
 
-class Resource(IntEnum):
+class ConfigResource(IntEnum):
     """What has settings."""
 
     TOPIC = 2
@@ -35,7 +35,7 @@ class Resource(IntEnum):
     GROUP = 32
 
 
-class Operation(IntEnum):
+class ConfigOperation(IntEnum):
     SET = 0
     DELETE = 1
     APPEND = 2
@@ -45,163 +45,163 @@ class Operation(IntEnum):
 # --- reading -----------------------------------------------------------------------------------------------------------------
 
 
-def describe(broker: Broker, ask: Ask) -> Answer:
-    return {"results": [_describe(broker, ask, asked) for asked in ask.message.resources]}
+def describe_configs(broker: Broker, request: Request) -> Response:
+    return {"results": [_describe(broker, request, entry) for entry in request.message.resources]}
 
 
-def _describe(broker: Broker, ask: Ask, asked: Any) -> dict[str, Any]:
-    answer = {"resource_type": asked.resource_type, "resource_name": asked.resource_name, "error_message": None}
-    keys = asked.configuration_keys or None  # an empty list means all settings, as null does
+def _describe(broker: Broker, request: Request, entry: Any) -> dict[str, Any]:
+    answer = {"resource_type": entry.resource_type, "resource_name": entry.resource_name, "error_message": None}
+    keys = entry.configuration_keys or None  # an empty list means all settings, as null does
     try:
-        if asked.resource_type == Resource.TOPIC:
-            found = topic_configs(broker, _topic(broker, asked.resource_name).settings, keys)
-        elif asked.resource_type == Resource.BROKER:
-            show = shared_configs if _node(broker, asked.resource_name) == ALL else broker_configs
+        if entry.resource_type == ConfigResource.TOPIC:
+            found = topic_configs(broker, _topic(broker, entry.resource_name).settings, keys)
+        elif entry.resource_type == ConfigResource.BROKER:
+            show = cluster_default_configs if _node(broker, entry.resource_name) == ALL_BROKERS else broker_configs
             found = show(broker, keys)
         else:
-            raise _not_here(asked)
-    except Wrong as wrong:
-        return answer | {"error_code": wrong.code, "error_message": wrong.why}
-    wanted = {"synonyms": ask.message.include_synonyms, "documentation": ask.message.include_documentation}
+            raise _unsupported_resource(entry)
+    except KafkaError as failure:
+        return answer | {"error_code": failure.code, "error_message": failure.reason}
+    wanted = {"synonyms": request.message.include_synonyms, "documentation": request.message.include_documentation}
     return answer | {"configs": [{key: value for key, value in each.items() if wanted.get(key, True)} for each in found]}
 
 
 def _topic(broker: Broker, name: str) -> Topic:
     topic: Topic | None = broker.topics.named(name)
     if topic is None:
-        why = topic_error(name)
-        raise Wrong(Code.INVALID_TOPIC_EXCEPTION if why else Code.UNKNOWN_TOPIC_OR_PARTITION, why or f"there is no topic {name}")
+        reason = topic_name_error(name)
+        raise KafkaError(Code.INVALID_TOPIC_EXCEPTION if reason else Code.UNKNOWN_TOPIC_OR_PARTITION, reason or f"there is no topic {name}")
     return topic
 
 
 def _node(broker: Broker, name: str) -> int:
     """This broker, or all of them if it has no name. Wrong: another one."""
     if name not in ("", str(broker.node)):
-        raise Wrong(Code.INVALID_REQUEST, f"this is broker {broker.node}: ask broker {name} itself")
-    return int(name or ALL)
+        raise KafkaError(Code.INVALID_REQUEST, f"this is broker {broker.node}: ask broker {name} itself")
+    return int(name or ALL_BROKERS)
 
 
-def _not_here(asked: Any) -> Wrong:
-    return Wrong(Code.INVALID_REQUEST, f"topics (2) and brokers (4) have settings, not what is of type {asked.resource_type}")
+def _unsupported_resource(entry: Any) -> KafkaError:
+    return KafkaError(Code.INVALID_REQUEST, f"topics (2) and brokers (4) have settings, not what is of type {entry.resource_type}")
 
 
-def list_resources(broker: Broker, ask: Ask) -> Answer:
+def list_resources(broker: Broker, request: Request) -> Response:
     """Version 0 asks for client metrics alone, of which there are none."""
-    kinds = ask.message.resource_types or ([Resource.CLIENT_METRICS] if ask.version == 0 else [Resource.TOPIC, Resource.BROKER])
-    topics = [(topic.name, Resource.TOPIC) for topic in broker.topics.topics] if Resource.TOPIC in kinds else []
-    brokers = [(str(each.node), Resource.BROKER) for each in broker.topics.brokers] if Resource.BROKER in kinds else []
+    kinds = request.message.resource_types or ([ConfigResource.CLIENT_METRICS] if request.version == 0 else [ConfigResource.TOPIC, ConfigResource.BROKER])
+    topics = [(topic.name, ConfigResource.TOPIC) for topic in broker.topics.topics] if ConfigResource.TOPIC in kinds else []
+    brokers = [(str(each.node), ConfigResource.BROKER) for each in broker.topics.brokers] if ConfigResource.BROKER in kinds else []
     return {"config_resources": [{"resource_name": name, "resource_type": kind} for name, kind in topics + brokers]}
 
 
 # --- changing ----------------------------------------------------------------------------------------------------------------
 
 
-async def alter(broker: Broker, ask: Ask) -> Answer:
+async def alter_configs(broker: Broker, request: Request) -> Response:
     """What is not named has its default again."""
-    return {"responses": await _alter(broker, ask, lambda was, asked, known: [(each.name, each.value) for each in asked])}
+    return {"responses": await _alter(broker, request, lambda was, entry, known: [(each.name, each.value) for each in entry])}
 
 
-async def alter_some(broker: Broker, ask: Ask) -> Answer:
+async def incremental_alter_configs(broker: Broker, request: Request) -> Response:
     """What is not named stays as it is."""
-    return {"responses": await _alter(broker, ask, _operated)}
+    return {"responses": await _alter(broker, request, _apply_operations)}
 
 
-def _operated(was: tuple[Setting, ...], asked: Iterable[Any], among: Mapping[str, Known]) -> Iterable[tuple[str, str | None]]:
+def _apply_operations(was: tuple[Setting, ...], entry: Iterable[Any], definitions: Mapping[str, SettingDefinition]) -> Iterable[tuple[str, str | None]]:
     values: dict[str, str | None] = {setting.name: setting.value for setting in was}
-    for each in asked:
-        known = among.get(each.name)
-        if each.config_operation == Operation.DELETE:
+    for each in entry:
+        known = definitions.get(each.name)
+        if each.config_operation == ConfigOperation.DELETE:
             values.pop(each.name, None)
-        elif each.config_operation == Operation.SET or known is None:
+        elif each.config_operation == ConfigOperation.SET or known is None:
             values[each.name] = each.value
-        elif each.config_operation not in (Operation.APPEND, Operation.SUBTRACT):
-            raise Wrong(Code.INVALID_REQUEST, f"operation {each.config_operation} is none of 0 to 3")
+        elif each.config_operation not in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT):
+            raise KafkaError(Code.INVALID_REQUEST, f"operation {each.config_operation} is none of 0 to 3")
         elif known.kind is not tuple:
-            raise Wrong(Code.INVALID_CONFIG, f"{each.name} is no list: nothing can be appended to it or subtracted from it")
+            raise KafkaError(Code.INVALID_CONFIG, f"{each.name} is no list: nothing can be appended to it or subtracted from it")
         else:
             had = (values.get(each.name) or known.default).split(",")
             named = [word.strip() for word in (each.value or "").split(",")]
-            is_more = each.config_operation == Operation.APPEND
+            is_more = each.config_operation == ConfigOperation.APPEND
             kept = [word for word in had if word and (is_more or word not in named)]
             values[each.name] = ",".join(dict.fromkeys([*kept, *(named if is_more else ())]))
     return values.items()
 
 
-async def _alter(broker: Broker, ask: Ask, change: Change) -> list[dict[str, Any]]:
-    resources = Counter((asked.resource_type, asked.resource_name) for asked in ask.message.resources)
+async def _alter(broker: Broker, request: Request, change: Change) -> list[dict[str, Any]]:
+    resources = Counter((entry.resource_type, entry.resource_name) for entry in request.message.resources)
     answers = []
-    for asked in ask.message.resources:
-        answer = {"resource_type": asked.resource_type, "resource_name": asked.resource_name, "error_message": None}
+    for entry in request.message.resources:
+        answer = {"resource_type": entry.resource_type, "resource_name": entry.resource_name, "error_message": None}
         try:
-            _refuse_doubled(asked, resources[asked.resource_type, asked.resource_name])
-            _refuse_null(asked.configs, is_incremental=change is _operated)
-            propose: Callable[[], ChangeSettings | ChangeBrokers]
-            if asked.resource_type == Resource.BROKER:
-                _refuse_fixed(broker, [each.name for each in asked.configs])
-                propose = partial(_for_brokers, broker, _node(broker, asked.resource_name), asked.configs, change)
-            elif asked.resource_type == Resource.TOPIC:
-                propose = partial(_for_topic, broker, asked.resource_name, asked.configs, change)
+            _reject_duplicates(entry, resources[entry.resource_type, entry.resource_name])
+            _reject_null(entry.configs, is_incremental=change is _apply_operations)
+            propose: Callable[[], ChangeSettings | ChangeBrokerSettings]
+            if entry.resource_type == ConfigResource.BROKER:
+                _reject_static(broker, [each.name for each in entry.configs])
+                propose = partial(_broker_command, broker, _node(broker, entry.resource_name), entry.configs, change)
+            elif entry.resource_type == ConfigResource.TOPIC:
+                propose = partial(_topic_command, broker, entry.resource_name, entry.configs, change)
             else:
-                raise _not_here(asked)
-            await _change(broker, propose, only_check=ask.message.validate_only)
-        except Wrong as wrong:
-            answer |= {"error_code": wrong.code, "error_message": wrong.why}
+                raise _unsupported_resource(entry)
+            await _change(broker, propose, validate_only=request.message.validate_only)
+        except KafkaError as failure:
+            answer |= {"error_code": failure.code, "error_message": failure.reason}
         answers.append(answer)
     return answers
 
 
-def _for_topic(broker: Broker, name: str, asked: Iterable[Any], change: Change) -> ChangeSettings:
+def _topic_command(broker: Broker, name: str, entry: Iterable[Any], change: Change) -> ChangeSettings:
     topic = _topic(broker, name)
-    return ChangeSettings(topic.id, topic.settings, checked_for_topic(change(topic.settings, asked, KNOWN)))
+    return ChangeSettings(topic.id, topic.settings, check_topic_settings(change(topic.settings, entry, KNOWN)))
 
 
-def _for_brokers(broker: Broker, node: int, asked: Iterable[Any], change: Change) -> ChangeBrokers:
-    row = broker.topics.told.get(node)
+def _broker_command(broker: Broker, node: int, entry: Iterable[Any], change: Change) -> ChangeBrokerSettings:
+    row = broker.topics.broker_settings.get(node)
     was = row.settings if row is not None else ()
-    return ChangeBrokers(node, was, checked_for(node, change(was, asked, KNOWN_TO_BROKERS)))
+    return ChangeBrokerSettings(node, was, check_broker_settings(node, change(was, entry, BROKER_SETTINGS)))
 
 
-def _refuse_fixed(broker: Broker, names: Iterable[str]) -> None:
-    fixed = {fact.name for fact in facts(broker)}
+def _reject_static(broker: Broker, names: Iterable[str]) -> None:
+    fixed = {fact.name for fact in static_configs(broker)}
     for name in names:
         if name in fixed:
-            why = f"{name} cannot be changed while a broker runs: it is in its node's configuration"
-            raise Wrong(Code.INVALID_REQUEST, why)
+            reason = f"{name} cannot be changed while a broker runs: it is in its node's configuration"
+            raise KafkaError(Code.INVALID_REQUEST, reason)
 
 
-def _refuse_doubled(asked: Any, times: int) -> None:
-    doubled = [name for name, count in Counter(each.name for each in asked.configs).items() if count > 1]
+def _reject_duplicates(entry: Any, times: int) -> None:
+    doubled = [name for name, count in Counter(each.name for each in entry.configs).items() if count > 1]
     if times > 1 or doubled:
-        what = f"setting {doubled[0]}" if doubled else f"resource {asked.resource_name}"
-        raise Wrong(Code.INVALID_REQUEST, f"the request names {what} more than once")
+        what = f"setting {doubled[0]}" if doubled else f"resource {entry.resource_name}"
+        raise KafkaError(Code.INVALID_REQUEST, f"the request names {what} more than once")
 
 
-def _refuse_null(configs: Iterable[Any], *, is_incremental: bool) -> None:
+def _reject_null(configs: Iterable[Any], *, is_incremental: bool) -> None:
     for each in configs:
-        if each.value is None and not (is_incremental and each.config_operation == Operation.DELETE):
-            raise Wrong(Code.INVALID_REQUEST, f"setting {each.name} is null: give a value, or delete the setting")
+        if each.value is None and not (is_incremental and each.config_operation == ConfigOperation.DELETE):
+            raise KafkaError(Code.INVALID_REQUEST, f"setting {each.name} is null: give a value, or delete the setting")
 
 
-async def _change(broker: Broker, propose: Callable[[], ChangeSettings | ChangeBrokers], *, only_check: bool) -> None:
+async def _change(broker: Broker, propose: Callable[[], ChangeSettings | ChangeBrokerSettings], *, validate_only: bool) -> None:
     """Somebody else may change them at the same time: then it is worked out anew."""
     for left in reversed(range(SETTINGS_TRIES)):
         try:
             command = propose()
-        except BadSetting as error:
-            raise Wrong(Code.INVALID_CONFIG, str(error)) from None
-        if only_check or command.settings == command.was:
+        except InvalidSettingError as error:
+            raise KafkaError(Code.INVALID_CONFIG, str(error)) from None
+        if validate_only or command.settings == command.was:
             return
         try:
-            await broker.do([command], Code.INVALID_CONFIG)
+            await broker.execute([command], Code.INVALID_CONFIG)
             return
-        except Wrong as wrong:
-            if wrong.code != Code.INVALID_CONFIG or not left:
+        except KafkaError as failure:
+            if failure.code != Code.INVALID_CONFIG or not left:
                 raise
 
 
 APIS = (
-    Api("DescribeConfigs", range(1, 5), describe),
-    Api("AlterConfigs", range(3), alter),
-    Api("IncrementalAlterConfigs", range(2), alter_some),
+    Api("DescribeConfigs", range(1, 5), describe_configs),
+    Api("AlterConfigs", range(3), alter_configs),
+    Api("IncrementalAlterConfigs", range(2), incremental_alter_configs),
     Api("ListConfigResources", range(2), list_resources),
 )

@@ -22,29 +22,29 @@ from typing import Final, cast
 
 from loggos.base.errors import FrameError
 from loggos.base.limits import (
-    KAFKA_BEGUN_BYTES,
+    KAFKA_INITIAL_BUFFER_BYTES,
     KAFKA_FRAME_BYTES_MAX,
-    KAFKA_LITTLE_BYTES,
+    KAFKA_GUARANTEED_BYTES,
     KAFKA_OUTPUT_BYTES_MAX,
-    KAFKA_TAKEN_MAX,
+    KAFKA_REQUESTS_PER_TURN_MAX,
     KAFKA_UNANSWERED_MAX,
 )
 from loggos.base.ports import Buffer
-from loggos.streams.kafka.room import Room
+from loggos.streams.kafka.room import MemoryBudget
 
 _SIZE: Final = struct.Struct(">i")
 _HEAD: Final = struct.Struct(">hhih")  # key, version, correlation id, length of the client's id
 _KEY: Final = struct.Struct(">h")
-_ANSWER: Final = struct.Struct(">ii")
+_RESPONSE_HEADER: Final = struct.Struct(">ii")
 HEAD_BYTES: Final = _HEAD.size
 
 
-class Request:
+class RawRequest:
     """One request. `body` begins after the client's id: where the request is flexible, with the tags of its header."""
 
     __slots__ = ("body", "chunks", "client", "connection", "correlation", "key", "size", "version")
 
-    def __init__(self, connection: Connection, frame: memoryview) -> None:
+    def __init__(self, connection: KafkaConnection, frame: memoryview) -> None:
         try:
             self.key, self.version, self.correlation, length = _HEAD.unpack_from(frame)
             end = HEAD_BYTES + max(length, 0)
@@ -55,31 +55,31 @@ class Request:
         self.body = frame[end:]
         self.chunks: Sequence[Buffer] | None = None
 
-    def answer(self, chunks: Sequence[Buffer]) -> None:
+    def respond(self, chunks: Sequence[Buffer]) -> None:
         """Once. What follows the correlation id; nothing at all for a request that wants no answer."""
         assert self.chunks is None
         size = sum(map(len, chunks))
-        self.chunks = [_ANSWER.pack(4 + size, self.correlation), *chunks] if chunks else ()
+        self.chunks = [_RESPONSE_HEADER.pack(4 + size, self.correlation), *chunks] if chunks else ()
         self.size += size
-        self.connection.answered(size)
+        self.connection.on_response(size)
 
 
-class Connection(asyncio.BufferedProtocol):
+class KafkaConnection(asyncio.BufferedProtocol):
     """`take(request)` may answer at once or later. `gone(self)` is called when it is closed. `number`: a newer one of
     the same broker has a higher one. `held`: bytes of memory, counted by `room`. `pipelined`: API keys."""
 
     def __init__(
         self,
-        take: Callable[[Request], None],
-        gone: Callable[[Connection], None],
+        on_request: Callable[[RawRequest], None],
+        on_closed: Callable[[KafkaConnection], None],
         number: int = 0,
-        room: Room | None = None,
+        budget: MemoryBudget | None = None,
         pipelined: Container[int] = (),
     ) -> None:
-        self._take, self._gone, self.number, self._room = take, gone, number, room or Room()
-        self._begun: memoryview | None = None  # what came and was not taken, and place for more of the same request
+        self._on_request, self._on_closed, self.number, self._budget = on_request, on_closed, number, budget or MemoryBudget()
+        self._buffered: memoryview | None = None  # what came and was not taken, and place for more of the same request
         self._end = 0  # of what came
-        self._waiting: deque[Request] = deque()
+        self._waiting: deque[RawRequest] = deque()
         self._pipelined = pipelined
         self._in_progress = 0  # requests without an answer; all have the same API key
         self._last_key = -1
@@ -87,21 +87,21 @@ class Connection(asyncio.BufferedProtocol):
         self._unread = 0  # answers that the system does not take
         self._taken = 0  # requests, in this turn of the loop
         self._is_scheduled = self._is_paused = False
-        self._held_until = 0.0  # by the loop's clock; no request is taken before
+        self._throttled_until = 0.0  # by the loop's clock; no request is taken before
         self.held = 0
-        self.host, self.reached_at = "", ("", 0)
+        self.host, self.local_address = "", ("", 0)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(KAFKA_OUTPUT_BYTES_MAX)
         self.host = (transport.get_extra_info("peername") or ("",))[0]
-        self.reached_at = (transport.get_extra_info("sockname") or ("", 0))[:2]
+        self.local_address = (transport.get_extra_info("sockname") or ("", 0))[:2]
 
     def connection_lost(self, error: Exception | None) -> None:
         self._waiting.clear()
-        self._begun = None
-        self._room.forget(self)
-        self._gone(self)
+        self._buffered = None
+        self._budget.forget(self)
+        self._on_closed(self)
 
     def close(self) -> None:
         self._transport.close()
@@ -112,26 +112,26 @@ class Connection(asyncio.BufferedProtocol):
     # --- in ------------------------------------------------------------------------------------------------------------------
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._room.landing[: self._room.read_max] if self._begun is None else self._begun[self._end :]
+        return self._budget.read_buffer[: self._budget.read_max] if self._buffered is None else self._buffered[self._end :]
 
     def buffer_updated(self, nbytes: int) -> None:
         self._taken = 0
-        if self._begun is None:
-            self._came(self._room.landing[:nbytes])
+        if self._buffered is None:
+            self._process(self._budget.read_buffer[:nbytes])
             return
         self._end += nbytes
-        if self._end == len(self._begun):
+        if self._end == len(self._buffered):
             if not self._is_blocked():
-                self._go_on_with_begun()
+                self._process_buffered()
             self._pause_or_read()
 
-    def _go_on_with_begun(self) -> None:
-        begun, self._begun = self._begun, None
-        if begun is not None:
-            self._count(-len(begun))
-            self._came(begun[: self._end], is_own=True)
+    def _process_buffered(self) -> None:
+        buffered, self._buffered = self._buffered, None
+        if buffered is not None:
+            self._count(-len(buffered))
+            self._process(buffered[: self._end], is_own=True)
 
-    def _came(self, data: memoryview, *, is_own: bool = False) -> None:
+    def _process(self, data: memoryview, *, is_own: bool = False) -> None:
         """Take the requests in it, and keep the rest. `is_own`: nobody else uses this memory."""
         try:
             at = self._take_requests(data, is_own=is_own)
@@ -139,7 +139,7 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.abort()
             return
         if at < len(data) and not self._transport.is_closing():
-            self._begin(data[at:])
+            self._buffer_rest(data[at:])
         self._pause_or_read()
 
     def _take_requests(self, data: memoryview, *, is_own: bool) -> int:
@@ -156,51 +156,51 @@ class Connection(asyncio.BufferedProtocol):
                 self._is_draining = True
                 break
             frame = data[first:last]
-            request = Request(self, frame if is_own and last - at == len(data) else memoryview(bytearray(frame)))
+            request = RawRequest(self, frame if is_own and last - at == len(data) else memoryview(bytearray(frame)))
             at = last
             self._taken += 1
-            if self._taken == KAFKA_TAKEN_MAX:
+            if self._taken == KAFKA_REQUESTS_PER_TURN_MAX:
                 asyncio.get_running_loop().call_soon(self._next_turn)
             self._waiting.append(request)
             self._count(request.size)
             self._in_progress += 1
             self._last_key = request.key
-            self._take(request)
+            self._on_request(request)
         return at
 
     def _may_overlap(self, key: int) -> bool:
         return key == self._last_key and key in self._pipelined
 
-    def _begin(self, rest: memoryview) -> None:
+    def _buffer_rest(self, rest: memoryview) -> None:
         """Keep it, with place for more of its first request: but for not much more than has come."""
         size = _SIZE.size + (_SIZE.unpack_from(rest)[0] if len(rest) >= _SIZE.size else 0)
-        more = min(size - len(rest), max(3 * len(rest), KAFKA_BEGUN_BYTES), max(self._room.free // 2, KAFKA_LITTLE_BYTES))
+        more = min(size - len(rest), max(3 * len(rest), KAFKA_INITIAL_BUFFER_BYTES), max(self._budget.free // 2, KAFKA_GUARANTEED_BYTES))
         buffer = bytearray(len(rest) + max(more, 0))
         buffer[: len(rest)] = rest
-        self._begun, self._end = memoryview(buffer), len(rest)
+        self._buffered, self._end = memoryview(buffer), len(rest)
         self._count(len(buffer))
 
     def _next_turn(self) -> None:
         """Others had theirs."""
         self._taken = 0
-        self.go_on()
+        self.resume()
 
-    def hold(self, wait_ms: int) -> None:
+    def throttle(self, wait_ms: int) -> None:
         """Take no request for so long; what is answered leaves."""
         loop = asyncio.get_running_loop()
         until = loop.time() + wait_ms / 1000
-        if until > self._held_until:
-            self._held_until = until
-            loop.call_at(until, self._release, until)
+        if until > self._throttled_until:
+            self._throttled_until = until
+            loop.call_at(until, self._end_throttle, until)
 
-    def _release(self, until: float) -> None:
-        if until == self._held_until:
-            self._held_until = 0.0
-            self.go_on()
+    def _end_throttle(self, until: float) -> None:
+        if until == self._throttled_until:
+            self._throttled_until = 0.0
+            self.resume()
 
     # --- out -----------------------------------------------------------------------------------------------------------------
 
-    def answered(self, size: int) -> None:
+    def on_response(self, size: int) -> None:
         if self._transport.is_closing():
             return
         self._count(size)
@@ -224,14 +224,14 @@ class Connection(asyncio.BufferedProtocol):
         self._count(-size)
         if chunks:
             self._transport.writelines(chunks)
-        self.go_on()
+        self.resume()
 
     def pause_writing(self) -> None:
         self._count_unread(self._transport.get_write_buffer_size())
 
     def resume_writing(self) -> None:
         self._count_unread(0)
-        self.go_on()
+        self.resume()
 
     def _count_unread(self, size: int) -> None:
         self._count(size - self._unread)
@@ -241,15 +241,15 @@ class Connection(asyncio.BufferedProtocol):
 
     def _count(self, more: int) -> None:
         if not self._transport.is_closing():  # what it holds then is forgotten when it is closed
-            self._room.count(self, more)
+            self._budget.count(self, more)
 
     def reserve(self, size: int) -> int:
         """For an answer in the making: as much of that as there is room for. `give_back` it."""
-        size = max(min(size, max(self._room.free // 2, KAFKA_LITTLE_BYTES)), 0)
+        size = max(min(size, max(self._budget.free // 2, KAFKA_GUARANTEED_BYTES)), 0)
         self._count(size)
         return size
 
-    def give_back(self, size: int) -> None:
+    def release(self, size: int) -> None:
         self._count(-size)
 
     def _is_blocked(self) -> bool:
@@ -257,26 +257,26 @@ class Connection(asyncio.BufferedProtocol):
         return (
             self._unread > 0
             or self._is_draining
-            or self._taken >= KAFKA_TAKEN_MAX
+            or self._taken >= KAFKA_REQUESTS_PER_TURN_MAX
             or len(self._waiting) >= KAFKA_UNANSWERED_MAX
-            or self._held_until > 0
-            or not self._room.allows(self)
+            or self._throttled_until > 0
+            or not self._budget.allows(self)
             or self._transport.is_closing()
         )
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Take what waits, if it may be taken by now."""
         if self._is_paused and not self._is_blocked():
-            self._go_on_with_begun()
+            self._process_buffered()
         self._pause_or_read()
 
     def _pause_or_read(self) -> None:
         """Nothing more is read while what came has to wait, and there is no place left for more."""
         if self._transport.is_closing():
             return
-        is_paused = self._begun is not None and self._end == len(self._begun) and self._is_blocked()
-        if is_paused and not self._room.allows(self):
-            self._room.wait(self)
+        is_paused = self._buffered is not None and self._end == len(self._buffered) and self._is_blocked()
+        if is_paused and not self._budget.allows(self):
+            self._budget.wait(self)
         if is_paused != self._is_paused:
             self._is_paused = is_paused
             if is_paused:

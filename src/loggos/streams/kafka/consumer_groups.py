@@ -7,86 +7,86 @@ from typing import Any, Final
 from loggos.streams.broker import Broker
 from loggos.streams.errors import Code
 from loggos.streams.groups.consumers.assignors import ASSIGNORS
-from loggos.streams.groups.consumers.group import JOINS, STEPS_OUT, Beat
-from loggos.streams.groups.consumers.records import Consumer, Share, shares
-from loggos.streams.groups.records import Kind
-from loggos.streams.kafka.apis import Answer, Api, Ask
+from loggos.streams.groups.consumers.group import JOIN_EPOCH, STATIC_LEAVE_EPOCH, ConsumerHeartbeat
+from loggos.streams.groups.consumers.records import ConsumerMember, TopicPartitions, group_by_topic
+from loggos.streams.groups.records import GroupType
+from loggos.streams.kafka.apis import Response, Api, Request
 from loggos.streams.kafka.group_admin import OPERATIONS
 
 ID_BYTES: Final = 16
 MEMBER_TYPE: Final = 1  # one of this kind, and not of the classic one
 
 
-async def heartbeat(broker: Broker, ask: Ask) -> Answer:
-    message = ask.message
-    error, why = _wrong(ask)
+async def consumer_group_heartbeat(broker: Broker, request: Request) -> Response:
+    message = request.message
+    error, reason = _validate(request)
     if error != Code.NONE:
-        return {"error_code": error, "error_message": why}
+        return {"error_code": error, "error_message": reason}
     owned = message.topic_partitions
-    beat = Beat(
-        message.member_id or broker.site.world.entropy.token(ID_BYTES).hex(),
+    heartbeat = ConsumerHeartbeat(
+        message.member_id or broker.context.env.entropy.token(ID_BYTES).hex(),
         message.member_epoch,
         message.instance_id,
         message.rack_id,
-        ask.client,
-        ask.connection.host,
+        request.client,
+        request.connection.host,
         message.rebalance_timeout_ms,
         None if message.subscribed_topic_names is None else tuple(message.subscribed_topic_names),
         message.server_assignor,
-        None if owned is None else tuple([Share(one.topic_id, tuple(one.partitions)) for one in owned]),
+        None if owned is None else tuple([TopicPartitions(one.topic_id, tuple(one.partitions)) for one in owned]),
         message.subscribed_topic_regex,
     )
-    beaten = await broker.groups.beat(message.group_id, beat)
-    assignment = None if beaten.assignment is None else {"topic_partitions": _shares(beaten.assignment)}
+    result = await broker.groups.heartbeat(message.group_id, heartbeat)
+    assignment = None if result.assignment is None else {"topic_partitions": _partitions_by_id(result.assignment)}
     return {
-        "error_code": beaten.error,
-        "error_message": beaten.why or None,
-        "member_id": beaten.member or None,
-        "member_epoch": beaten.epoch,
-        "heartbeat_interval_ms": broker.site.section.consumer_heartbeat_ms,
+        "error_code": result.error,
+        "error_message": result.reason or None,
+        "member_id": result.member or None,
+        "member_epoch": result.epoch,
+        "heartbeat_interval_ms": broker.context.section.consumer_heartbeat_ms,
         "assignment": assignment,
     }
 
 
-def _wrong(ask: Ask) -> tuple[Code, str]:
+def _validate(request: Request) -> tuple[Code, str]:
     """What a member cannot ask for."""
-    message = ask.message
+    message = request.message
     epoch, assignor = message.member_epoch, message.server_assignor
     wants_none = message.subscribed_topic_names is None and message.subscribed_topic_regex is None
-    wrong = {
-        "a member has an id": not message.member_id and (epoch != JOINS or ask.version > 0),
+    problems = {
+        "a member has an id": not message.member_id and (epoch != JOIN_EPOCH or request.version > 0),
         "the instance id is empty: leave it null instead": message.instance_id == "",
-        f"there is no epoch {epoch}": epoch < STEPS_OUT,
-        "only a member with an instance id steps out": epoch == STEPS_OUT and not message.instance_id,
-        "who joins says how long it may take to give partitions away": epoch == JOINS and message.rebalance_timeout_ms <= 0,
-        "who joins says which topics it wants": epoch == JOINS and wants_none,
-        "who joins has no partitions": epoch == JOINS and message.topic_partitions != [],
+        f"there is no epoch {epoch}": epoch < STATIC_LEAVE_EPOCH,
+        "only a member with an instance id steps out": epoch == STATIC_LEAVE_EPOCH and not message.instance_id,
+        "who joins says how long it may take to give partitions away": epoch == JOIN_EPOCH and message.rebalance_timeout_ms <= 0,
+        "who joins says which topics it wants": epoch == JOIN_EPOCH and wants_none,
+        "who joins has no partitions": epoch == JOIN_EPOCH and message.topic_partitions != [],
     }
-    for why, is_so in wrong.items():
-        if is_so:
-            return Code.INVALID_REQUEST, why
+    for reason, is_violated in problems.items():
+        if is_violated:
+            return Code.INVALID_REQUEST, reason
     if assignor is not None and assignor not in ASSIGNORS:
         return Code.UNSUPPORTED_ASSIGNOR, f"there is no assignor {assignor}: use one of {', '.join(ASSIGNORS)}"
     return Code.NONE, ""
 
 
-def _shares(given: tuple[Share, ...]) -> list[dict[str, Any]]:
+def _partitions_by_id(given: tuple[TopicPartitions, ...]) -> list[dict[str, Any]]:
     return [{"topic_id": share.topic, "partitions": share.partitions} for share in given]
 
 
-async def describe(broker: Broker, ask: Ask) -> Answer:
-    return {"groups": [await _describe(broker, ask, name) for name in ask.message.group_ids]}
+async def consumer_group_describe(broker: Broker, request: Request) -> Response:
+    return {"groups": [await _describe(broker, request, name) for name in request.message.group_ids]}
 
 
-async def _describe(broker: Broker, ask: Ask, name: str) -> dict[str, Any]:
-    error, log = await broker.groups.error_of(name), broker.groups.log
+async def _describe(broker: Broker, request: Request, name: str) -> dict[str, Any]:
+    error, log = await broker.groups.coordinator_error(name), broker.groups.log
     group = log.groups.get(name)
     named = {"group_id": name, "group_state": "", "assignor_name": ""}
     if error != Code.NONE:
         return {**named, "error_code": error}
-    if group is None or group.kind is not Kind.CONSUMER:
-        why = f"there is no group {name} whose coordinator shares out its partitions"
-        return {**named, "error_code": Code.GROUP_ID_NOT_FOUND, "error_message": why}
+    if group is None or group.kind is not GroupType.CONSUMER:
+        reason = f"there is no group {name} whose coordinator shares out its partitions"
+        return {**named, "error_code": Code.GROUP_ID_NOT_FOUND, "error_message": reason}
     described = {
         "group_id": name,
         "group_state": broker.groups.state(name),
@@ -95,27 +95,27 @@ async def _describe(broker: Broker, ask: Ask, name: str) -> dict[str, Any]:
         "assignor_name": group.protocol,
         "members": [_member(broker, member) for member in log.consumers.members_in(name)],
     }
-    return described | ({"authorized_operations": OPERATIONS} if ask.message.include_authorized_operations else {})
+    return described | ({"authorized_operations": OPERATIONS} if request.message.include_authorized_operations else {})
 
 
-def _member(broker: Broker, member: Consumer) -> dict[str, Any]:
-    reads = shares(broker.groups.log.consumers.reads(member))
+def _member(broker: Broker, member: ConsumerMember) -> dict[str, Any]:
+    reads = group_by_topic(broker.groups.log.consumers.assigned_partitions(member))
     return {
         "member_id": member.id,
         "instance_id": member.instance,
         "rack_id": member.rack,
-        "member_epoch": member.epoch if not member.is_away else STEPS_OUT,
+        "member_epoch": member.epoch if not member.is_away else STATIC_LEAVE_EPOCH,
         "client_id": member.client,
         "client_host": f"/{member.host}",
         "subscribed_topic_names": member.topics,
         "subscribed_topic_regex": member.pattern or None,
-        "assignment": {"topic_partitions": _named(broker, reads)},
-        "target_assignment": {"topic_partitions": _named(broker, member.target)},
+        "assignment": {"topic_partitions": _partitions_with_names(broker, reads)},
+        "target_assignment": {"topic_partitions": _partitions_with_names(broker, member.target)},
         "member_type": MEMBER_TYPE,
     }
 
 
-def _named(broker: Broker, given: tuple[Share, ...]) -> list[dict[str, Any]]:
+def _partitions_with_names(broker: Broker, given: tuple[TopicPartitions, ...]) -> list[dict[str, Any]]:
     """Of topics that exist."""
     topics = broker.topics.topics
     found = [(share, topics[share.topic]) for share in given if share.topic in topics]
@@ -123,6 +123,6 @@ def _named(broker: Broker, given: tuple[Share, ...]) -> list[dict[str, Any]]:
 
 
 APIS = (
-    Api("ConsumerGroupHeartbeat", range(2), heartbeat),
-    Api("ConsumerGroupDescribe", range(2), describe),
+    Api("ConsumerGroupHeartbeat", range(2), consumer_group_heartbeat),
+    Api("ConsumerGroupDescribe", range(2), consumer_group_describe),
 )

@@ -11,17 +11,17 @@ from typing import Any
 from loggos.base.limits import KAFKA_FETCH_BYTES_MAX, KAFKA_FETCH_DISCARDED_BYTES_MAX
 from loggos.streams.broker import Broker
 from loggos.streams.errors import Code
-from loggos.streams.kafka.apis import Answer, Api, Ask
+from loggos.streams.kafka.apis import Response, Api, Request
 from loggos.streams.kafka.fetch_codec import write_response
 from loggos.streams.kafka.lookup import MISSING, TOPIC_IDS_FROM, find_replica
-from loggos.streams.log.batch import HEADER_BYTES, BadRecords
-from loggos.streams.log.reading import Found
-from loggos.streams.replicas.partition import Partition
-from loggos.streams.replicas.rules import Epoch, epoch_at
+from loggos.streams.log.batch import HEADER_BYTES, CorruptRecordsError
+from loggos.streams.log.reading import ReadResult
+from loggos.streams.replicas.partition import LocalReplica
+from loggos.streams.replicas.rules import LeaderEpoch, epoch_at
 
 logger = logging.getLogger(__name__)
 
-LATEST, EARLIEST, NEWEST, EARLIEST_LOCAL = -1, -2, -3, -4  # instead of a time
+LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL = -1, -2, -3, -4  # instead of a time
 LATEST_TIERED = -5  # there is no such offset without tiered storage
 READ_COMMITTED = 1  # isolation level
 FULL_FETCH_EPOCHS = (-1, 0)  # with these session epochs a request names all its partitions, whatever its session id (KIP-227)
@@ -36,12 +36,12 @@ class FetchSize:
     available: int = 0  # what counts against min_bytes
     discarded: int = 0  # read from the log, but too large for this response
 
-    async def read(self, partition: Partition, offset: int, partition_limit: int, until: int) -> Found:
+    async def read(self, partition: LocalReplica, offset: int, partition_limit: int, until: int) -> ReadResult:
         """Read whole batches within both limits. Only the first batch of the whole response may exceed them."""
         limit = min(partition_limit, self.limit - self.returned)
         if self.returned and (limit < HEADER_BYTES or self.discarded > KAFKA_FETCH_DISCARDED_BYTES_MAX):
             self.available += max(partition_limit, 0) if offset < until else 0
-            return Found([], offset)
+            return ReadResult([], offset)
         found = await partition.read(offset, max(limit, 1), until)
         size = sum(map(len, found.chunks))
         # Whole batches seldom fill the limit exactly, so a backlog counts as the limit: else the consumer would wait in vain.
@@ -49,13 +49,13 @@ class FetchSize:
         self.available += max(size, partition_limit) if has_backlog else size
         if self.returned and size > limit:
             self.discarded += size
-            return Found([], offset)
+            return ReadResult([], offset)
         self.returned += size
         return found
 
 
-async def fetch(broker: Broker, ask: Ask) -> Answer:
-    message = ask.message
+async def fetch(broker: Broker, request: Request) -> Response:
+    message = request.message
     if message.session_epoch not in FULL_FETCH_EPOCHS:
         return {"error_code": Code.FETCH_SESSION_ID_NOT_FOUND}
     loop = asyncio.get_running_loop()
@@ -63,11 +63,11 @@ async def fetch(broker: Broker, ask: Ask) -> Answer:
     max_bytes = min(message.max_bytes, KAFKA_FETCH_BYTES_MAX)
     is_current = False
     while True:
-        size = FetchSize(ask.connection.reserve(max_bytes))
+        size = FetchSize(request.connection.reserve(max_bytes))
         try:
-            answers, errors, partitions = await _read(broker, ask, size)
+            answers, errors, partitions = await _read(broker, request, size)
         finally:
-            ask.connection.give_back(size.limit)
+            request.connection.release(size.limit)
         if not is_current and not errors.isdisjoint(MISSING):
             is_current = True
             await _catch_up(broker)  # the client may have learnt of a new topic before this broker did
@@ -77,74 +77,74 @@ async def fetch(broker: Broker, ask: Ask) -> Answer:
             return {"responses": answers}
         moved = asyncio.Event()
         for partition in partitions:
-            partition.wait(moved.set)
+            partition.add_waiter(moved.set)
         try:
             await asyncio.wait_for(moved.wait(), left)
         except TimeoutError:
             pass
         for partition in partitions:
-            partition.forget(moved.set)
+            partition.remove_waiter(moved.set)
 
 
-async def _read(broker: Broker, ask: Ask, size: FetchSize) -> tuple[list[dict[str, Any]], set[Code], list[Partition]]:
+async def _read(broker: Broker, request: Request, size: FetchSize) -> tuple[list[dict[str, Any]], set[Code], list[LocalReplica]]:
     """Return the response for each topic, the errors in them, and the partitions that may have more records later."""
-    is_committed = ask.message.isolation_level == READ_COMMITTED
+    is_committed = request.message.isolation_level == READ_COMMITTED
     answers, errors, partitions = [], set(), []
-    for asked in ask.message.topics:
-        name_or_id = asked.topic_id if ask.version >= TOPIC_IDS_FROM else asked.topic
+    for entry in request.message.topics:
+        name_or_id = entry.topic_id if request.version >= TOPIC_IDS_FROM else entry.topic
         found = []
-        for one in asked.partitions:
+        for one in entry.partitions:
             partition = find_replica(broker, name_or_id, one.partition)
-            answer = await _records(broker, partition, one, size, is_committed)
+            answer = await _read_partition(broker, partition, one, size, is_committed)
             if isinstance(partition, Code) or answer["error_code"]:
                 errors.add(answer["error_code"])
             else:
                 partitions.append(partition)
             found.append(answer)
-        answers.append({"topic": asked.topic, "topic_id": asked.topic_id, "partitions": found})
+        answers.append({"topic": entry.topic, "topic_id": entry.topic_id, "partitions": found})
     return answers, errors, partitions
 
 
-def _refusal(partition: Partition | Code, client_epoch: int) -> Code:
+def _leader_error(partition: LocalReplica | Code, client_epoch: int) -> Code:
     """Why this node says nothing of the partition to a client that knows this leader epoch (-1: none)."""
     if isinstance(partition, Code):
         return partition
-    if partition.leading is None:
+    if partition.leader_state is None:
         return Code.NOT_LEADER_OR_FOLLOWER
-    if client_epoch in (-1, partition.leading.epoch):
+    if client_epoch in (-1, partition.leader_state.epoch):
         return Code.NONE
-    return Code.FENCED_LEADER_EPOCH if client_epoch < partition.leading.epoch else Code.UNKNOWN_LEADER_EPOCH
+    return Code.FENCED_LEADER_EPOCH if client_epoch < partition.leader_state.epoch else Code.UNKNOWN_LEADER_EPOCH
 
 
 async def _catch_up(broker: Broker) -> bool:
     """Wait until this broker has applied all that the cluster has committed. Return False if that cannot be confirmed."""
     is_current: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-    broker.when_current(lambda told: None if is_current.done() else is_current.set_result(told))
+    broker.read_barrier(lambda confirmed: None if is_current.done() else is_current.set_result(confirmed))
     return await is_current
 
 
-async def _leads_surely(broker: Broker, partition: Partition) -> bool:
+async def _confirm_leadership(broker: Broker, partition: LocalReplica) -> bool:
     """A consumer that is told that its offset is out of range gives up its place, so the cell is asked first. A lease does not
     tell: a partition may go to another while this broker lives and its copy of the log stands still, as on a full disk."""
-    leading = partition.leading
-    return await _catch_up(broker) and partition.leading is leading
+    leading = partition.leader_state
+    return await _catch_up(broker) and partition.leader_state is leading
 
 
-async def _records(broker: Broker, partition: Partition | Code, one: Any, size: FetchSize, is_committed: bool) -> dict[str, Any]:
-    refusal = _refusal(partition, one.current_leader_epoch)
-    answer = {"partition_index": one.partition, "error_code": refusal, "high_watermark": -1, "records": ()}
-    if isinstance(partition, Code) or partition.leading is None or refusal:
+async def _read_partition(broker: Broker, partition: LocalReplica | Code, one: Any, size: FetchSize, is_committed: bool) -> dict[str, Any]:
+    leader_error = _leader_error(partition, one.current_leader_epoch)
+    answer = {"partition_index": one.partition, "error_code": leader_error, "high_watermark": -1, "records": ()}
+    if isinstance(partition, Code) or partition.leader_state is None or leader_error:
         return answer
-    watermark, stable, log = partition.leading.watermark, partition.stable_end, partition.log
+    watermark, stable, log = partition.leader_state.watermark, partition.stable_end, partition.log
     answer |= {"high_watermark": watermark, "last_stable_offset": stable, "log_start_offset": log.start}
     answer["aborted_transactions"] = [] if is_committed else None
-    if one.fetch_offset > log.end and not await _leads_surely(broker, partition):
+    if one.fetch_offset > log.end and not await _confirm_leadership(broker, partition):
         return answer | {"error_code": Code.NOT_LEADER_OR_FOLLOWER}  # others may lead, and have it
     if not log.start <= one.fetch_offset <= log.end:
         return answer | {"error_code": Code.OFFSET_OUT_OF_RANGE}
     try:
         found = await size.read(partition, one.fetch_offset, one.partition_max_bytes, stable if is_committed else watermark)
-    except BadRecords as error:
+    except CorruptRecordsError as error:
         logger.error("%s is damaged on this disk near offset %s: %s", log.name, one.fetch_offset, error)
         return answer | {"error_code": Code.CORRUPT_MESSAGE}
     answer["records"] = found.chunks
@@ -154,49 +154,49 @@ async def _records(broker: Broker, partition: Partition | Code, one: Any, size: 
     return answer
 
 
-async def list_offsets(broker: Broker, ask: Ask) -> Answer:
-    named = Counter([(asked.name, one.partition_index) for asked in ask.message.topics for one in asked.partitions])
+async def list_offsets(broker: Broker, request: Request) -> Response:
+    named = Counter([(entry.name, one.partition_index) for entry in request.message.topics for one in entry.partitions])
     if any(find_replica(broker, *key) in MISSING for key in named):
         await _catch_up(broker)  # the client may have learnt of a new topic before this broker did
-    is_committed = ask.message.isolation_level == READ_COMMITTED
+    is_committed = request.message.isolation_level == READ_COMMITTED
     topics = []
-    for asked in ask.message.topics:
+    for entry in request.message.topics:
         found = []
-        for one in asked.partitions:
-            key = asked.name, one.partition_index
+        for one in entry.partitions:
+            key = entry.name, one.partition_index
             replica = Code.INVALID_REQUEST if named[key] > 1 else find_replica(broker, *key)
-            found.append(await _offset(replica, one, is_committed))
-        topics.append({"name": asked.name, "partitions": found})
+            found.append(await _find_offset(replica, one, is_committed))
+        topics.append({"name": entry.name, "partitions": found})
     return {"topics": topics}
 
 
-async def _offset(partition: Partition | Code, one: Any, is_committed: bool) -> dict[str, Any]:
-    refusal = _refusal(partition, one.current_leader_epoch)
-    answer = {"partition_index": one.partition_index, "error_code": refusal, "timestamp": -1, "offset": -1}
-    if isinstance(partition, Code) or partition.leading is None or refusal:
+async def _find_offset(partition: LocalReplica | Code, one: Any, is_committed: bool) -> dict[str, Any]:
+    leader_error = _leader_error(partition, one.current_leader_epoch)
+    answer = {"partition_index": one.partition_index, "error_code": leader_error, "timestamp": -1, "offset": -1}
+    if isinstance(partition, Code) or partition.leader_state is None or leader_error:
         return answer
     if one.timestamp < LATEST_TIERED:
         return answer | {"error_code": Code.UNSUPPORTED_VERSION}
-    present = Epoch(partition.leading.epoch, partition.leading.epoch_start)
+    present = LeaderEpoch(partition.leader_state.epoch, partition.leader_state.epoch_start)
     if one.timestamp in (EARLIEST, EARLIEST_LOCAL):
         return answer | _position(partition, present, partition.log.start)
-    if not partition.leading.is_sure:
+    if not partition.leader_state.is_watermark_current:
         return answer | {"error_code": Code.OFFSET_NOT_AVAILABLE}
-    end = partition.stable_end if is_committed else partition.leading.watermark
+    end = partition.stable_end if is_committed else partition.leader_state.watermark
     if one.timestamp == LATEST:
         return answer | {"offset": end, "leader_epoch": present.number}
     try:
-        if one.timestamp == NEWEST:
+        if one.timestamp == MAX_TIMESTAMP:
             found = await partition.log.newest_record(end)
         else:
             found = await partition.log.record_at(one.timestamp, end) if one.timestamp >= 0 else None
-    except BadRecords as error:
+    except CorruptRecordsError as error:
         logger.warning("no offset by time in %s: %s", partition.log.name, error)
         return answer | {"error_code": Code.CORRUPT_MESSAGE}
     return answer if found is None else answer | _position(partition, present, found[0]) | {"timestamp": found[1]}
 
 
-def _position(partition: Partition, present: Epoch, offset: int) -> dict[str, int]:
+def _position(partition: LocalReplica, present: LeaderEpoch, offset: int) -> dict[str, int]:
     """Return an offset with the leader epoch in which it was written, by which clients detect truncation (KIP-320)."""
     return {"offset": offset, "leader_epoch": epoch_at([*partition.log.epochs, present], offset)}
 

@@ -35,11 +35,11 @@ from loggos.streams.kafka import (
     transaction_admin,
     transactions,
 )
-from loggos.streams.kafka.apis import Answer, Api, Ask, Later
+from loggos.streams.kafka.apis import Response, Api, Request, DeferredResponse
 from loggos.streams.kafka.codec import after_tags, reader, writer
-from loggos.streams.kafka.connection import Connection, Request
-from loggos.streams.kafka.holding import Holding
-from loggos.streams.kafka.room import Room
+from loggos.streams.kafka.connection import KafkaConnection, RawRequest
+from loggos.streams.kafka.holding import RequestThrottler
+from loggos.streams.kafka.room import MemoryBudget
 from loggos.streams.kafka.schema import Message, messages
 
 logger = logging.getLogger(__name__)
@@ -69,126 +69,126 @@ MODULES = (
 )
 
 
-class Served:
+class ServedApi:
     """One API with its messages."""
 
     __slots__ = ("api", "is_async", "request", "response")
 
     def __init__(self, api: Api) -> None:
         self.api = api
-        self.is_async = iscoroutinefunction(api.answer)
+        self.is_async = iscoroutinefunction(api.handler)
         self.request: Message = messages()[api.name, "request"]
         self.response: Message = messages()[api.name, "response"]
 
 
-class Door:
+class KafkaServer:
     """`Connection`s are made by `connection`, and there are never more than `connections_max`."""
 
     def __init__(
-        self, broker: Broker, apis: Iterable[Api] | None = None, room: Room | None = None, connections_max: int = CONNECTIONS_MAX
+        self, broker: Broker, apis: Iterable[Api] | None = None, budget: MemoryBudget | None = None, connections_max: int = CONNECTIONS_MAX
     ) -> None:
-        self._broker, self._spawner = broker, broker.site.world.spawner
-        self._clock = broker.site.world.clock
-        self._holding = Holding(broker.machine.quotas, self._clock)
-        served = [Served(api) for api in (apis or [api for module in MODULES for api in module.APIS])]
+        self._broker, self._spawner = broker, broker.context.env.spawner
+        self._clock = broker.context.env.clock
+        self._throttler = RequestThrottler(broker.machine.quotas, self._clock)
+        served = [ServedApi(api) for api in (apis or [api for module in MODULES for api in module.APIS])]
         self._served = {each.request.key: each for each in served}
-        self._served[messages()[API_VERSIONS, "request"].key] = Served(Api(API_VERSIONS, range(5), self._api_versions))
+        self._served[messages()[API_VERSIONS, "request"].key] = ServedApi(Api(API_VERSIONS, range(5), self._api_versions))
         self._pipelined = {each.request.key for each in served if each.api.is_pipelined}
-        self.connections: OrderedDict[Connection, None] = OrderedDict()  # the last one asked last
+        self.connections: OrderedDict[KafkaConnection, None] = OrderedDict()  # the last one asked last
         self._connections_max, self.displaced = connections_max, 0
         self._numbers = count(1)
-        self.room = room or Room()
+        self.budget = budget or MemoryBudget()
 
-    def connection(self) -> Connection:
-        connection = Connection(self.take, self._gone, next(self._numbers), self.room, self._pipelined)
+    def connection(self) -> KafkaConnection:
+        connection = KafkaConnection(self.dispatch, self._on_closed, next(self._numbers), self.budget, self._pipelined)
         self.connections[connection] = None
         if len(self.connections) > self._connections_max:
-            self._displace()
+            self._evict_idlest()
         return connection
 
-    def _displace(self) -> None:
+    def _evict_idlest(self) -> None:
         oldest, _ = self.connections.popitem(last=False)
         if not self.displaced:
             logger.warning("more than %d Kafka clients: who was silent for longest makes way", self._connections_max)
         self.displaced += 1
         oldest.evict()
 
-    def _gone(self, connection: Connection) -> None:
+    def _on_closed(self, connection: KafkaConnection) -> None:
         self.connections.pop(connection, None)
 
     # --- requests ------------------------------------------------------------------------------------------------------------
 
-    def take(self, request: Request) -> None:
+    def dispatch(self, request: RawRequest) -> None:
         """FrameError: it cannot be read, or is of an API or a version that was not offered."""
         self.connections.move_to_end(request.connection)
         served = self._served.get(request.key)
         if served is None or request.version not in served.api.versions:
             if served is None or served.api.name != API_VERSIONS:
                 raise FrameError(f"API {request.key} is not offered in version {request.version}")
-            self._answer(served, request, 0, {"error_code": Code.UNSUPPORTED_VERSION, "api_keys": [self._offered(served)]})
+            self._respond(served, request, 0, {"error_code": Code.UNSUPPORTED_VERSION, "api_keys": [self._advertised_versions(served)]})
             return
-        began_s = self._clock.monotonic() if self._holding.is_needed else 0.0
-        ask = Ask(self._message(served, request), request.version, request.client, request.connection)
+        began_s = self._clock.monotonic() if self._throttler.is_needed else 0.0
+        decoded = Request(self._decode(served, request), request.version, request.client, request.connection)
         try:
-            self._ask(served, request, ask)
+            self._call_handler(served, request, decoded)
         except Exception as error:
             self._fail(served, request, error)
         if began_s:
-            self._holding.took(request, began_s)
+            self._throttler.charge_time(request, began_s)
 
-    def _ask(self, served: Served, request: Request, ask: Ask) -> None:
+    def _call_handler(self, served: ServedApi, request: RawRequest, decoded: Request) -> None:
         if served.is_async:  # the task calls the handler, because a shutdown may cancel it before it starts
-            self._spawner.spawn(self._answer_later(served, request, ask), served.api.name)
+            self._spawner.spawn(self._call_async_handler(served, request, decoded), served.api.name)
             return
-        answer = cast("Answer | Later", served.api.answer(self._broker, ask))
-        if isinstance(answer, Later):
-            answer.then(partial(self._answer, served, request, request.version))
+        response = cast("Response | DeferredResponse", served.api.handler(self._broker, decoded))
+        if isinstance(response, DeferredResponse):
+            response.then(partial(self._respond, served, request, request.version))
         else:
-            self._answer(served, request, request.version, answer)
+            self._respond(served, request, request.version, response)
 
-    def _fail(self, served: Served, request: Request, error: Exception) -> None:
+    def _fail(self, served: ServedApi, request: RawRequest, error: Exception) -> None:
         """The client is sent away; others go on. What is no error of ours ends like that, too: clients try again elsewhere."""
         request.connection.close()
         if not isinstance(error, NotReadyError | OverloadedError):
             what = f"{served.api.name} {request.version} from {request.connection.host} failed"
-            self._broker.site.world.loop.call_exception_handler({"message": what, "exception": error})
+            self._broker.context.env.loop.call_exception_handler({"message": what, "exception": error})
 
-    def _message(self, served: Served, request: Request) -> object:
+    def _decode(self, served: ServedApi, request: RawRequest) -> object:
         body = after_tags(request.body) if request.version >= served.request.flexible_from else request.body
         read = served.api.read
         return read(body, request.version) if read else reader(served.api.name, "request", request.version)(body)
 
-    async def _answer_later(self, served: Served, request: Request, ask: Ask) -> None:
+    async def _call_async_handler(self, served: ServedApi, request: RawRequest, decoded: Request) -> None:
         try:
-            answer = await cast("Awaitable[Answer]", served.api.answer(self._broker, ask))
-            self._answer(served, request, request.version, answer)
+            response = await cast("Awaitable[Response]", served.api.handler(self._broker, decoded))
+            self._respond(served, request, request.version, response)
         except Exception as error:
             self._fail(served, request, error)
 
-    def _answer(self, served: Served, request: Request, version: int, answer: Answer) -> None:
-        chunks = self._written(served, version, answer) if answer is not None else []
-        if self._holding.is_needed:
-            wait_ms = self._holding.answered(served.api.name, request, answer, sum(map(len, chunks)))
-            if wait_ms and answer is not None:
-                chunks = self._written(served, version, {**answer, "throttle_time_ms": wait_ms})
-        if answer is None:
-            request.answer(())
+    def _respond(self, served: ServedApi, request: RawRequest, version: int, response: Response) -> None:
+        chunks = self._encode(served, version, response) if response is not None else []
+        if self._throttler.is_needed:
+            wait_ms = self._throttler.charge_response(served.api.name, request, response, sum(map(len, chunks)))
+            if wait_ms and response is not None:
+                chunks = self._encode(served, version, {**response, "throttle_time_ms": wait_ms})
+        if response is None:
+            request.respond(())
             return
         has_tags = version >= served.response.flexible_from and served.api.name != API_VERSIONS
-        request.answer([NO_TAGS, *chunks] if has_tags else chunks)
+        request.respond([NO_TAGS, *chunks] if has_tags else chunks)
 
-    def _written(self, served: Served, version: int, answer: Mapping[str, Any]) -> list[Buffer]:
+    def _encode(self, served: ServedApi, version: int, response: Mapping[str, Any]) -> list[Buffer]:
         if served.api.write is not None:
-            return served.api.write(answer, version)
+            return served.api.write(response, version)
         out = bytearray()
-        writer(served.api.name, "response", version)(out, answer)
+        writer(served.api.name, "response", version)(out, response)
         return [out]
 
     # --- what is offered -----------------------------------------------------------------------------------------------------
 
-    def _api_versions(self, broker: Broker, ask: Ask) -> Answer:
-        return {"api_keys": [self._offered(self._served[key]) for key in sorted(self._served)], **FEATURES}
+    def _api_versions(self, broker: Broker, decoded: Request) -> Response:
+        return {"api_keys": [self._advertised_versions(self._served[key]) for key in sorted(self._served)], **FEATURES}
 
-    def _offered(self, served: Served) -> dict[str, int]:
-        versions = served.api.told or served.api.versions
+    def _advertised_versions(self, served: ServedApi) -> dict[str, int]:
+        versions = served.api.advertised or served.api.versions
         return {"api_key": served.request.key, "min_version": versions[0], "max_version": versions[-1]}

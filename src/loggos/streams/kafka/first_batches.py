@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from loggos.base.limits import REJECTED_PRODUCERS_MAX
-from loggos.streams.log.batch import Batch
+from loggos.streams.log.batch import BatchHeader
 
 _Key = tuple[str | bytes, int, int, int]  # topic name or id, partition, producer id, producer epoch
 
@@ -24,7 +24,7 @@ class FirstBatches:
     def __init__(self) -> None:
         self._rejected: OrderedDict[_Key, int] = OrderedDict()
 
-    def rejected(self, topic: str | bytes, partition: int, batch: Batch) -> None:
+    def rejected(self, topic: str | bytes, partition: int, batch: BatchHeader) -> None:
         """Record a rejected batch. The error does not matter: after MESSAGE_TOO_LARGE, Java sends the batch again in parts."""
         key = (topic, partition, batch.producer, batch.producer_epoch)
         self._rejected[key] = batch.sequence
@@ -32,7 +32,7 @@ class FirstBatches:
         if len(self._rejected) > REJECTED_PRODUCERS_MAX:
             self._rejected.popitem(last=False)
 
-    def is_oldest(self, topic: str | bytes, partition: int, batch: Batch, *, had_other_leader: bool) -> bool:
+    def is_oldest(self, topic: str | bytes, partition: int, batch: BatchHeader, *, had_other_leader: bool) -> bool:
         """Return whether the producer can be assumed to have no earlier batch outstanding."""
         last = self._rejected.get((topic, partition, batch.producer, batch.producer_epoch))
         return not had_other_leader if last is None else batch.sequence <= last

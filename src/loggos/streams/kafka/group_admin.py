@@ -8,23 +8,23 @@ from loggos.base.errors import FrameError
 from loggos.base.limits import GROUP_OFFSETS_PER_COMMAND_MAX
 from loggos.streams.broker import Broker
 from loggos.streams.errors import Code
-from loggos.streams.groups.classic import Phase
-from loggos.streams.groups.records import Kind, Member, Offset
-from loggos.streams.groups.rules import DropGroup, ForgetOffsets
-from loggos.streams.kafka.apis import Answer, Api, Ask
+from loggos.streams.groups.classic import ClassicGroupState
+from loggos.streams.groups.records import GroupType, Member, Offset
+from loggos.streams.groups.rules import DropGroup, DeleteOffsets
+from loggos.streams.kafka.apis import Response, Api, Request
 from loggos.streams.kafka.codec import reader
 from loggos.streams.kafka.schema import messages
 
-CONSUMERS: Final = "consumer"  # the type of protocol whose metadata say which topics are read
-EMPTY: Final = Phase.EMPTY.value
-STABLE: Final = Phase.STABLE.value
+CONSUMER_PROTOCOL: Final = "consumer"  # the type of protocol whose metadata say which topics are read
+EMPTY: Final = ClassicGroupState.EMPTY.value
+STABLE: Final = ClassicGroupState.STABLE.value
 NOT_FOUND_FROM: Final = 6  # the version of DescribeGroups that says so; before it such a group is "Dead"
 OPERATIONS: Final = 1 << 3 | 1 << 6 | 1 << 8  # where nobody is refused anything: read, delete, describe
 
 
-async def list_groups(broker: Broker, ask: Ask) -> Answer:
+async def list_groups(broker: Broker, request: Request) -> Response:
     """Each broker names those that it coordinates; clients ask all of them."""
-    groups, message = broker.groups, ask.message
+    groups, message = broker.groups, request.message
     states = {state.lower() for state in message.states_filter}
     types = {kind.lower() for kind in message.types_filter}
     found: list[dict[str, str]] = []
@@ -38,19 +38,19 @@ async def list_groups(broker: Broker, ask: Ask) -> Answer:
     return {"error_code": error, "groups": found}
 
 
-async def describe_groups(broker: Broker, ask: Ask) -> Answer:
-    return {"groups": [await _describe(broker, ask, name) for name in ask.message.groups]}
+async def describe_groups(broker: Broker, request: Request) -> Response:
+    return {"groups": [await _describe(broker, request, name) for name in request.message.groups]}
 
 
-async def _describe(broker: Broker, ask: Ask, name: str) -> dict[str, Any]:
-    error, empty = await broker.groups.error_of(name), {"group_state": "", "protocol_type": "", "protocol_data": ""}
+async def _describe(broker: Broker, request: Request, name: str) -> dict[str, Any]:
+    error, empty = await broker.groups.coordinator_error(name), {"group_state": "", "protocol_type": "", "protocol_data": ""}
     group = broker.groups.log.groups.get(name)
     if error != Code.NONE:
         return {"group_id": name, "error_code": error, **empty}
-    if group is None or group.kind is not Kind.CLASSIC:
-        error = Code.GROUP_ID_NOT_FOUND if ask.version >= NOT_FOUND_FROM else Code.NONE
-        told = {"error_code": error, "error_message": f"there is no group {name} of the classic kind"}
-        return {"group_id": name, **told, **empty, "group_state": "Dead"}
+    if group is None or group.kind is not GroupType.CLASSIC:
+        error = Code.GROUP_ID_NOT_FOUND if request.version >= NOT_FOUND_FROM else Code.NONE
+        not_found = {"error_code": error, "error_message": f"there is no group {name} of the classic kind"}
+        return {"group_id": name, **not_found, **empty, "group_state": "Dead"}
     state = broker.groups.state(name)
     described = {
         "group_id": name,
@@ -59,7 +59,7 @@ async def _describe(broker: Broker, ask: Ask, name: str) -> dict[str, Any]:
         "protocol_data": group.protocol if state == STABLE else "",
         "members": [_member(member, state) for member in broker.groups.members(name)],
     }
-    return described | ({"authorized_operations": OPERATIONS} if ask.message.include_authorized_operations else {})
+    return described | ({"authorized_operations": OPERATIONS} if request.message.include_authorized_operations else {})
 
 
 def _member(member: Member, state: str) -> dict[str, Any]:
@@ -73,13 +73,13 @@ def _member(member: Member, state: str) -> dict[str, Any]:
     }
 
 
-async def delete_groups(broker: Broker, ask: Ask) -> Answer:
-    names = dict.fromkeys(ask.message.groups_names)
+async def delete_groups(broker: Broker, request: Request) -> Response:
+    names = dict.fromkeys(request.message.groups_names)
     return {"results": [{"group_id": name, "error_code": await _delete(broker, name)} for name in names]}
 
 
 async def _delete(broker: Broker, name: str) -> Code:
-    log, error = broker.groups.log, await broker.groups.error_of(name)
+    log, error = broker.groups.log, await broker.groups.coordinator_error(name)
     if error != Code.NONE:
         return error
     if name not in log.groups:
@@ -87,61 +87,61 @@ async def _delete(broker: Broker, name: str) -> Code:
     if log.has_members(name) or broker.groups.state(name) != EMPTY:
         return Code.NON_EMPTY_GROUP
     while log.offsets_of.count(name) > GROUP_OFFSETS_PER_COMMAND_MAX:
-        error = await _forget(broker, name, [log.offsets[key] for key in log.offsets_of.of(name)])
+        error = await _delete_offsets(broker, name, [log.offsets[key] for key in log.offsets_of.of(name)])
         if error != Code.NONE:
             return error
-    outcome = await broker.site.ask(DropGroup(name))
+    outcome = await broker.context.propose(DropGroup(name))
     if outcome is None:
         return Code.COORDINATOR_NOT_AVAILABLE
     return Code.NONE if outcome.is_done or name not in log.groups else Code.NON_EMPTY_GROUP
 
 
-async def _forget(broker: Broker, group: str, offsets: list[Offset]) -> Code:
+async def _delete_offsets(broker: Broker, group: str, offsets: list[Offset]) -> Code:
     """As many as one command takes."""
     named = tuple([(each.topic, each.partition, each.committed_ms) for each in offsets[:GROUP_OFFSETS_PER_COMMAND_MAX]])
     row = broker.groups.log.groups.get(group)
-    outcome = await broker.site.ask(ForgetOffsets(group, row.generation if row is not None else 0, named))
+    outcome = await broker.context.propose(DeleteOffsets(group, row.generation if row is not None else 0, named))
     if outcome is None:
         return Code.COORDINATOR_NOT_AVAILABLE
     return Code.NONE if outcome.is_done else Code.REBALANCE_IN_PROGRESS
 
 
-async def delete_offsets(broker: Broker, ask: Ask) -> Answer:
+async def delete_offsets(broker: Broker, request: Request) -> Response:
     """Of topics that none of the group's members reads."""
-    name, log = ask.message.group_id, broker.groups.log
-    error = await broker.groups.error_of(name)
+    name, log = request.message.group_id, broker.groups.log
+    error = await broker.groups.coordinator_error(name)
     group = log.groups.get(name)
     if error == Code.NONE and group is None:
         error = Code.GROUP_ID_NOT_FOUND
     members = broker.groups.members(name)
-    if error == Code.NONE and log.has_members(name) and (group is None or group.protocol_type != CONSUMERS):
+    if error == Code.NONE and log.has_members(name) and (group is None or group.protocol_type != CONSUMER_PROTOCOL):
         error = Code.NON_EMPTY_GROUP
     if error != Code.NONE:
         return {"error_code": error}
-    read = {topic for member in members for topic in subscription(member.metadata)}
+    read = {topic for member in members for topic in subscribed_topics(member.metadata)}
     read |= {topic for consumer in log.consumers.members_in(name) for topic in consumer.topics}
     topics, found = [], []
-    for asked in ask.message.topics:
-        topic = broker.topics.named(asked.name)
+    for entry in request.message.topics:
+        topic = broker.topics.named(entry.name)
         partitions = []
-        for one in asked.partitions:
+        for one in entry.partitions:
             offset = log.offsets.get((name, topic.id, one.partition_index)) if topic is not None else None
             code = Code.NONE
             if topic is None or not 0 <= one.partition_index < topic.partitions:
                 code = Code.UNKNOWN_TOPIC_OR_PARTITION
-            elif asked.name in read:
+            elif entry.name in read:
                 code = Code.GROUP_SUBSCRIBED_TO_TOPIC
             elif offset is not None:
                 found.append(offset)
             partitions.append({"partition_index": one.partition_index, "error_code": code})
-        topics.append({"name": asked.name, "partitions": partitions})
+        topics.append({"name": entry.name, "partitions": partitions})
     while found and error == Code.NONE:
-        error = await _forget(broker, name, found)
+        error = await _delete_offsets(broker, name, found)
         found = found[GROUP_OFFSETS_PER_COMMAND_MAX:]
     return {"topics": topics} if error == Code.NONE else {"error_code": error}
 
 
-def subscription(metadata: bytes) -> list[str]:
+def subscribed_topics(metadata: bytes) -> list[str]:
     """The topics that a consumer wants, as it told the leader of its group; none, if nobody can read that."""
     known = messages()["ConsumerProtocolSubscription", "data"].versions
     version = min(int.from_bytes(metadata[:2], "big"), known[-1])

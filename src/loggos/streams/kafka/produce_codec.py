@@ -13,7 +13,7 @@ import msgspec
 
 from loggos.base.errors import FrameError
 from loggos.base.ports import Buffer
-from loggos.streams.kafka.codec import Source, put_varint, writer
+from loggos.streams.kafka.codec import Cursor, put_varint, writer
 from loggos.streams.kafka.schema import UUID_BYTES
 
 FLEXIBLE_FROM: Final = 9
@@ -23,12 +23,12 @@ _SHORT: Final = struct.Struct(">h")
 _INT: Final = struct.Struct(">i")
 _ACKS: Final = struct.Struct(">hi")  # and the timeout
 _DATA: Final = struct.Struct(">ii")  # a partition, and how many bytes of records
-_DONE: Final = struct.Struct(">ihqqq")  # partition, error, first offset, time of appending, start of the log
-_NONE: Final = struct.Struct(">ihqq")
+_PARTITION: Final = struct.Struct(">ihqqq")  # partition, error, first offset, time of appending, start of the log
+_OLD_PARTITION: Final = struct.Struct(">ihqq")
 _NO_ERRORS: Final = {False: bytes(4) + b"\xff\xff", True: b"\x01\x00\x00"}  # of single records, nor a message; no tags
 
 
-class Data(msgspec.Struct, frozen=True, gc=False):
+class PartitionData(msgspec.Struct, frozen=True, gc=False):
     index: int
     records: Any  # a view of them; None
 
@@ -36,27 +36,27 @@ class Data(msgspec.Struct, frozen=True, gc=False):
 class TopicData(NamedTuple):
     name: str
     topic_id: bytes
-    partition_data: list[Data]
+    partition_data: list[PartitionData]
 
 
-class Produce(NamedTuple):
+class ProduceRequest(NamedTuple):
     transactional_id: str | None
     acks: int
     timeout_ms: int
     topic_data: list[TopicData]
 
 
-def read_request(body: Buffer, version: int) -> Produce:
+def read_request(body: Buffer, version: int) -> ProduceRequest:
     """FrameError: it is none."""
     try:
-        return _flexible(Source(body), version >= IDS_FROM) if version >= FLEXIBLE_FROM else _rigid(body)
+        return _read_flexible(Cursor(body), version >= IDS_FROM) if version >= FLEXIBLE_FROM else _read_non_flexible(body)
     except (struct.error, IndexError):
         raise FrameError(f"a Produce request of version {version} ends too soon") from None
     except UnicodeDecodeError:
         raise FrameError("a Produce request names what is no text") from None
 
 
-def _rigid(body: Buffer) -> Produce:
+def _read_non_flexible(body: Buffer) -> ProduceRequest:
     size = _SHORT.unpack_from(body)[0]
     at = 2 + max(size, 0)
     transactional_id = str(body[2:at], "utf-8") if size >= 0 else None
@@ -73,10 +73,10 @@ def _rigid(body: Buffer) -> Produce:
             count -= 1
             index, size = _DATA.unpack_from(body, at)
             at += _DATA.size
-            partitions.append(Data(index, _records(body, at, size)))
+            partitions.append(PartitionData(index, _records(body, at, size)))
             at += max(size, 0)
         topics.append(TopicData(name, _NO_ID, partitions))
-    return Produce(transactional_id, acks, timeout_ms, topics)
+    return ProduceRequest(transactional_id, acks, timeout_ms, topics)
 
 
 def _records(body: Buffer, at: int, size: int) -> Buffer | None:
@@ -87,7 +87,7 @@ def _records(body: Buffer, at: int, size: int) -> Buffer | None:
     return body[at : at + size]
 
 
-def _flexible(source: Source, has_ids: bool) -> Produce:
+def _read_flexible(source: Cursor, has_ids: bool) -> ProduceRequest:
     size = source.varint()
     transactional_id = str(source.take(size - 1), "utf-8") if size else None
     acks, timeout_ms = _ACKS.unpack_from(source.data, source.at)
@@ -104,15 +104,15 @@ def _flexible(source: Source, has_ids: bool) -> Produce:
             index = _INT.unpack_from(source.data, source.at)[0]
             source.at += 4
             size = source.varint()
-            partitions.append(Data(index, source.take(size - 1) if size else None))
+            partitions.append(PartitionData(index, source.take(size - 1) if size else None))
             _skip_tags(source)
         _skip_tags(source)
         topics.append(TopicData(name, topic_id, partitions))
     _skip_tags(source)
-    return Produce(transactional_id, acks, timeout_ms, topics)
+    return ProduceRequest(transactional_id, acks, timeout_ms, topics)
 
 
-def _skip_tags(source: Source) -> None:
+def _skip_tags(source: Cursor) -> None:
     for _ in range(source.varint()):
         source.varint()
         source.take(source.varint())
@@ -121,7 +121,7 @@ def _skip_tags(source: Source) -> None:
 def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
     """`responses`, each with its `partition_responses`; the general codec writes those that say more than offsets."""
     if answer.get("throttle_time_ms"):
-        return _in_general(answer, version)
+        return _write_generic(answer, version)
     is_flexible, out = version >= FLEXIBLE_FROM, bytearray()
     _put_count(out, len(answer["responses"]), is_flexible)
     for topic in answer["responses"]:
@@ -132,9 +132,9 @@ def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
         _put_count(out, len(topic["partition_responses"]), is_flexible)
         for done in topic["partition_responses"]:
             if done["error_code"]:
-                return _in_general(answer, version)
+                return _write_generic(answer, version)
             numbers = done["index"], 0, done["base_offset"], done.get("log_append_time_ms", -1)
-            out += _DONE.pack(*numbers, done.get("log_start_offset", -1)) if version >= 5 else _NONE.pack(*numbers)
+            out += _PARTITION.pack(*numbers, done.get("log_start_offset", -1)) if version >= 5 else _OLD_PARTITION.pack(*numbers)
             out += _NO_ERRORS[is_flexible] if version >= 8 else b""
         if is_flexible:
             out.append(0)
@@ -142,7 +142,7 @@ def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
     return [out]
 
 
-def _in_general(answer: Mapping[str, Any], version: int) -> list[Buffer]:
+def _write_generic(answer: Mapping[str, Any], version: int) -> list[Buffer]:
     out = bytearray()
     writer("Produce", "response", version)(out, answer)
     return [out]

@@ -7,14 +7,14 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.kafka.apis import Api, Ask, Later
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.kafka.apis import Api, Request, DeferredResponse
 from loggos.streams.kafka.first_batches import FirstBatches
 from loggos.streams.kafka.lookup import TOPIC_IDS_FROM, find_replica
-from loggos.streams.kafka.produce_codec import Data, read_request, write_response
+from loggos.streams.kafka.produce_codec import PartitionData, read_request, write_response
 from loggos.streams.kafka.validation import Validator
-from loggos.streams.log.batch import CODECS, BadRecords, Batch, header
-from loggos.streams.replicas.partition import Appended, Partition, Told
+from loggos.streams.log.batch import CODECS, CorruptRecordsError, BatchHeader, header
+from loggos.streams.replicas.partition import AppendResult, LocalReplica, AppendCallback
 from loggos.streams.transactions.admission import is_transactional
 
 ACKS = (-1, 0, 1)
@@ -35,124 +35,124 @@ class ProduceState:
 _STATES: WeakKeyDictionary[Broker, ProduceState] = WeakKeyDictionary()
 
 
-def _header(records: memoryview | None) -> Batch | None:
+def _header(records: memoryview | None) -> BatchHeader | None:
     """Return None for records without a valid header; the partition reports what is wrong with them."""
     try:
         return None if records is None else header(records)
-    except BadRecords:
+    except CorruptRecordsError:
         return None
 
 
-class Producing(Later):
+class PendingProduce(DeferredResponse):
     """One request. `left`: batches whose fate is not known yet."""
 
-    __slots__ = ("_ask", "_left", "_state", "_topics", "_wants_answer")
+    __slots__ = ("_request", "_left", "_state", "_topics", "_wants_answer")
 
-    def __init__(self, broker: Broker, ask: Ask, state: ProduceState) -> None:
+    def __init__(self, broker: Broker, request: Request, state: ProduceState) -> None:
         super().__init__()
-        message = ask.message
-        self._ask = ask
+        message = request.message
+        self._request = request
         self._state = state
         self._wants_answer = message.acks != 0
         self._left = batches = sum([len(topic.partition_data) for topic in message.topic_data])
         self._topics: list[dict[str, Any]] = []
-        for asked in message.topic_data:
-            topic = asked.topic_id if ask.version >= TOPIC_IDS_FROM else asked.name
+        for entry in message.topic_data:
+            topic = entry.topic_id if request.version >= TOPIC_IDS_FROM else entry.name
             done: list[dict[str, Any]] = []
-            self._topics.append({"name": asked.name, "topic_id": asked.topic_id, "partition_responses": done})
-            for data in asked.partition_data:
+            self._topics.append({"name": entry.name, "topic_id": entry.topic_id, "partition_responses": done})
+            for data in entry.partition_data:
                 self._produce(broker, topic, data, done)
         if not batches:
             self._finish()
 
-    def _produce(self, broker: Broker, topic: str | bytes, data: Data, done: list[dict[str, Any]]) -> None:
-        message = self._ask.message
+    def _produce(self, broker: Broker, topic: str | bytes, data: PartitionData, done: list[dict[str, Any]]) -> None:
+        message = self._request.message
         partition = find_replica(broker, topic, data.index)
         batch = _header(data.records)
-        told = partial(self._told, done, topic, data.index, partition, batch)
+        on_done = partial(self._on_appended, done, topic, data.index, partition, batch)
         if message.acks not in ACKS:
-            told(Appended(Code.INVALID_REQUIRED_ACKS, why=f"acks is 0, 1 or -1 (all), not {message.acks}"))
+            on_done(AppendResult(Code.INVALID_REQUIRED_ACKS, reason=f"acks is 0, 1 or -1 (all), not {message.acks}"))
         elif isinstance(partition, Code):
-            told(Appended(partition))
+            on_done(AppendResult(partition))
         elif data.records is None:
-            told(Appended(Code.CORRUPT_MESSAGE, why="there are no records"))
+            on_done(AppendResult(Code.CORRUPT_MESSAGE, reason="there are no records"))
         elif batch is not None and (rejection := self._rejection(topic, partition, data, batch)):
-            told(rejection)
+            on_done(rejection)
         elif is_transactional(data.records):
             name = message.transactional_id or ""
-            append = partial(self._append_transactional, topic, partition, data.records, told)
-            broker.transactions.produce(partition, data.records, append, told, name, self._ask.version >= JOINS_FROM)
+            append = partial(self._append_transactional, topic, partition, data.records, on_done)
+            broker.transactions.produce(partition, data.records, append, on_done, name, self._request.version >= JOINS_FROM)
         else:
-            partition.produce(data.records, message.acks, told)
+            partition.produce(data.records, message.acks, on_done)
 
-    def _rejection(self, topic: str | bytes, partition: Partition, data: Data, batch: Batch) -> Appended | None:
+    def _rejection(self, topic: str | bytes, partition: LocalReplica, data: PartitionData, batch: BatchHeader) -> AppendResult | None:
         """Run the checks that depend on the request, the connection, or earlier requests."""
-        if partition.leading is None:
-            return Appended(Code.NOT_LEADER_OR_FOLLOWER)
-        if batch.codec == ZSTD and self._ask.version < ZSTD_FROM:
-            return Appended(Code.UNSUPPORTED_COMPRESSION_TYPE, why=f"zstd needs Produce version {ZSTD_FROM} or later")
+        if partition.leader_state is None:
+            return AppendResult(Code.NOT_LEADER_OR_FOLLOWER)
+        if batch.codec == ZSTD and self._request.version < ZSTD_FROM:
+            return AppendResult(Code.UNSUPPORTED_COMPRESSION_TYPE, reason=f"zstd needs Produce version {ZSTD_FROM} or later")
         try:
-            self._state.validator.check(data.records, batch, partition.log.settings, self._ask.connection)
-        except Wrong as wrong:
-            return Appended(wrong.code, why=wrong.why)
-        return None if batch.is_transactional else self._overtaking(topic, partition, batch)
+            self._state.validator.check(data.records, batch, partition.log.settings, self._request.connection)
+        except KafkaError as failure:
+            return AppendResult(failure.code, reason=failure.reason)
+        return None if batch.is_transactional else self._check_first_batch(topic, partition, batch)
 
-    def _overtaking(self, topic: str | bytes, partition: Partition, batch: Batch) -> Appended | None:
+    def _check_first_batch(self, topic: str | bytes, partition: LocalReplica, batch: BatchHeader) -> AppendResult | None:
         """Return a retriable error for a producer's first batch if an earlier one may be missing."""
-        if batch.sequence <= 0 or partition.leading is None or not partition.log.producers.is_new(batch.producer):
+        if batch.sequence <= 0 or partition.leader_state is None or not partition.log.producers.is_new(batch.producer):
             return None
-        had_other_leader = partition.leading.epoch > FIRST_LEADER_EPOCH
+        had_other_leader = partition.leader_state.epoch > FIRST_LEADER_EPOCH
         if self._state.first_batches.is_oldest(topic, partition.row.number, batch, had_other_leader=had_other_leader):
             return None
-        why = f"producer {batch.producer} starts at sequence {batch.sequence}: retry from the oldest unacknowledged batch"
-        return Appended(Code.NOT_ENOUGH_REPLICAS, why=why)  # all clients retry this code with the same epoch
+        reason = f"producer {batch.producer} starts at sequence {batch.sequence}: retry from the oldest unacknowledged batch"
+        return AppendResult(Code.NOT_ENOUGH_REPLICAS, reason=reason)  # all clients retry this code with the same epoch
 
-    def _append_transactional(self, topic: str | bytes, partition: Partition, records: memoryview, told: Told) -> None:
+    def _append_transactional(self, topic: str | bytes, partition: LocalReplica, records: memoryview, on_done: AppendCallback) -> None:
         """Append an admitted batch; the producer's earlier batches are appended or rejected by now. Before KIP-890, sequence
         numbers continue from one transaction to the next, and so also on a topic that was created again."""
-        acks, batch = self._ask.message.acks, _header(records)
-        if batch is None or self._ask.version >= JOINS_FROM:
-            partition.produce(records, acks, told)
-        elif rejection := self._overtaking(topic, partition, batch):
-            told(rejection)
+        acks, batch = self._request.message.acks, _header(records)
+        if batch is None or self._request.version >= JOINS_FROM:
+            partition.produce(records, acks, on_done)
+        elif rejection := self._check_first_batch(topic, partition, batch):
+            on_done(rejection)
         else:
-            partition.produce(records, acks, told, is_oldest=True)
+            partition.produce(records, acks, on_done, is_oldest=True)
 
-    def _told(
+    def _on_appended(
         self,
         done: list[dict[str, Any]],
         topic: str | bytes,
         index: int,
-        partition: Partition | Code,
-        batch: Batch | None,
-        told: Appended,
+        partition: LocalReplica | Code,
+        batch: BatchHeader | None,
+        result: AppendResult,
     ) -> None:
-        answer = {"index": index, "error_code": told.error, "base_offset": told.base, "error_message": told.why or None}
-        if told.error and told.error == Code.TRANSACTION_ABORTABLE and self._ask.version < ABORTABLE_FROM:
+        answer = {"index": index, "error_code": result.error, "base_offset": result.base, "error_message": result.reason or None}
+        if result.error and result.error == Code.TRANSACTION_ABORTABLE and self._request.version < ABORTABLE_FROM:
             answer["error_code"] = Code.INVALID_TXN_STATE
-        if told.time_ms >= 0:
-            answer["log_append_time_ms"] = told.time_ms
+        if result.time_ms >= 0:
+            answer["log_append_time_ms"] = result.time_ms
         if not isinstance(partition, Code):
             answer["log_start_offset"] = partition.log.start
-        if told.error and batch is not None and batch.producer >= 0:
+        if result.error and batch is not None and batch.producer >= 0:
             self._state.first_batches.rejected(topic, index, batch)
-        if not self._wants_answer and told.error != Code.NONE:
-            self._ask.connection.close()  # the only way to make the client refresh its metadata
+        if not self._wants_answer and result.error != Code.NONE:
+            self._request.connection.close()  # the only way to make the client refresh its metadata
         done.append(answer)
         self._left -= 1
         if not self._left:
             self._finish()
 
     def _finish(self) -> None:
-        self.give({"responses": self._topics} if self._wants_answer else None)
+        self.complete({"responses": self._topics} if self._wants_answer else None)
 
 
-def produce(broker: Broker, ask: Ask) -> Later:
+def produce(broker: Broker, request: Request) -> DeferredResponse:
     state = _STATES.get(broker)
     if state is None:
         state = _STATES[broker] = ProduceState(broker)
-    return Producing(broker, ask, state)
+    return PendingProduce(broker, request, state)
 
 
 # librdkafka before 2.11.1 compresses nothing unless it is told of version 0 (its issue 4956); Apache Kafka tells of it, too
-APIS = (Api("Produce", range(3, 14), produce, read_request, write_response, told=range(14), is_pipelined=True),)
+APIS = (Api("Produce", range(3, 14), produce, read_request, write_response, advertised=range(14), is_pipelined=True),)

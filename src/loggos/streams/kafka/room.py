@@ -15,17 +15,17 @@ import asyncio
 import logging
 from typing import Final, Protocol
 
-from loggos.base.limits import KAFKA_HELD_BYTES_MAX, KAFKA_INPUT_BYTES, KAFKA_LITTLE_BYTES, KAFKA_ROOM_WAIT_MS
+from loggos.base.limits import KAFKA_HELD_BYTES_MAX, KAFKA_INPUT_BYTES, KAFKA_GUARANTEED_BYTES, KAFKA_MEMORY_WAIT_MS
 
 logger = logging.getLogger(__name__)
 
 
-class Holder(Protocol):
+class BudgetHolder(Protocol):
     """A client's connection."""
 
     held: int
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """There may be room again."""
         ...
 
@@ -34,17 +34,17 @@ class Holder(Protocol):
         ...
 
 
-class Room:
+class MemoryBudget:
     """Of one door. `landing`: where all connections read to; what is to stay is copied from there."""
 
-    def __init__(self, size: int = KAFKA_HELD_BYTES_MAX, wait_ms: int = KAFKA_ROOM_WAIT_MS) -> None:
+    def __init__(self, size: int = KAFKA_HELD_BYTES_MAX, wait_ms: int = KAFKA_MEMORY_WAIT_MS) -> None:
         self._size, self._wait_s = size, wait_ms / 1000
-        self.landing: Final = memoryview(bytearray(KAFKA_INPUT_BYTES))
+        self.read_buffer: Final = memoryview(bytearray(KAFKA_INPUT_BYTES))
         self.held = 0
         self.evictions = 0
-        self._holders: dict[Holder, None] = {}
-        self._waiting: dict[Holder, None] = {}
-        self._is_looking = False
+        self._holders: dict[BudgetHolder, None] = {}
+        self._waiting: dict[BudgetHolder, None] = {}
+        self._is_resume_scheduled = False
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -54,13 +54,13 @@ class Room:
     @property
     def read_max(self) -> int:
         """So much may come from one connection at a time."""
-        return min(max(self.free, KAFKA_LITTLE_BYTES), KAFKA_INPUT_BYTES)
+        return min(max(self.free, KAFKA_GUARANTEED_BYTES), KAFKA_INPUT_BYTES)
 
-    def allows(self, holder: Holder) -> bool:
+    def allows(self, holder: BudgetHolder) -> bool:
         """May it hold more? A little always, so that nobody is shut out."""
-        return holder.held <= max(self.free, KAFKA_LITTLE_BYTES)
+        return holder.held <= max(self.free, KAFKA_GUARANTEED_BYTES)
 
-    def count(self, holder: Holder, more: int) -> None:
+    def count(self, holder: BudgetHolder, more: int) -> None:
         """It holds so much more, or less."""
         holder.held += more
         self.held += more
@@ -68,28 +68,28 @@ class Room:
             self._holders[holder] = None
         else:
             self._holders.pop(holder, None)
-        if more < 0 and self._waiting and not self._is_looking:
-            self._is_looking = True
-            asyncio.get_running_loop().call_soon(self._look)
+        if more < 0 and self._waiting and not self._is_resume_scheduled:
+            self._is_resume_scheduled = True
+            asyncio.get_running_loop().call_soon(self._resume_waiters)
 
-    def forget(self, holder: Holder) -> None:
+    def forget(self, holder: BudgetHolder) -> None:
         """The client is gone, with all that it held."""
         self._waiting.pop(holder, None)
         self.count(holder, -holder.held)
 
-    def wait(self, holder: Holder) -> None:
-        """It has more than it may: `go_on` is called when something is free."""
+    def wait(self, holder: BudgetHolder) -> None:
+        """It has more than it may: `resume` is called when something is free."""
         self._waiting[holder] = None
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(self._wait_s, self._relieve, holder, self.held)
+            self._timer = asyncio.get_running_loop().call_later(self._wait_s, self._evict_if_stuck, holder, self.held)
 
-    def _look(self) -> None:
-        self._is_looking = False
+    def _resume_waiters(self) -> None:
+        self._is_resume_scheduled = False
         for holder in [each for each in self._waiting if self.allows(each)]:
             del self._waiting[holder]
-            holder.go_on()
+            holder.resume()
 
-    def _relieve(self, first: Holder, held: int) -> None:
+    def _evict_if_stuck(self, first: BudgetHolder, held: int) -> None:
         """`first` waits since then, when so much was held."""
         self._timer = None
         if first in self._waiting and self.held >= held:

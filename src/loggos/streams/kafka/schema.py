@@ -16,10 +16,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-RIGID: Final = 1 << 15  # a first flexible version that never comes
+NEVER_FLEXIBLE: Final = 1 << 15  # a first flexible version that never comes
 UUID_BYTES: Final = 16
 _EMPTY: Final = {"string": "", "bytes": b"", "records": b"", "uuid": bytes(UUID_BYTES), "bool": False, "float64": 0.0}
-_FOLDER: Final = Path(__file__).with_name("messages")
+_DIRECTORY: Final = Path(__file__).with_name("messages")
 
 
 class Field(NamedTuple):
@@ -51,7 +51,7 @@ class Message(NamedTuple):
 def messages() -> dict[tuple[str, str], Message]:
     """All of them, by name and kind ("request", "response", "data")."""
     found = {}
-    for path in sorted(_FOLDER.glob("*.txt")):
+    for path in sorted(_DIRECTORY.glob("*.txt")):
         for paragraph in path.read_text("utf-8").strip().split("\n\n"):
             message = _message(paragraph.split("\n"))
             found[message.name, message.kind] = message
@@ -69,7 +69,7 @@ def _message(lines: list[str]) -> Message:
     whole = _range(versions, range(0))
     parsed = [(len(line) - len(line.lstrip()), line.split()) for line in lines[1:]]
     fields = tuple(_fields(parsed, 2, whole))
-    return Message(name, -1 if key == "-" else int(key), kind, whole, int(flexible[1]) if flexible else RIGID, fields)
+    return Message(name, -1 if key == "-" else int(key), kind, whole, int(flexible[1]) if flexible else NEVER_FLEXIBLE, fields)
 
 
 def _fields(lines: list[tuple[int, list[str]]], indent: int, whole: range) -> Iterator[Field]:

@@ -6,101 +6,101 @@ from collections import Counter
 from typing import Any
 
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.kafka.apis import Answer, Api, Ask
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.kafka.apis import Response, Api, Request
 from loggos.streams.kafka.config_entries import topic_configs
-from loggos.streams.kafka.holding import CHANGES
+from loggos.streams.kafka.holding import MUTATIONS
 from loggos.streams.kafka.schema import UUID_BYTES
-from loggos.streams.topics.planning import Wanted, more_partitions
+from loggos.streams.topics.planning import TopicSpec, plan_partitions
 from loggos.streams.topics.records import Topic
 from loggos.streams.topics.rules import DropTopic
 
 
-async def create_topics(broker: Broker, ask: Ask) -> Answer:
-    names = Counter(asked.name for asked in ask.message.topics)
-    topics = {asked.name: asked for asked in ask.message.topics}
-    answers = [await _create(broker, ask, asked, names[name]) for name, asked in topics.items()]
-    made = 0 if ask.message.validate_only else sum([each.get("num_partitions", 0) for each in answers])
-    return {"topics": answers, CHANGES: made}
+async def create_topics(broker: Broker, request: Request) -> Response:
+    names = Counter(entry.name for entry in request.message.topics)
+    topics = {entry.name: entry for entry in request.message.topics}
+    answers = [await _create(broker, request, entry, names[name]) for name, entry in topics.items()]
+    created = 0 if request.message.validate_only else sum([each.get("num_partitions", 0) for each in answers])
+    return {"topics": answers, MUTATIONS: created}
 
 
-async def _create(broker: Broker, ask: Ask, asked: Any, times: int) -> dict[str, Any]:
+async def _create(broker: Broker, request: Request, entry: Any, times: int) -> dict[str, Any]:
     try:
         if times > 1:
-            raise Wrong(Code.INVALID_REQUEST, f"the request names topic {asked.name} {times} times")
-        made = await broker.create_topic(_wanted(asked), only_check=ask.message.validate_only)
-    except Wrong as wrong:
-        return {"name": asked.name, "error_code": wrong.code, "error_message": wrong.why}
-    topic = broker.topics.topics.get(made.id)
+            raise KafkaError(Code.INVALID_REQUEST, f"the request names topic {entry.name} {times} times")
+        created = await broker.create_topic(_topic_spec(entry), validate_only=request.message.validate_only)
+    except KafkaError as failure:
+        return {"name": entry.name, "error_code": failure.code, "error_message": failure.reason}
+    topic = broker.topics.topics.get(created.id)
     return {
-        "name": made.name,
+        "name": created.name,
         "error_message": None,
-        "topic_id": made.id if topic is not None else bytes(UUID_BYTES),
-        "num_partitions": topic.partitions if topic is not None else len(made.assignment),
-        "replication_factor": len(made.assignment[0]),
-        "configs": topic_configs(broker, made.settings),
+        "topic_id": created.id if topic is not None else bytes(UUID_BYTES),
+        "num_partitions": topic.partitions if topic is not None else len(created.assignment),
+        "replication_factor": len(created.assignment[0]),
+        "configs": topic_configs(broker, created.settings),
     }
 
 
-def _wanted(asked: Any) -> Wanted:
+def _topic_spec(entry: Any) -> TopicSpec:
     """-1 stands for the default. Wrong: it contradicts itself."""
-    named = {each.partition_index: tuple(each.broker_ids) for each in asked.assignments}
-    if named and (asked.num_partitions, asked.replication_factor) != (-1, -1):
-        raise Wrong(Code.INVALID_REQUEST, "where nodes are named, the numbers of partitions and of replicas are -1")
-    if sorted(named) != list(range(len(asked.assignments))):
-        raise Wrong(Code.INVALID_REPLICA_ASSIGNMENT, "the partitions whose nodes are named are 0, 1, 2 and so on, each once")
-    return Wanted(
-        asked.name,
-        None if asked.num_partitions == -1 else asked.num_partitions,
-        None if asked.replication_factor == -1 else asked.replication_factor,
+    named = {each.partition_index: tuple(each.broker_ids) for each in entry.assignments}
+    if named and (entry.num_partitions, entry.replication_factor) != (-1, -1):
+        raise KafkaError(Code.INVALID_REQUEST, "where nodes are named, the numbers of partitions and of replicas are -1")
+    if sorted(named) != list(range(len(entry.assignments))):
+        raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, "the partitions whose nodes are named are 0, 1, 2 and so on, each once")
+    return TopicSpec(
+        entry.name,
+        None if entry.num_partitions == -1 else entry.num_partitions,
+        None if entry.replication_factor == -1 else entry.replication_factor,
         tuple([named[number] for number in range(len(named))]),
-        [(setting.name, setting.value) for setting in asked.configs],
+        [(setting.name, setting.value) for setting in entry.configs],
     )
 
 
-async def create_partitions(broker: Broker, ask: Ask) -> Answer:
-    names = Counter(asked.name for asked in ask.message.topics)
-    had = _partitions(broker)
-    topics = {asked.name: asked for asked in ask.message.topics}
-    answers = [await _extend(broker, ask, asked, names[name]) for name, asked in topics.items()]
-    return {"results": answers, CHANGES: max(_partitions(broker) - had, 0)}
+async def create_partitions(broker: Broker, request: Request) -> Response:
+    names = Counter(entry.name for entry in request.message.topics)
+    had = _partition_count(broker)
+    topics = {entry.name: entry for entry in request.message.topics}
+    answers = [await _extend(broker, request, entry, names[name]) for name, entry in topics.items()]
+    return {"results": answers, MUTATIONS: max(_partition_count(broker) - had, 0)}
 
 
-async def _extend(broker: Broker, ask: Ask, asked: Any, times: int) -> dict[str, Any]:
+async def _extend(broker: Broker, request: Request, entry: Any, times: int) -> dict[str, Any]:
     try:
         if times > 1:
-            raise Wrong(Code.INVALID_REQUEST, f"the request names topic {asked.name} {times} times")
-        topic = named(broker, asked.name)
-        nodes = None if asked.assignments is None else tuple([tuple(each.broker_ids) for each in asked.assignments])
-        commands = more_partitions(broker.topics, broker.racks(), topic, asked.count, nodes)
-        if not ask.message.validate_only:
-            await broker.do(commands, Code.INVALID_PARTITIONS)
-    except Wrong as wrong:
-        return {"name": asked.name, "error_code": wrong.code, "error_message": wrong.why}
-    return {"name": asked.name}
+            raise KafkaError(Code.INVALID_REQUEST, f"the request names topic {entry.name} {times} times")
+        topic = named(broker, entry.name)
+        nodes = None if entry.assignments is None else tuple([tuple(each.broker_ids) for each in entry.assignments])
+        commands = plan_partitions(broker.topics, broker.racks(), topic, entry.count, nodes)
+        if not request.message.validate_only:
+            await broker.execute(commands, Code.INVALID_PARTITIONS)
+    except KafkaError as failure:
+        return {"name": entry.name, "error_code": failure.code, "error_message": failure.reason}
+    return {"name": entry.name}
 
 
-async def delete_topics(broker: Broker, ask: Ask) -> Answer:
-    wanted = [(one.name, one.topic_id) for one in ask.message.topics] + [(name, b"") for name in ask.message.topic_names]
-    had = _partitions(broker)
+async def delete_topics(broker: Broker, request: Request) -> Response:
+    wanted = [(one.name, one.topic_id) for one in request.message.topics] + [(name, b"") for name in request.message.topic_names]
+    had = _partition_count(broker)
     answers = [await _delete(broker, name, topic_id, times) for (name, topic_id), times in Counter(wanted).items()]
-    return {"responses": answers, CHANGES: max(had - _partitions(broker), 0)}
+    return {"responses": answers, MUTATIONS: max(had - _partition_count(broker), 0)}
 
 
-def _partitions(broker: Broker) -> int:
+def _partition_count(broker: Broker) -> int:
     return len(broker.topics.partitions)
 
 
 async def _delete(broker: Broker, name: str | None, topic_id: bytes, times: int) -> dict[str, Any]:
     try:
         if times > 1:
-            raise Wrong(Code.INVALID_REQUEST, f"the request names a topic {times} times")
+            raise KafkaError(Code.INVALID_REQUEST, f"the request names a topic {times} times")
         if (name is not None) == any(topic_id):
-            raise Wrong(Code.INVALID_REQUEST, "give either the name of a topic or its id, and leave the other null")
+            raise KafkaError(Code.INVALID_REQUEST, "give either the name of a topic or its id, and leave the other null")
         topic = named(broker, name, topic_id)
-        await broker.do([DropTopic(topic.id)], Code.UNKNOWN_TOPIC_OR_PARTITION)
-    except Wrong as wrong:
-        return {"name": name, "topic_id": topic_id or bytes(UUID_BYTES), "error_code": wrong.code, "error_message": wrong.why}
+        await broker.execute([DropTopic(topic.id)], Code.UNKNOWN_TOPIC_OR_PARTITION)
+    except KafkaError as failure:
+        return {"name": name, "topic_id": topic_id or bytes(UUID_BYTES), "error_code": failure.code, "error_message": failure.reason}
     return {"name": topic.name, "topic_id": topic.id}
 
 
@@ -109,7 +109,7 @@ def named(broker: Broker, name: str | None, topic_id: bytes = b"") -> Topic:
     topic: Topic | None = broker.topics.named(name) if name is not None else broker.topics.topics.get(topic_id)
     if topic is None:
         code = Code.UNKNOWN_TOPIC_OR_PARTITION if name is not None else Code.UNKNOWN_TOPIC_ID
-        raise Wrong(code, f"there is no topic {name if name is not None else topic_id.hex()}")
+        raise KafkaError(code, f"there is no topic {name if name is not None else topic_id.hex()}")
     return topic
 
 

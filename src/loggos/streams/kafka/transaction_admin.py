@@ -6,28 +6,28 @@ from itertools import groupby
 from typing import Any
 
 from loggos.streams.broker import Broker
-from loggos.streams.coordinators import coordinator
+from loggos.streams.coordinators import coordinator_for
 from loggos.streams.errors import Code
-from loggos.streams.kafka.apis import Answer, Api, Ask
+from loggos.streams.kafka.apis import Response, Api, Request
 from loggos.streams.topics.records import Topic
-from loggos.streams.transactions.records import State
+from loggos.streams.transactions.records import TransactionState
 
 _NAMES = {
-    State.EMPTY: "Empty",
-    State.ONGOING: "Ongoing",
-    State.COMMITTING: "PrepareCommit",
-    State.ABORTING: "PrepareAbort",
-    State.COMMITTED: "CompleteCommit",
-    State.ABORTED: "CompleteAbort",
+    TransactionState.EMPTY: "Empty",
+    TransactionState.ONGOING: "Ongoing",
+    TransactionState.COMMITTING: "PrepareCommit",
+    TransactionState.ABORTING: "PrepareAbort",
+    TransactionState.COMMITTED: "CompleteCommit",
+    TransactionState.ABORTED: "CompleteAbort",
 }
 
 
-def describe_producers(broker: Broker, ask: Ask) -> Answer:
+def describe_producers(broker: Broker, request: Request) -> Response:
     topics = []
-    for asked in ask.message.topics:
-        topic = broker.topics.named(asked.name)
+    for entry in request.message.topics:
+        topic = broker.topics.named(entry.name)
         topics.append(
-            {"name": asked.name, "partitions": [_producers(broker, topic, number) for number in asked.partition_indexes]}
+            {"name": entry.name, "partitions": [_producers(broker, topic, number) for number in entry.partition_indexes]}
         )
     return {"topics": topics}
 
@@ -35,7 +35,7 @@ def describe_producers(broker: Broker, ask: Ask) -> Answer:
 def _producers(broker: Broker, topic: Topic | None, number: int) -> dict[str, Any]:
     """As the partition's leader knows them."""
     partition = broker.partition(topic, number)
-    if partition is None or partition.leading is None:
+    if partition is None or partition.leader_state is None:
         is_there = topic is not None and 0 <= number < topic.partitions
         error = Code.NOT_LEADER_OR_FOLLOWER if is_there else Code.UNKNOWN_TOPIC_OR_PARTITION
         return {"partition_index": number, "error_code": error, "active_producers": []}
@@ -53,21 +53,21 @@ def _producers(broker: Broker, topic: Topic | None, number: int) -> dict[str, An
     return {"partition_index": number, "error_code": Code.NONE, "active_producers": active}
 
 
-def list_transactions(broker: Broker, ask: Ask) -> Answer:
+def list_transactions(broker: Broker, request: Request) -> Response:
     """Those that this broker coordinates: clients ask all."""
-    states, producers = ask.message.state_filters, ask.message.producer_id_filters
+    states, producers = request.message.state_filters, request.message.producer_id_filters
     found = []
     for row in broker.transactions.log.ids:
         state, producer = _NAMES[row.state], row.identity.producer
         is_wanted = (not states or state in states) and (not producers or producer in producers)
-        if is_wanted and coordinator(row.name, broker.topics.brokers) == broker.node:
+        if is_wanted and coordinator_for(row.name, broker.topics.brokers) == broker.node:
             found.append({"transactional_id": row.name, "producer_id": producer, "transaction_state": state})
     unknown = [state for state in states if state not in _NAMES.values()]
     return {"error_code": Code.NONE, "unknown_state_filters": unknown, "transaction_states": found}
 
 
-def describe_transactions(broker: Broker, ask: Ask) -> Answer:
-    return {"transaction_states": [_transaction(broker, name) for name in ask.message.transactional_ids]}
+def describe_transactions(broker: Broker, request: Request) -> Response:
+    return {"transaction_states": [_transaction(broker, name) for name in request.message.transactional_ids]}
 
 
 def _transaction(broker: Broker, name: str) -> dict[str, Any]:
@@ -82,7 +82,7 @@ def _transaction(broker: Broker, name: str) -> dict[str, Any]:
         "transactional_id": name,
         "transaction_state": _NAMES[row.state],
         "transaction_timeout_ms": row.timeout_ms,
-        "transaction_start_time_ms": row.began_wall_ms if row.state is State.ONGOING or row.state.is_decided else -1,
+        "transaction_start_time_ms": row.began_wall_ms if row.state is TransactionState.ONGOING or row.state.is_decided else -1,
         "producer_id": row.identity.producer,
         "producer_epoch": row.identity.epoch,
         "topics": [{"topic": topics[topic].name, "partitions": [number for _, number, _ in keys]} for topic, keys in by_topic],

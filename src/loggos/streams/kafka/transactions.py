@@ -8,10 +8,10 @@ from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.limits import OFFSET_METADATA_BYTES_MAX, TRANSACTION_MS_MAX
 from loggos.streams.broker import Broker
 from loggos.streams.errors import Code
-from loggos.streams.groups.rules import Commit, Position
-from loggos.streams.kafka.apis import Answer, Api, Ask
+from loggos.streams.groups.rules import OffsetCommit, PartitionOffset
+from loggos.streams.kafka.apis import Response, Api, Request
 from loggos.streams.topics.records import PartitionKey
-from loggos.streams.transactions.records import Identity, Speaker
+from loggos.streams.transactions.records import ProducerIdentity, ConnectionId
 
 FENCED_FROM = 2  # the version from which clients know PRODUCER_FENCED; of InitProducerId it is another
 FENCED_AT_START_FROM = 4
@@ -19,141 +19,141 @@ ABORTABLE_FROM = 4  # the version of TxnOffsetCommit from which clients know TRA
 OWN_EPOCH_FROM = 5  # the version of EndTxn and TxnOffsetCommit from which each transaction has an epoch of its own (KIP-890)
 
 
-def _speaker(broker: Broker, ask: Ask, name: str) -> Speaker:
-    return broker.transactions.speaker(ask.connection, name)
+def _connection_id(broker: Broker, request: Request, name: str) -> ConnectionId:
+    return broker.transactions.connection_id(request.connection, name)
 
 
-def _known(code: Code, version: int, fenced_from: int = FENCED_FROM) -> Code:
+def _code_for_version(code: Code, version: int, fenced_from: int = FENCED_FROM) -> Code:
     """As a client of this version knows it."""
     return Code.INVALID_PRODUCER_EPOCH if code == Code.PRODUCER_FENCED and version < fenced_from else code
 
 
-def _identity(message: Any) -> Identity:
-    return Identity(message.producer_id, message.producer_epoch)
+def _identity(message: Any) -> ProducerIdentity:
+    return ProducerIdentity(message.producer_id, message.producer_epoch)
 
 
-async def init_producer_id(broker: Broker, ask: Ask) -> Answer:
-    message, name = ask.message, ask.message.transactional_id
+async def init_producer_id(broker: Broker, request: Request) -> Response:
+    message, name = request.message, request.message.transactional_id
     try:
         if name is None:
-            answer: Identity | Code = Identity(await broker.transactions.ids.take(), 0)
+            answer: ProducerIdentity | Code = ProducerIdentity(await broker.transactions.ids.allocate(), 0)
         elif not name or (message.producer_id < 0) != (message.producer_epoch < 0):
             answer = Code.INVALID_REQUEST
         elif not 0 < message.transaction_timeout_ms <= TRANSACTION_MS_MAX:
             answer = Code.INVALID_TRANSACTION_TIMEOUT
         else:
             expected = _identity(message) if message.producer_id >= 0 else None
-            speaker, timeout_ms = _speaker(broker, ask, name), message.transaction_timeout_ms
-            answer = await broker.transactions.initialise(name, timeout_ms, expected, speaker, _token(ask.client))
+            connection_id, timeout_ms = _connection_id(broker, request, name), message.transaction_timeout_ms
+            answer = await broker.transactions.init_producer(name, timeout_ms, expected, connection_id, _lock_token(request.client))
     except (NotReadyError, OverloadedError):
         answer = Code.COORDINATOR_LOAD_IN_PROGRESS
-    return _told(answer if isinstance(answer, Identity) else _known(answer, ask.version, FENCED_AT_START_FROM))
+    return _identity_response(answer if isinstance(answer, ProducerIdentity) else _code_for_version(answer, request.version, FENCED_AT_START_FROM))
 
 
-def _told(answer: Identity | Code) -> Answer:
-    if isinstance(answer, Identity):
+def _identity_response(answer: ProducerIdentity | Code) -> Response:
+    if isinstance(answer, ProducerIdentity):
         return {"error_code": Code.NONE, "producer_id": answer.producer, "producer_epoch": answer.epoch}
     return {"error_code": answer, "producer_id": -1, "producer_epoch": -1}
 
 
-def _token(client: str) -> int:
+def _lock_token(client: str) -> int:
     """Of a lock: the number that ends the client's id."""
     digits = client[len(client.rstrip("0123456789")) :]
     return int(digits[-18:] or 0)
 
 
-async def add_partitions(broker: Broker, ask: Ask) -> Answer:
-    message = ask.message
-    if ask.version < 4:
+async def add_partitions_to_txn(broker: Broker, request: Request) -> Response:
+    message = request.message
+    if request.version < 4:
         name, identity = (
             message.v3_and_below_transactional_id,
-            Identity(message.v3_and_below_producer_id, message.v3_and_below_producer_epoch),
+            ProducerIdentity(message.v3_and_below_producer_id, message.v3_and_below_producer_epoch),
         )
-        return {"results_by_topic_v3_and_below": await _add(broker, ask, name, identity, message.v3_and_below_topics)}
+        return {"results_by_topic_v3_and_below": await _add(broker, request, name, identity, message.v3_and_below_topics)}
     results = []
     for one in message.transactions:
-        topics = await _add(broker, ask, one.transactional_id, _identity(one), one.topics, one.verify_only)
+        topics = await _add(broker, request, one.transactional_id, _identity(one), one.topics, one.verify_only)
         results.append({"transactional_id": one.transactional_id, "topic_results": topics})
     return {"results_by_transaction": results}
 
 
 async def _add(
-    broker: Broker, ask: Ask, name: str, identity: Identity, topics: Any, is_question: bool = False
+    broker: Broker, request: Request, name: str, identity: ProducerIdentity, topics: Any, verify_only: bool = False
 ) -> list[dict[str, Any]]:
-    """All of them, or none. `is_question`: do they belong to it already?"""
+    """All of them, or none. `verify_only`: do they belong to it already?"""
     keys: list[PartitionKey] = []
     errors: dict[tuple[str, int], Code] = {}
-    for asked in topics:
-        topic = broker.topics.named(asked.name)
-        for number in asked.partitions:
+    for entry in topics:
+        topic = broker.topics.named(entry.name)
+        for number in entry.partitions:
             if topic is None or not 0 <= number < topic.partitions:
-                errors[asked.name, number] = Code.UNKNOWN_TOPIC_OR_PARTITION
+                errors[entry.name, number] = Code.UNKNOWN_TOPIC_OR_PARTITION
             else:
                 keys.append((topic.id, number))
     error = Code.OPERATION_NOT_ATTEMPTED
-    if is_question and not errors:
+    if verify_only and not errors:
         error = await broker.transactions.barrier()
         if error == Code.NONE and not all(broker.transactions.log.may_write(*key, identity) for key in keys):
             error = Code.TRANSACTION_ABORTABLE
     elif not errors:
-        error = _known(await broker.transactions.join(name, identity, tuple(keys), (), _speaker(broker, ask, name)), ask.version)
+        error = _code_for_version(await broker.transactions.add_to_transaction(name, identity, tuple(keys), (), _connection_id(broker, request, name)), request.version)
     answers = []
-    for asked in topics:
-        codes = [(number, errors.get((asked.name, number), error)) for number in asked.partitions]
+    for entry in topics:
+        codes = [(number, errors.get((entry.name, number), error)) for number in entry.partitions]
         results = [{"partition_index": number, "partition_error_code": code} for number, code in codes]
-        answers.append({"name": asked.name, "results_by_partition": results})
+        answers.append({"name": entry.name, "results_by_partition": results})
     return answers
 
 
-async def add_offsets(broker: Broker, ask: Ask) -> Answer:
-    message, name = ask.message, ask.message.transactional_id
-    speaker = _speaker(broker, ask, name)
-    error = await broker.transactions.join(name, _identity(message), (), (message.group_id,), speaker)
-    return {"error_code": _known(error, ask.version)}
+async def add_offsets_to_txn(broker: Broker, request: Request) -> Response:
+    message, name = request.message, request.message.transactional_id
+    connection_id = _connection_id(broker, request, name)
+    error = await broker.transactions.add_to_transaction(name, _identity(message), (), (message.group_id,), connection_id)
+    return {"error_code": _code_for_version(error, request.version)}
 
 
-async def commit_offsets(broker: Broker, ask: Ask) -> Answer:
-    message = ask.message
+async def txn_offset_commit(broker: Broker, request: Request) -> Response:
+    message = request.message
     positions, errors = [], {}
-    for asked in message.topics:
-        topic = broker.topics.named(asked.name)
-        for one in asked.partitions:
-            metadata, key = one.committed_metadata or "", (asked.name, one.partition_index)
+    for entry in message.topics:
+        topic = broker.topics.named(entry.name)
+        for one in entry.partitions:
+            metadata, key = one.committed_metadata or "", (entry.name, one.partition_index)
             if topic is None or not 0 <= one.partition_index < topic.partitions:
                 errors[key] = Code.UNKNOWN_TOPIC_OR_PARTITION
             elif len(metadata.encode()) > OFFSET_METADATA_BYTES_MAX:
                 errors[key] = Code.OFFSET_METADATA_TOO_LARGE
             else:
-                position = Position(topic.id, one.partition_index, one.committed_offset, one.committed_leader_epoch, metadata)
+                position = PartitionOffset(topic.id, one.partition_index, one.committed_offset, one.committed_leader_epoch, metadata)
                 positions.append(position)
-    who = message.generation_id, message.member_id, message.group_instance_id
-    commit = Commit(message.group_id, tuple(positions), *who)
-    joins = ask.version >= OWN_EPOCH_FROM
-    error = await broker.transactions.promise(message.transactional_id, _identity(message), commit, joins)
+    member = message.generation_id, message.member_id, message.group_instance_id
+    commit = OffsetCommit(message.group_id, tuple(positions), *member)
+    joins = request.version >= OWN_EPOCH_FROM
+    error = await broker.transactions.commit_offsets(message.transactional_id, _identity(message), commit, joins)
     if error == Code.PRODUCER_FENCED:  # no version of this response has that code
         error = Code.INVALID_PRODUCER_EPOCH
-    elif error == Code.INVALID_TXN_STATE and ask.version >= ABORTABLE_FROM:
+    elif error == Code.INVALID_TXN_STATE and request.version >= ABORTABLE_FROM:
         error = Code.TRANSACTION_ABORTABLE
     answers = []
-    for asked in message.topics:
-        numbers = [one.partition_index for one in asked.partitions]
-        codes = [(number, errors.get((asked.name, number), error)) for number in numbers]
+    for entry in message.topics:
+        numbers = [one.partition_index for one in entry.partitions]
+        codes = [(number, errors.get((entry.name, number), error)) for number in numbers]
         partitions = [{"partition_index": number, "error_code": code} for number, code in codes]
-        answers.append({"name": asked.name, "partitions": partitions})
+        answers.append({"name": entry.name, "partitions": partitions})
     return {"topics": answers}
 
 
-async def end(broker: Broker, ask: Ask) -> Answer:
-    message, name = ask.message, ask.message.transactional_id
-    speaker = _speaker(broker, ask, name) if ask.version < OWN_EPOCH_FROM else None
-    answer = await broker.transactions.end(name, _identity(message), message.committed, speaker)
-    return _told(answer if isinstance(answer, Identity) else _known(answer, ask.version))
+async def end_txn(broker: Broker, request: Request) -> Response:
+    message, name = request.message, request.message.transactional_id
+    connection_id = _connection_id(broker, request, name) if request.version < OWN_EPOCH_FROM else None
+    answer = await broker.transactions.end(name, _identity(message), message.committed, connection_id)
+    return _identity_response(answer if isinstance(answer, ProducerIdentity) else _code_for_version(answer, request.version))
 
 
 APIS = (
     Api("InitProducerId", range(7), init_producer_id),
-    Api("AddPartitionsToTxn", range(6), add_partitions),
-    Api("AddOffsetsToTxn", range(5), add_offsets),
-    Api("TxnOffsetCommit", range(6), commit_offsets),
-    Api("EndTxn", range(6), end),
+    Api("AddPartitionsToTxn", range(6), add_partitions_to_txn),
+    Api("AddOffsetsToTxn", range(5), add_offsets_to_txn),
+    Api("TxnOffsetCommit", range(6), txn_offset_commit),
+    Api("EndTxn", range(6), end_txn),
 )

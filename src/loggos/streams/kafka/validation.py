@@ -13,10 +13,10 @@ from weakref import WeakKeyDictionary
 
 from loggos.base.limits import CHECKED_RECORDS_MAX, VALIDATION_BURST_S, VALIDATION_CONNECTION_S, VALIDATION_CPU_SHARE
 from loggos.base.ports import Clock
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.log.batch import CODECS, HEADER_BYTES, BadRecords, Batch
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.log.batch import CODECS, HEADER_BYTES, CorruptRecordsError, BatchHeader
 from loggos.streams.log.codecs import DecompressedTooLarge, has_codecs, has_linked_blocks
-from loggos.streams.log.incoming import decode, incoming
+from loggos.streams.log.incoming import decode, validate_batch
 from loggos.streams.topics.settings import FULL, TopicSettings
 
 RECORD_S: Final = 2.5e-6  # to decode one record
@@ -33,13 +33,13 @@ class Validator:
         self._refilled_s = clock.monotonic()
         self._spent_s: WeakKeyDictionary[object, float] = WeakKeyDictionary()  # by connection
 
-    def check(self, records: memoryview, batch: Batch, settings: TopicSettings, connection: object) -> None:
+    def check(self, records: memoryview, batch: BatchHeader, settings: TopicSettings, connection: object) -> None:
         """Raise Wrong if the batch is found to be malformed."""
         if batch.codec >= len(CODECS) or (not batch.codec and batch.records == 1):
             return  # `incoming` decides these
         if has_linked_blocks(records[HEADER_BYTES:], batch.codec):
-            incoming(records, settings)
-            raise Wrong(Code.INVALID_RECORD, "the batch has linked LZ4 blocks, which Java cannot decode: use independent blocks")
+            validate_batch(records, settings)
+            raise KafkaError(Code.INVALID_RECORD, "the batch has linked LZ4 blocks, which Java cannot decode: use independent blocks")
         if settings.loggos_record_validation == FULL or (batch.codec and not has_codecs()):
             return
         spent_s = self._spent_s.get(connection, 0.0)
@@ -59,13 +59,13 @@ class Validator:
         return self._credit_s > 0
 
 
-def _decode(records: memoryview, batch: Batch, settings: TopicSettings) -> float:
+def _decode(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> float:
     """Return the estimated cost in seconds. A rejected batch costs nothing, so the client's retry is rejected as well."""
     try:
         size = decode(records, batch, settings)
     except DecompressedTooLarge:  # consumers can read it, and sampling must never reject such a batch
         size = settings.max_decompressed_message_bytes
-    except BadRecords as error:
-        incoming(records, settings)  # a wrong checksum or size has an error code of its own
-        raise Wrong(Code.INVALID_RECORD, str(error)) from None
+    except CorruptRecordsError as error:
+        validate_batch(records, settings)  # a wrong checksum or size has an error code of its own
+        raise KafkaError(Code.INVALID_RECORD, str(error)) from None
     return BATCH_S + min(batch.records, CHECKED_RECORDS_MAX) * RECORD_S + (size * DECOMPRESSED_BYTE_S if batch.codec else 0)

@@ -14,7 +14,7 @@ from typing import Final
 
 from crc32c import crc32c
 
-from loggos.base.limits import ABORTED_INLINE_MAX, ABORTED_SPILLED_TOGETHER
+from loggos.base.limits import ABORTED_INLINE_MAX, ABORTED_PER_WRITE
 from loggos.base.ports import Disk
 from loggos.streams.log.aborted import Aborted, AbortedIndex, Spilled
 from loggos.streams.log.partition_log import PartitionLog
@@ -39,13 +39,13 @@ async def spill(disk: Disk, log: PartitionLog) -> None:
         index.spilled = Spilled()
         return
     try:
-        while entries := index.unspilled(log.filed, ABORTED_SPILLED_TOGETHER):
+        while entries := index.unspilled(log.filed, ABORTED_PER_WRITE):
             data = b"".join([_ENTRY.pack(*entry) for entry in entries])
             await file.write(index.spilled.size * _ENTRY.size, [data])
             if log.truncations != truncations:  # these entries may be void
                 return
             _note_written(index, entries, data)
-            if len(entries) < ABORTED_SPILLED_TOGETHER:
+            if len(entries) < ABORTED_PER_WRITE:
                 break
         await file.sync()
     finally:

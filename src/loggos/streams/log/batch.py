@@ -31,11 +31,11 @@ LOG_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20  # attributes
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
 
 
-class BadRecords(Exception):
+class CorruptRecordsError(Exception):
     """Bytes that are no batches of records, or damaged ones."""
 
 
-class Batch(NamedTuple):
+class BatchHeader(NamedTuple):
     """The header of a batch."""
 
     base: int
@@ -80,19 +80,19 @@ class Batch(NamedTuple):
         return bool(self.attributes & CONTROL)
 
 
-def header(records: Buffer, at: int = 0) -> Batch:
+def header(records: Buffer, at: int = 0) -> BatchHeader:
     """Of the batch that begins there. BadRecords: there is no whole one."""
     if len(records) - at < HEADER_BYTES:
-        raise BadRecords(f"{len(records) - at} bytes are no batch of records")
-    batch = Batch(*HEADER.unpack_from(records, at))
+        raise CorruptRecordsError(f"{len(records) - at} bytes are no batch of records")
+    batch = BatchHeader(*HEADER.unpack_from(records, at))
     if batch.magic != MAGIC:
-        raise BadRecords(f"records of format {batch.magic}; this broker takes format {MAGIC}")
+        raise CorruptRecordsError(f"records of format {batch.magic}; this broker takes format {MAGIC}")
     if batch.length < HEADER_BYTES - PREFIX or batch.last_delta < 0 or at + batch.size > len(records):
-        raise BadRecords(f"a batch says that it has {batch.size} bytes; {len(records) - at} are there")
+        raise CorruptRecordsError(f"a batch says that it has {batch.size} bytes; {len(records) - at} are there")
     return batch
 
 
-def batches(records: Buffer) -> Iterator[tuple[int, Batch]]:
+def batches(records: Buffer) -> Iterator[tuple[int, BatchHeader]]:
     """Where each batch begins, and its header. BadRecords: bytes are left that are none."""
     at = 0
     while at < len(records):
@@ -101,25 +101,25 @@ def batches(records: Buffer) -> Iterator[tuple[int, Batch]]:
         at += batch.size
 
 
-def check(records: Buffer, at: int, batch: Batch) -> None:
+def check_crc(records: Buffer, at: int, batch: BatchHeader) -> None:
     """BadRecords: the batch is not as its producer wrote it."""
     if crc32c(memoryview(records)[at + _CHECKED_AT : at + batch.size]) != batch.crc:
-        raise BadRecords(f"a batch of {batch.size} bytes fails its checksum")
+        raise CorruptRecordsError(f"a batch of {batch.size} bytes fails its checksum")
 
 
-def seal(batch: memoryview | bytearray) -> None:
+def write_crc(batch: memoryview | bytearray) -> None:
     """Write the checksum of a batch that was made or changed here."""
     _CRC.pack_into(batch, _CHECKED_AT - _CRC.size, crc32c(memoryview(batch)[_CHECKED_AT:]))
 
 
-def stamp_time(records: memoryview | bytearray, batch: Batch, now_ms: int) -> Batch:
+def set_log_append_time(records: memoryview | bytearray, batch: BatchHeader, now_ms: int) -> BatchHeader:
     """Give all records of the one batch that is there this time, in place of their own."""
     HEADER.pack_into(records, 0, *batch._replace(attributes=batch.attributes | LOG_TIME, last_ms=now_ms))
-    seal(records)
+    write_crc(records)
     return header(records)
 
 
-def stamp(records: memoryview | bytearray, at: int, base: int, epoch: int) -> None:
+def set_offset_and_epoch(records: memoryview | bytearray, at: int, base: int, epoch: int) -> None:
     """Give the batch that begins there its place in the log."""
     _BASE.pack_into(records, at, base)
     _EPOCH.pack_into(records, at + _EPOCH_AT, epoch)

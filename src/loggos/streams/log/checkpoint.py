@@ -21,15 +21,15 @@ from crc32c import crc32c
 from loggos.base.errors import OutOfSpaceError
 from loggos.base.ports import Disk
 from loggos.streams.log.aborted import Spilled
-from loggos.streams.log.segment import Compacted, Name, Summary, Written
-from loggos.streams.replicas.rules import Epoch
+from loggos.streams.log.segment import CompactionPass, SegmentName, SegmentSummary, WriteTimes
+from loggos.streams.replicas.rules import LeaderEpoch
 
 FORMAT: Final = 1
 SPILLED_FORMAT: Final = 2  # once a partition has `spilled`: release 0.1 then ignores the checkpoint, and reads all segments
 _CRC_BYTES: Final = 4
 
 
-class Remembered(msgspec.Struct, frozen=True, array_like=True):
+class PartitionCheckpoint(msgspec.Struct, frozen=True, array_like=True):
     """`until`: the offset after the last batch that it covers. `producers`: as they were then. No `segments`: nothing but `start`
     is known. `written`: the write times of segments without timestamps; a release that lacks the field ignores it.
     `spilled`: the aborted transactions that are in a file of their own instead of `producers`. `sparse_end`: see
@@ -37,11 +37,11 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True):
 
     start: int
     until: int
-    epochs: tuple[Epoch, ...]
-    segments: tuple[Summary, ...]
+    epochs: tuple[LeaderEpoch, ...]
+    segments: tuple[SegmentSummary, ...]
     producers: bytes
-    compacted: tuple[Compacted, ...] = ()
-    written: tuple[tuple[Name, Written], ...] = ()
+    compacted: tuple[CompactionPass, ...] = ()
+    written: tuple[tuple[SegmentName, WriteTimes], ...] = ()
     spilled: Spilled | None = None
     sparse_end: int = 0
 
@@ -53,12 +53,12 @@ class _Content(msgspec.Struct, frozen=True, array_like=True):
     partitions: dict[str, bytes]
 
 
-class Checkpoint:
+class CheckpointFile:
     """`await read()` first."""
 
-    def __init__(self, disk: Disk, folder: str) -> None:
-        self._disk, self._folder = disk, folder
-        self._path = f"{folder}/checkpoint"
+    def __init__(self, disk: Disk, directory: str) -> None:
+        self._disk, self._directory = disk, directory
+        self._path = f"{directory}/checkpoint"
         self._partitions: dict[str, bytes] = {}
         self._writing = asyncio.Lock()
         self._format = FORMAT
@@ -86,29 +86,29 @@ class Checkpoint:
             self._format = content.format
             self.is_clean, self.journal, self._partitions = content.is_clean, content.journal, dict(content.partitions)
 
-    def get(self, name: str) -> Remembered | None:
+    def get(self, name: str) -> PartitionCheckpoint | None:
         found = self._partitions.get(name)
-        return msgspec.msgpack.decode(found, type=Remembered) if found is not None else None
+        return msgspec.msgpack.decode(found, type=PartitionCheckpoint) if found is not None else None
 
-    def put(self, name: str, remembered: Remembered) -> None:
+    def put(self, name: str, saved: PartitionCheckpoint) -> None:
         """Counts from the next `write` on."""
-        if remembered.spilled is not None:
+        if saved.spilled is not None:
             self._format = SPILLED_FORMAT
-        self._partitions[name] = msgspec.msgpack.encode(remembered)
+        self._partitions[name] = msgspec.msgpack.encode(saved)
 
     def drop(self, name: str) -> None:
         """Forget a partition whose files are removed. This counts from the next `write` on."""
         self._partitions.pop(name, None)
 
-    def keep(self, names: Iterable[str]) -> None:
+    def retain(self, names: Iterable[str]) -> None:
         """Only these are there."""
         self._partitions = {name: self._partitions[name] for name in names if name in self._partitions}
 
-    async def strike_out(self, starts: Mapping[str, int]) -> None:
+    async def invalidate(self, starts: Mapping[str, int]) -> None:
         """Nothing is remembered of these any more but where they start, on the disk too."""
         known = [name for name in starts if name in self._partitions]
         for name in known:
-            self.put(name, Remembered(starts[name], 0, (), (), b""))
+            self.put(name, PartitionCheckpoint(starts[name], 0, (), (), b""))
         if known:
             await self.write()
 
@@ -128,5 +128,5 @@ class Checkpoint:
                 raise
             await file.close()
             await disk.rename(temporary, self._path)
-            await disk.sync_dir(self._folder)
+            await disk.sync_dir(self._directory)
             self.is_clean = is_clean

@@ -7,7 +7,7 @@ from importlib.util import find_spec
 from typing import Any, Final
 
 from loggos.base.ports import Buffer
-from loggos.streams.log.batch import CODECS, BadRecords
+from loggos.streams.log.batch import CODECS, CorruptRecordsError
 
 _XERIAL: Final = b"\x82SNAPPY\x00"  # how Java's clients frame Snappy: two versions i32 follow, then blocks with their length i32
 _XERIAL_BYTES: Final = 16
@@ -20,7 +20,7 @@ _LZ4_INDEPENDENT_BLOCKS: Final = 0x20
 _MAGIC: Final = {"gzip": b"\x1f\x8b", "lz4": _LZ4_HEAD[:_LZ4_FLAGS_AT], "zstd": b"\x28\xb5\x2f\xfd"}  # raw Snappy has none
 
 
-class DecompressedTooLarge(BadRecords):
+class DecompressedTooLarge(CorruptRecordsError):
     """A batch decompresses to more bytes than the caller allows."""
 
 
@@ -28,7 +28,7 @@ def check_magic(body: memoryview, codec: int) -> None:
     """Raise BadRecords unless the data starts as its codec's format does. This needs no compression library."""
     magic = _MAGIC.get(CODECS[codec], b"")
     if body[: len(magic)] != magic:
-        raise BadRecords(f"the batch is marked as {CODECS[codec]}, but its records are not in that format")
+        raise CorruptRecordsError(f"the batch is marked as {CODECS[codec]}, but its records are not in that format")
 
 
 def has_linked_blocks(body: memoryview, codec: int) -> bool:
@@ -46,11 +46,11 @@ def _codecs() -> Any:
     try:
         import cramjam
     except ImportError:
-        raise BadRecords("this broker cannot look into compressed batches: pip install 'loggos[streams]'") from None
+        raise CorruptRecordsError("this broker cannot look into compressed batches: pip install 'loggos[streams]'") from None
     return cramjam
 
 
-def decompressed(body: memoryview, codec: int, size_max: int) -> Buffer:
+def decompress(body: memoryview, codec: int, size_max: int) -> Buffer:
     """BadRecords: it is damaged, or more than `size_max` bytes."""
     cramjam = _codecs()
     try:
@@ -69,10 +69,10 @@ def decompressed(body: memoryview, codec: int, size_max: int) -> Buffer:
     except cramjam.OutputLimitExceededError:
         raise DecompressedTooLarge(f"a batch decompresses to more than {size_max} bytes") from None
     except (cramjam.DecompressionError, IndexError) as error:
-        raise BadRecords(f"a batch cannot be decompressed: {error}") from None
+        raise CorruptRecordsError(f"a batch cannot be decompressed: {error}") from None
 
 
-def compressed(body: Buffer, codec: int, level: int | None = None) -> bytes:
+def compress(body: Buffer, codec: int, level: int | None = None) -> bytes:
     """`level` applies to gzip and zstd; None is the codec's default."""
     cramjam, name = _codecs(), CODECS[codec]
     if name == "lz4":

@@ -33,25 +33,25 @@ from loggos.base.limits import (
     STREAMS_READ_BYTES,
 )
 from loggos.base.ports import Buffer
-from loggos.streams.log.batch import BadRecords, Batch, batches, header
-from loggos.streams.log.files import Files
+from loggos.streams.log.batch import CorruptRecordsError, BatchHeader, batches, header
+from loggos.streams.log.files import FileCache
 from loggos.streams.log.markers import marker_of
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.records import Record, records_of, with_records
-from loggos.streams.log.segment import Compacted, Name, Segment
-from loggos.streams.log.segments import Segments
-from loggos.streams.log.writer import Writer
+from loggos.streams.log.records import BatchRecord, records_of, with_records
+from loggos.streams.log.segment import CompactionPass, SegmentName, Segment
+from loggos.streams.log.segments import SegmentManager
+from loggos.streams.log.writer import PartitionWriter
 from loggos.streams.topics.settings import COMPACT, DELETE, TopicSettings
 
 logger = logging.getLogger(__name__)
 
-NEW: Final = ".new"  # the end of a file's name until it is whole
+TEMP_SUFFIX: Final = ".new"  # the end of a file's name until it is whole
 _KEY_BYTES: Final = 16  # of longer keys a digest is remembered
 
 
 def compactable(log: PartitionLog, now_ms: int) -> list[Segment]:
     """The segments to write anew; none, while that does not pay."""
-    if COMPACT not in log.settings.cleanup_policy or log.is_changing:
+    if COMPACT not in log.settings.cleanup_policy or log.has_pending_truncation:
         return []
     if not log.producers.is_whole:  # an open transaction may be unknown, and its records would replace committed ones
         return []
@@ -107,7 +107,7 @@ def _is_clean(log: PartitionLog, segment: Segment) -> bool:
     return bool(log.compacted) and segment.base < log.compacted[-1].end
 
 
-def note_compacted(log: PartitionLog, end: int, purged_end: int, now_ms: int) -> None:
+def record_compaction(log: PartitionLog, end: int, purged_end: int, now_ms: int) -> None:
     """Record a pass up to `end` that left no tombstone before `purged_end`. Times are rounded up, so that few are stored."""
     retention_ms = log.settings.delete_retention_ms
     purged_end = max(purged_end, _purged_end(log))
@@ -116,11 +116,11 @@ def note_compacted(log: PartitionLog, end: int, purged_end: int, now_ms: int) ->
     passes = passes[max(len(expired) - 1, 0) :]
     if end > (passes[-1].end if passes else purged_end):
         at_ms = max(now_ms + -now_ms % max(retention_ms // COMPACTIONS_REMEMBERED, 1), 1)
-        passes = [*[each for each in passes if each.at_ms < at_ms], Compacted(at_ms, end)]
-    log.compacted = (Compacted(0, purged_end), *passes) if purged_end else tuple(passes)
+        passes = [*[each for each in passes if each.at_ms < at_ms], CompactionPass(at_ms, end)]
+    log.compacted = (CompactionPass(0, purged_end), *passes) if purged_end else tuple(passes)
 
 
-def _neighbours(segments: Sequence[Segment], settings: TopicSettings) -> Iterator[list[Segment]]:
+def _group_segments(segments: Sequence[Segment], settings: TopicSettings) -> Iterator[list[Segment]]:
     """Those that become one. Where segments are deleted for their age, that of the oldest must not be put off for ever."""
     expires = DELETE in settings.cleanup_policy and settings.retention_ms >= 0
     span_ms, run, size = min(settings.segment_ms, settings.retention_ms), list[Segment](), 0
@@ -140,13 +140,13 @@ def _span_ms(first: Segment, last: Segment) -> int:
 class Compaction:
     """Of one partition, once."""
 
-    def __init__(self, files: Files, segments: Segments, writer: Writer, log: PartitionLog, now_ms: int) -> None:
+    def __init__(self, files: FileCache, segments: SegmentManager, writer: PartitionWriter, log: PartitionLog, now_ms: int) -> None:
         self._files, self._segments, self._writer, self._log, self._now_ms = files, segments, writer, log, now_ms
         self._ends = {segment: following.base for segment, following in pairwise(log.segments)}
         self._epoch_starts = {epoch.start for epoch in log.epochs[1:]}
         self._newest: dict[bytes, int] = {}  # key → offset
         self._markers: dict[int, int] = {}  # producer → offset of its last one
-        self._unended: dict[int, None] = {}  # producers of whom a batch stays that no marker has followed yet
+        self._open_producers: dict[int, None] = {}  # producers of whom a batch stays that no marker has followed yet
         self._old_end = _old_end(log, now_ms)
         self._purged_end = _purged_end(log)
         self._truncations = log.truncations
@@ -157,10 +157,10 @@ class Compaction:
     async def run(self, segments: Sequence[Segment]) -> None:
         """A partition that is cut or removed meanwhile is left as it is then."""
         try:
-            segments = await self._survey(segments)
-            for run in _neighbours(segments, self._log.settings):
+            segments = await self._build_offset_map(segments)
+            for run in _group_segments(segments, self._log.settings):
                 await self._replace(run)
-        except BadRecords as error:
+        except CorruptRecordsError as error:
             logger.warning("partition %s stays as it is, not compacted: %s", self._log.name, error)
             self._log.uncompactable = segments[-1].name
         except FileNotFoundError:
@@ -170,18 +170,18 @@ class Compaction:
 
     def _finish(self, end: int) -> None:
         if self._log.truncations == self._truncations:  # otherwise these offsets may hold other records by now
-            note_compacted(self._log, end, min(self._old_end, end) if self._has_waiting else end, self._now_ms)
+            record_compaction(self._log, end, min(self._old_end, end) if self._has_waiting else end, self._now_ms)
             self._log.producers.forget_aborted(end)
 
-    async def _survey(self, segments: Sequence[Segment]) -> Sequence[Segment]:
+    async def _build_offset_map(self, segments: Sequence[Segment]) -> Sequence[Segment]:
         """Learn what is newest. Gives as many of them as there is memory for."""
-        for place, segment in enumerate(segments):
+        for position, segment in enumerate(segments):
             if len(self._newest) >= COMPACTED_KEYS_MAX:
-                return segments[:place]
-            await self._learn(segment)
+                return segments[:position]
+            await self._index_keys(segment)
         return segments
 
-    async def _batches(self, segment: Segment) -> AsyncIterator[tuple[Buffer, int, Batch]]:
+    async def _batches(self, segment: Segment) -> AsyncIterator[tuple[Buffer, int, BatchHeader]]:
         """What it has: bytes, and where in them the batch begins."""
         offset, until = segment.base, self._ends[segment]
         while True:
@@ -192,7 +192,7 @@ class Compaction:
                 yield found.chunks[0], at, batch
             offset = found.end
 
-    async def _records(self, data: Buffer, at: int, batch: Batch) -> AsyncIterator[Record]:
+    async def _records(self, data: Buffer, at: int, batch: BatchHeader) -> AsyncIterator[BatchRecord]:
         """Others run in between."""
         for record in records_of(data, batch, self._log.settings.max_decompressed_message_bytes, at):
             self._seen += 1
@@ -200,39 +200,39 @@ class Compaction:
                 await asyncio.sleep(0)
             yield record
 
-    def _is_aborted(self, batch: Batch) -> bool:
+    def _is_aborted(self, batch: BatchHeader) -> bool:
         aborted = self._log.producers.aborted_between(batch.base, batch.end) if batch.is_transactional else ()
         return any(each.producer == batch.producer for each in aborted)
 
-    async def _learn(self, segment: Segment) -> None:
+    async def _index_keys(self, segment: Segment) -> None:
         is_dirty = not _is_clean(self._log, segment)
         async for data, at, batch in self._batches(segment):
             if batch.is_control:
                 self._markers[batch.producer] = batch.base
             elif (is_dirty or self._purged_end < batch.end <= self._old_end) and not self._is_aborted(batch):
                 async for record in self._records(data, at, batch):
-                    if record.key is not None and (is_dirty or record.is_deletion):
-                        self._newest[_short(record.key)] = batch.base + record.offset
+                    if record.key is not None and (is_dirty or record.is_tombstone):
+                        self._newest[_map_key(record.key)] = batch.base + record.offset
 
     async def _replace(self, run: Sequence[Segment]) -> None:
         """FileNotFoundError: they are not the log's any more."""
         log, last = self._log, run[-1]
-        compacted = Segment(Name(run[0].base, last.name.version, last.name.round + 1))
+        compacted = Segment(SegmentName(run[0].base, last.name.version, last.name.round + 1))
         compacted.written = max([each.written for each in run if each.written is not None], default=None)
-        written = compacted.name.path(log.name) + NEW
+        written = compacted.name.path(log.name) + TEMP_SUFFIX
         self._is_changed = len(run) > 1
         try:
             await self._write(run, compacted, written)
             async with self._writer.claim([log]):
                 ends = {segment: following.base for segment, following in pairwise(log.segments)}
-                is_wanted = COMPACT in log.settings.cleanup_policy and not log.is_changing
+                is_wanted = COMPACT in log.settings.cleanup_policy and not log.has_pending_truncation
                 if not is_wanted or any(ends.get(segment) != self._ends[segment] for segment in run):
                     raise FileNotFoundError(last.name.path(log.name))
                 if self._is_changed:  # sizes do not show it: fewer records may compress to more bytes
                     await self._segments.replace(log, run, compacted, written)
-                    log.forget(self._ends[last])  # readers would get from memory what is gone
+                    log.evict_before(self._ends[last])  # readers would get from memory what is gone
                     return
-        except (BadRecords, OutOfSpaceError, FileNotFoundError):
+        except (CorruptRecordsError, OutOfSpaceError, FileNotFoundError):
             await self._segments.remove([written])
             raise
         await self._segments.remove([written])
@@ -243,7 +243,7 @@ class Compaction:
             for segment in run:
                 async for data, at, batch in self._batches(segment):
                     is_boundary = batch.end >= self._ends[run[-1]] or batch.base in self._epoch_starts
-                    piece = await self._kept(data, at, batch, is_boundary=is_boundary)
+                    piece = await self._filter_batch(data, at, batch, is_boundary=is_boundary)
                     self._is_changed = self._is_changed or not piece
                     if piece:
                         pieces.append(bytes(piece))  # a view would keep all that was read with it
@@ -255,44 +255,44 @@ class Compaction:
             await file.sync()
         self._files.forget(written)
 
-    async def _kept(self, data: Buffer, at: int, batch: Batch, *, is_boundary: bool) -> Buffer:
+    async def _filter_batch(self, data: Buffer, at: int, batch: BatchHeader, *, is_boundary: bool) -> Buffer:
         """What stays of a batch; nothing, if it goes. `is_boundary`: it ends a segment or starts a leader epoch."""
         is_old = batch.end <= self._old_end
         whole = memoryview(data)[at : at + batch.size]
         if batch.is_control:
             marker = marker_of(data, at)
-            is_needed = is_boundary or batch.producer in self._unended or self._markers[batch.producer] == batch.base
-            self._unended.pop(batch.producer, None)
+            is_needed = is_boundary or batch.producer in self._open_producers or self._markers[batch.producer] == batch.base
+            self._open_producers.pop(batch.producer, None)
             is_commit = marker is not None and marker.is_commit
             self._has_waiting = self._has_waiting or (is_commit and not is_old)
             return b"" if is_old and is_commit and not is_needed else whole
         kept = []
         if not self._is_aborted(batch):
             async for record in self._records(data, at, batch):
-                is_newest = record.key is not None and self._newest.get(_short(record.key), -1) <= batch.base + record.offset
-                if is_newest and not (is_old and record.is_deletion):
+                is_newest = record.key is not None and self._newest.get(_map_key(record.key), -1) <= batch.base + record.offset
+                if is_newest and not (is_old and record.is_tombstone):
                     kept.append(record)
-                    self._has_waiting = self._has_waiting or record.is_deletion
+                    self._has_waiting = self._has_waiting or record.is_tombstone
         known = self._log.producers.known.get(batch.producer)
         if not (kept or is_boundary or (known is not None and known.kept and known.kept[-1].base == batch.base)):
             return b""
         if batch.is_transactional:
-            self._unended[batch.producer] = None
+            self._open_producers[batch.producer] = None
         if len(kept) == batch.records:
             return whole
         self._is_changed = True
         return _rewritten(batch, kept)
 
 
-def _rewritten(batch: Batch, kept: Sequence[Record]) -> bytes:
+def _rewritten(batch: BatchHeader, kept: Sequence[BatchRecord]) -> bytes:
     """Return the batch with only these records, and their max timestamp. Raises BadRecords if that cannot be stored."""
     if kept and not batch.has_log_time:
         batch = batch._replace(last_ms=batch.first_ms + max([record.time for record in kept]))
     piece = with_records(batch, kept)
     if len(piece) > STREAMS_BATCH_BYTES_MAX:
-        raise BadRecords(f"the batch at offset {batch.base} would grow to {len(piece)} bytes when it is compressed again")
+        raise CorruptRecordsError(f"the batch at offset {batch.base} would grow to {len(piece)} bytes when it is compressed again")
     return piece
 
 
-def _short(key: bytes) -> bytes:
+def _map_key(key: bytes) -> bytes:
     return key if len(key) <= _KEY_BYTES else blake2b(key, digest_size=_KEY_BYTES).digest()

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from loggos.base.limits import STREAMS_FILES_MAX, STREAMS_FILES_PART
-from loggos.base.ports import File, World
+from loggos.base.limits import STREAMS_FILES_MAX, STREAMS_FILES_DIVISOR
+from loggos.base.ports import File, Environment
 
 
-class Held:
+class CachedFile:
     """A file, and how many use it now."""
 
     __slots__ = ("file", "path", "users")
@@ -18,64 +18,64 @@ class Held:
         self.path, self.file, self.users = path, file, 0
 
 
-def files_max(world: World) -> int:
+def files_max(env: Environment) -> int:
     """So many stay open when nobody uses them: a part of what the process may have open, for connections need the rest."""
-    descriptors = world.descriptors()
-    return STREAMS_FILES_MAX if descriptors is None else min(STREAMS_FILES_MAX, descriptors[1] // STREAMS_FILES_PART)
+    descriptors = env.descriptors()
+    return STREAMS_FILES_MAX if descriptors is None else min(STREAMS_FILES_MAX, descriptors[1] // STREAMS_FILES_DIVISOR)
 
 
-class Files:
-    def __init__(self, world: World) -> None:
-        self._world, self._open_max = world, files_max(world)
-        self._held: dict[str, Held] = {}  # by path; the last one was used last
+class FileCache:
+    def __init__(self, env: Environment) -> None:
+        self._env, self._open_max = env, files_max(env)
+        self._cached: dict[str, CachedFile] = {}  # by path; the last one was used last
 
     @property
     def count(self) -> int:
-        return len(self._held)
+        return len(self._cached)
 
-    async def take(self, path: str, *, create: bool = False) -> Held:
+    async def acquire(self, path: str, *, create: bool = False) -> CachedFile:
         """The open file; `give_back` it. FileNotFoundError, StorageError, OutOfSpaceError."""
-        held = self._held.pop(path, None)
-        if held is None:
-            file = await self._world.disk.open(path, create=create)
-            held = self._held.pop(path, None)  # somebody else may have been faster
-            if held is not None:
+        cached = self._cached.pop(path, None)
+        if cached is None:
+            file = await self._env.disk.open(path, create=create)
+            cached = self._cached.pop(path, None)  # somebody else may have been faster
+            if cached is not None:
                 self._close(file)
             else:
-                held = Held(path, file)
-        self._held[path] = held
-        held.users += 1
-        return held
+                cached = CachedFile(path, file)
+        self._cached[path] = cached
+        cached.users += 1
+        return cached
 
-    def give_back(self, held: Held) -> None:
-        held.users -= 1
-        if self._held.get(held.path) is not held:
-            if not held.users:
-                self._close(held.file)
-        elif len(self._held) > self._open_max:
+    def release(self, cached: CachedFile) -> None:
+        cached.users -= 1
+        if self._cached.get(cached.path) is not cached:
+            if not cached.users:
+                self._close(cached.file)
+        elif len(self._cached) > self._open_max:
             self._close_oldest()
 
     @asynccontextmanager
     async def use(self, path: str, *, create: bool = False) -> AsyncIterator[File]:
         """For as long as the block lasts. FileNotFoundError, StorageError."""
-        held = await self.take(path, create=create)
+        cached = await self.acquire(path, create=create)
         try:
-            yield held.file
+            yield cached.file
         finally:
-            self.give_back(held)
+            self.release(cached)
 
     def forget(self, path: str) -> None:
         """It is removed: who has it keeps it until it is given back."""
-        held = self._held.pop(path, None)
-        if held is not None and not held.users:
-            self._close(held.file)
+        cached = self._cached.pop(path, None)
+        if cached is not None and not cached.users:
+            self._close(cached.file)
 
     def _close_oldest(self) -> None:
-        for held in self._held.values():
-            if not held.users:
-                del self._held[held.path]
-                self._close(held.file)
+        for cached in self._cached.values():
+            if not cached.users:
+                del self._cached[cached.path]
+                self._close(cached.file)
                 return
 
     def _close(self, file: File) -> None:
-        self._world.spawner.spawn(file.close(), "close-partition-file")
+        self._env.spawner.spawn(file.close(), "close-partition-file")

@@ -13,102 +13,102 @@ from collections.abc import Iterator
 from typing import Final
 
 from loggos.base.limits import CHECKED_RECORDS_MAX
-from loggos.streams.errors import Code, Wrong
-from loggos.streams.log.batch import CODECS, HEADER, HEADER_BYTES, MAGIC, BadRecords, Batch, check, header, seal
-from loggos.streams.log.codecs import check_magic, decompressed, has_codecs
-from loggos.streams.log.records import Record, check_records, records_of, repacked
+from loggos.streams.errors import Code, KafkaError
+from loggos.streams.log.batch import CODECS, HEADER, HEADER_BYTES, MAGIC, CorruptRecordsError, BatchHeader, check_crc, header, write_crc
+from loggos.streams.log.codecs import check_magic, decompress, has_codecs
+from loggos.streams.log.records import BatchRecord, check_records, records_of, recompress
 from loggos.streams.topics.settings import COMPACT, FOREVER, FULL, UNCOMPRESSED, TopicSettings
 
 _MAGIC_AT: Final = 16  # in all formats
 _RECORD_BYTES_MIN: Final = 7
 
 
-def incoming(records: memoryview, settings: TopicSettings) -> Batch:
+def validate_batch(records: memoryview, settings: TopicSettings) -> BatchHeader:
     """The header of the batch that a client sent. Wrong: it is not taken."""
     if len(records) > _MAGIC_AT and records[_MAGIC_AT] != MAGIC:
-        why = f"records of format {records[_MAGIC_AT]}; this broker takes format {MAGIC}, which all clients write by now"
-        raise Wrong(Code.INVALID_RECORD, why)
+        reason = f"records of format {records[_MAGIC_AT]}; this broker takes format {MAGIC}, which all clients write by now"
+        raise KafkaError(Code.INVALID_RECORD, reason)
     try:
         batch = header(records)
         if batch.size > settings.max_message_bytes:
-            why = f"a batch of {batch.size} bytes; its topic takes {settings.max_message_bytes} at the most"
-            raise Wrong(Code.MESSAGE_TOO_LARGE, why)
-        check(records, 0, batch)
-    except BadRecords as error:
-        raise Wrong(Code.CORRUPT_MESSAGE, str(error)) from None
-    why = _lie(batch, len(records))
-    if why:
-        raise Wrong(Code.INVALID_RECORD, why)
+            reason = f"a batch of {batch.size} bytes; its topic takes {settings.max_message_bytes} at the most"
+            raise KafkaError(Code.MESSAGE_TOO_LARGE, reason)
+        check_crc(records, 0, batch)
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.CORRUPT_MESSAGE, str(error)) from None
+    reason = _header_problem(batch, len(records))
+    if reason:
+        raise KafkaError(Code.INVALID_RECORD, reason)
     if batch.codec >= len(CODECS):
-        raise Wrong(Code.UNSUPPORTED_COMPRESSION_TYPE, f"a batch is compressed in way {batch.codec}, which nobody knows")
+        raise KafkaError(Code.UNSUPPORTED_COMPRESSION_TYPE, f"a batch is compressed in way {batch.codec}, which nobody knows")
     batch = _check_start(records, batch)
     if COMPACT in settings.cleanup_policy:
-        _refuse_keyless(records, batch, settings)
+        _require_keys(records, batch, settings)
     if settings.loggos_record_validation == FULL:
-        _refuse_too_many(batch)
+        _check_record_count(batch)
         try:
             decode(records, batch, settings)
-        except BadRecords as error:
-            raise Wrong(Code.INVALID_RECORD, str(error)) from None
+        except CorruptRecordsError as error:
+            raise KafkaError(Code.INVALID_RECORD, str(error)) from None
         return header(records)
     return batch
 
 
-def _check_start(records: memoryview, batch: Batch) -> Batch:
+def _check_start(records: memoryview, batch: BatchHeader) -> BatchHeader:
     try:
         if batch.codec:
             check_magic(records[HEADER_BYTES:], batch.codec)
             return batch
         delta_ms = check_records(records[HEADER_BYTES:], batch, 1)
-    except BadRecords as error:
-        raise Wrong(Code.INVALID_RECORD, str(error)) from None
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.INVALID_RECORD, str(error)) from None
     return with_max_timestamp(records, batch, batch.first_ms + delta_ms) if batch.records == 1 else batch
 
 
-def with_max_timestamp(records: memoryview, batch: Batch, newest_ms: int) -> Batch:
+def with_max_timestamp(records: memoryview, batch: BatchHeader, newest_ms: int) -> BatchHeader:
     """Correct the header's max timestamp in place, since retention and look-ups by time rely on it. Return the header."""
     if newest_ms == batch.last_ms or batch.has_log_time:
         return batch
     try:
-        check(records, 0, batch)  # a fresh checksum must not hide damage
-    except BadRecords as error:
-        raise Wrong(Code.CORRUPT_MESSAGE, str(error)) from None
+        check_crc(records, 0, batch)  # a fresh checksum must not hide damage
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.CORRUPT_MESSAGE, str(error)) from None
     if not -FOREVER <= newest_ms <= FOREVER:
-        raise Wrong(Code.INVALID_TIMESTAMP, f"a record has the timestamp {newest_ms}, which does not fit in 64 bits")
+        raise KafkaError(Code.INVALID_TIMESTAMP, f"a record has the timestamp {newest_ms}, which does not fit in 64 bits")
     HEADER.pack_into(records, 0, *batch._replace(last_ms=newest_ms))
-    seal(records[: batch.size])
+    write_crc(records[: batch.size])
     return header(records)
 
 
-def decode(records: memoryview, batch: Batch, settings: TopicSettings) -> int:
+def decode(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> int:
     """Decode a batch as a consumer does, up to CHECKED_RECORDS_MAX records, and return its uncompressed size in bytes.
     Correct a wrong max timestamp in place. Raise BadRecords if the batch is malformed, DecompressedTooLarge, or Wrong."""
     body = records[HEADER_BYTES:]
     if batch.codec:
-        body = memoryview(decompressed(body, batch.codec, settings.max_decompressed_message_bytes))
+        body = memoryview(decompress(body, batch.codec, settings.max_decompressed_message_bytes))
     delta_ms = check_records(body, batch, min(batch.records, CHECKED_RECORDS_MAX))
     if 0 < batch.records <= CHECKED_RECORDS_MAX:
         with_max_timestamp(records, batch, batch.first_ms + delta_ms)
     return len(body)
 
 
-def packed(records: memoryview, batch: Batch, settings: TopicSettings) -> tuple[memoryview, Batch]:
+def recompress_for_topic(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> tuple[memoryview, BatchHeader]:
     """The same batch as its topic wants it packed (compression.type), as far as this broker can. Wrong: it is not taken."""
     name = settings.compression_type
     codec = 0 if name == UNCOMPRESSED else CODECS.index(name)
     if batch.codec == codec or not has_codecs():
         return records, batch
     try:
-        changed = repacked(records, batch, codec, settings.max_decompressed_message_bytes, settings.compression_level)
-    except BadRecords as error:
-        raise Wrong(Code.INVALID_RECORD, str(error)) from None
+        changed = recompress(records, batch, codec, settings.max_decompressed_message_bytes, settings.compression_level)
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.INVALID_RECORD, str(error)) from None
     if len(changed) > settings.max_message_bytes:
-        why = f"a batch of {len(changed)} bytes, packed as {name}; its topic takes {settings.max_message_bytes} at the most"
-        raise Wrong(Code.MESSAGE_TOO_LARGE, why)
+        reason = f"a batch of {len(changed)} bytes, packed as {name}; its topic takes {settings.max_message_bytes} at the most"
+        raise KafkaError(Code.MESSAGE_TOO_LARGE, reason)
     return memoryview(changed), header(changed)
 
 
-def _lie(batch: Batch, size: int) -> str:
+def _header_problem(batch: BatchHeader, size: int) -> str:
     """Why its header cannot be true."""
     if batch.size != size:
         return "a request has one batch for a partition"
@@ -123,22 +123,22 @@ def _lie(batch: Batch, size: int) -> str:
     return ""
 
 
-def _refuse_keyless(records: memoryview, batch: Batch, settings: TopicSettings) -> None:
-    if any(record.key is None for record in each_of(records, batch, settings)):
-        why = "a record without a key, and its topic is compacted: it keeps the newest of each key"
-        raise Wrong(Code.INVALID_RECORD, why)
+def _require_keys(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> None:
+    if any(record.key is None for record in checked_records(records, batch, settings)):
+        reason = "a record without a key, and its topic is compacted: it keeps the newest of each key"
+        raise KafkaError(Code.INVALID_RECORD, reason)
 
 
-def _refuse_too_many(batch: Batch) -> None:
+def _check_record_count(batch: BatchHeader) -> None:
     if batch.records > CHECKED_RECORDS_MAX:
-        why = f"a batch of {batch.records} records; a topic that looks at each takes {CHECKED_RECORDS_MAX} at the most"
-        raise Wrong(Code.MESSAGE_TOO_LARGE, f"{why}: send smaller ones")
+        reason = f"a batch of {batch.records} records; a topic that looks at each takes {CHECKED_RECORDS_MAX} at the most"
+        raise KafkaError(Code.MESSAGE_TOO_LARGE, f"{reason}: send smaller ones")
 
 
-def each_of(records: memoryview, batch: Batch, settings: TopicSettings) -> Iterator[Record]:
+def checked_records(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> Iterator[BatchRecord]:
     """To be checked one by one. Wrong: there are too many, or they are damaged."""
-    _refuse_too_many(batch)
+    _check_record_count(batch)
     try:
         yield from records_of(records, batch, settings.max_decompressed_message_bytes)
-    except BadRecords as error:
-        raise Wrong(Code.INVALID_RECORD, str(error)) from None
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.INVALID_RECORD, str(error)) from None

@@ -32,7 +32,7 @@ _BLOCK: Final = struct.Struct(">QQ")
 _ENTRY: Final = struct.Struct(">BIqI")
 
 
-class Entry(NamedTuple):
+class JournalEntry(NamedTuple):
     """`version`: of the segment that it belongs to. `follows`: the end of the log before it."""
 
     partition: str
@@ -44,15 +44,15 @@ class Entry(NamedTuple):
 class _Block(NamedTuple):
     number: int
     needed: int
-    entries: list[Entry]
+    entries: list[JournalEntry]
     end: int  # where the next one begins
 
 
-class Journal:
+class SharedJournal:
     """`await open()` first."""
 
-    def __init__(self, disk: Disk, folder: str, size: int = STREAMS_JOURNAL_BYTES) -> None:
-        self._disk, self._folder, self._half = disk, folder, size // 2
+    def __init__(self, disk: Disk, directory: str, size: int = STREAMS_JOURNAL_BYTES) -> None:
+        self._disk, self._directory, self._half = disk, directory, size // 2
         self.entry_max = min(STREAMS_JOURNALED_BYTES, self._half // 4)  # records of one partition in a block
         self._files: list[File] = []
         self._at = 0  # which file is written
@@ -67,16 +67,16 @@ class Journal:
         """Of blocks that were written, ever."""
         return self._number - 1
 
-    async def open(self, count_min: int = 0) -> list[Entry]:
+    async def open(self, count_min: int = 0) -> list[JournalEntry]:
         """All that may not be in the partitions' files, in order. `count_min`: so many blocks had been written. DamageError."""
-        there = await self._disk.list(self._folder)
+        there = await self._disk.list(self._directory)
         found = list[list[_Block]]()
         for name in _NAMES:
-            file = await self._disk.open(f"{self._folder}/{name}", create=name not in there)
+            file = await self._disk.open(f"{self._directory}/{name}", create=name not in there)
             self._files.append(file)
             found.append(_blocks(await file.read(0, await file.size())))
         if not set(_NAMES) <= set(there):
-            await self._disk.sync_dir(self._folder)
+            await self._disk.sync_dir(self._directory)
         if max([0, *[blocks[-1].number for blocks in found if blocks]]) < count_min:
             raise DamageError(self._files[0].path, 0, "the end of the journal is missing")
         if not any(found):
@@ -98,14 +98,14 @@ class Journal:
     async def remove(self) -> None:
         """Forget all that it has."""
         for name in _NAMES:
-            await self._disk.remove(f"{self._folder}/{name}")
-        await self._disk.sync_dir(self._folder)
+            await self._disk.remove(f"{self._directory}/{name}")
+        await self._disk.sync_dir(self._directory)
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """For a block with so many bytes of entries, in the file that is written?"""
         return self._position + _padded(size) + _padded(0) <= self._half
 
-    async def turn(self) -> None:
+    async def switch_file(self) -> None:
         """Go on with the other file. This one is needed until `free_other`; its last block says that the other one is not."""
         assert self.is_other_free
         await self.write([])
@@ -116,7 +116,7 @@ class Journal:
         """What the other file has is in the partitions' files."""
         self.is_other_free, self._needed = True, self._first
 
-    async def write(self, entries: Sequence[Entry]) -> None:
+    async def write(self, entries: Sequence[JournalEntry]) -> None:
         """One block, where there is room. It is on the disk then. StorageError, OutOfSpaceError."""
         body: list[Buffer] = [_BLOCK.pack(self._number, self._needed)]
         for entry in entries:
@@ -132,7 +132,7 @@ class Journal:
         self._number += 1
 
 
-def size_of(partition: str, records: int) -> int:
+def entry_size(partition: str, records: int) -> int:
     """Bytes of an entry."""
     return _ENTRY.size + len(partition) + records
 
@@ -160,11 +160,11 @@ def _block(data: memoryview, at: int) -> _Block | None:
     body = data[at + _HEAD.size : at + _HEAD.size + size]
     if len(body) < max(size, _BLOCK.size) or crc32c(body) != crc:
         return None
-    entries, place = list[Entry](), _BLOCK.size
-    while place < size:
-        length, version, follows, records = _ENTRY.unpack_from(body, place)
-        start = place + _ENTRY.size + length
-        place = start + records
-        entries.append(Entry(str(body[start - length : start], "ascii"), version, follows, [body[start:place]]))
+    entries, position = list[JournalEntry](), _BLOCK.size
+    while position < size:
+        length, version, follows, records = _ENTRY.unpack_from(body, position)
+        start = position + _ENTRY.size + length
+        position = start + records
+        entries.append(JournalEntry(str(body[start - length : start], "ascii"), version, follows, [body[start:position]]))
     number, needed = _BLOCK.unpack_from(body)
     return _Block(number, needed, entries, at + _padded(size - _BLOCK.size))

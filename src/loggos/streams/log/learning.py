@@ -10,22 +10,22 @@ from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.producers import Producers
 
 
-async def learn_producers(log: PartitionLog) -> None:
+async def rebuild_producers(log: PartitionLog) -> None:
     """Until they are whole. What is appended or cut meanwhile counts."""
     while not log.producers.is_whole:
-        lost, cuts, offset = log.producers, log.producers.cuts, log.start
-        learnt = Producers()
+        stale, cuts, offset = log.producers, log.producers.cuts, log.start
+        rebuilt = Producers()
         if offset:
-            learnt.begin()
-        while offset < log.end and lost.cuts == cuts and log.producers is lost:
-            found = log.newest(offset, STREAMS_READ_BYTES, log.end) or await log.read(offset, STREAMS_READ_BYTES, log.flushed)
+            rebuilt.begin()
+        while offset < log.end and stale.cuts == cuts and log.producers is stale:
+            found = log.read_cached(offset, STREAMS_READ_BYTES, log.end) or await log.read(offset, STREAMS_READ_BYTES, log.flushed)
             for chunk in found.chunks:
                 for at, batch in batches(chunk):
-                    learnt.appended(batch, chunk, at)
+                    rebuilt.appended(batch, chunk, at)
             offset = found.end
             if not found.chunks:  # it is on its way to the disk, or was removed there
                 break
-        if offset >= log.end and lost.cuts == cuts and log.producers is lost:
-            log.producers = learnt
+        if offset >= log.end and stale.cuts == cuts and log.producers is stale:
+            log.producers = rebuilt
         else:
             await asyncio.sleep(0)

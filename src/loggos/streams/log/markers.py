@@ -10,7 +10,7 @@ import struct
 from typing import Final, NamedTuple
 
 from loggos.base.ports import Buffer
-from loggos.streams.log.batch import CONTROL, HEADER, HEADER_BYTES, LENGTH_AT, MAGIC, TRANSACTIONAL, BadRecords, seal
+from loggos.streams.log.batch import CONTROL, HEADER, HEADER_BYTES, LENGTH_AT, MAGIC, TRANSACTIONAL, CorruptRecordsError, write_crc
 
 _RECORD: Final = struct.Struct(">bbbbbhhbhib")  # length, attributes, time, offset, key with length, value with length, headers
 MARKER_NUMBERS: Final = 1 << 31
@@ -27,7 +27,7 @@ def marker_batch(producer: int, epoch: int, marker: Marker, now_ms: int) -> byte
     length = HEADER_BYTES + len(record) - LENGTH_AT - 4
     head = HEADER.pack(0, length, 0, MAGIC, 0, TRANSACTIONAL | CONTROL, 0, now_ms, now_ms, producer, epoch, -1, 1)
     batch = bytearray(head + record)
-    seal(batch)
+    write_crc(batch)
     return batch
 
 
@@ -36,5 +36,5 @@ def marker_of(records: Buffer, at: int) -> Marker | None:
     try:
         _, _, _, _, _, _, kind, _, _, number, _ = _RECORD.unpack_from(records, at + HEADER_BYTES)
     except struct.error:
-        raise BadRecords("a marker that is cut off") from None
+        raise CorruptRecordsError("a marker that is cut off") from None
     return Marker(kind == 1, number) if kind in (0, 1) else None

@@ -17,20 +17,20 @@ from typing import Final, NamedTuple
 
 from loggos.base.limits import UNSYNCED_BATCHES_MAX, UNSYNCED_BYTES_MAX
 from loggos.base.ports import Buffer
-from loggos.streams.log.batch import Batch, header
-from loggos.streams.log.files import Files
+from loggos.streams.log.batch import BatchHeader, header
+from loggos.streams.log.files import FileCache
 from loggos.streams.log.producers import Producers
-from loggos.streams.log.reading import Found, Reader
+from loggos.streams.log.reading import ReadResult, SegmentReader
 from loggos.streams.log.records import records_of
-from loggos.streams.log.segment import Compacted, Name, Segment
-from loggos.streams.replicas.rules import Epoch
+from loggos.streams.log.segment import CompactionPass, SegmentName, Segment
+from loggos.streams.replicas.rules import LeaderEpoch
 from loggos.streams.topics.settings import REPLICATED, TopicSettings
 
 DEFAULTS: Final = TopicSettings()
-_BEHIND_ALL: Final = 1 << 63
+_MAX_OFFSET: Final = 1 << 63
 
 
-class Recent(NamedTuple):
+class CachedBatch(NamedTuple):
     """A batch that is still in memory."""
 
     base: int
@@ -51,35 +51,35 @@ class PartitionLog:
     """`name`: how the paths of its files begin. `wake(log)` is called when it has something to write. `flushed` moves only by
     `reached`."""
 
-    def __init__(self, name: str, files: Files, wake: Callable[[PartitionLog], None]) -> None:
+    def __init__(self, name: str, files: FileCache, wake: Callable[[PartitionLog], None]) -> None:
         self.name, self._wake = name, wake
-        self.reader = Reader(name, files)
+        self.reader = SegmentReader(name, files)
         self.settings = DEFAULTS
         self.start = self.end = self.flushed = 0
-        self.epochs: list[Epoch] = []
+        self.epochs: list[LeaderEpoch] = []
         self.producers = Producers()
         self.segments: list[Segment] = []  # those that have files; only the last one grows
-        self.recent: list[Recent] = []
-        self.handed = 0  # what ends there or before was handed to the disk
+        self.recent: list[CachedBatch] = []
+        self.submitted = 0  # what ends there or before was handed to the disk
         self.filed = 0  # and this is in the segments; the rest is in the journal (journal.py), and in memory
         self.unfiled = 0  # bytes between the two
-        self.cut_to: int | None = None  # what the disk has behind this offset is void, and still there
-        self.begins_at: int | None = None  # all that the disk has is void, and what comes begins with this offset
-        self.compacted: tuple[Compacted, ...] = ()  # the newest last
+        self.truncate_to: int | None = None  # what the disk has behind this offset is void, and still there
+        self.reset_to: int | None = None  # all that the disk has is void, and what comes begins with this offset
+        self.compacted: tuple[CompactionPass, ...] = ()  # the newest last
         self.sparse_end = 0  # records may be missing here because a replica compacted them in favor of ones before this offset
-        self.uncompactable: Name | None = None  # it was tried up to this segment, and a batch could not be looked into
+        self.uncompactable: SegmentName | None = None  # it was tried up to this segment, and a batch could not be looked into
         self.truncations = 0  # lets background work notice that the log was truncated while it waited
         self.is_fully_replicated = True  # is every replica in the ISR?
         self.is_read = True  # from this node: by consumers, and by other replicas
-        self.refusing = ""  # why nothing may be appended for the moment
-        self.on_refusing: Callable[[], None] = _ignore
+        self.write_error = ""  # why nothing may be appended for the moment
+        self.on_write_error: Callable[[], None] = _ignore
         self.on_flushed: Callable[[], None] = _ignore
         self.safe_end: Callable[[], int] = lambda: self.flushed  # what ends there or before may be deleted
 
     def detach(self) -> None:
         """Drop the callbacks into the replica, so that reference counting frees both: full collections are rare in a node.
         Nothing expires or is compacted until another replica attaches."""
-        self.on_refusing = self.on_flushed = _ignore
+        self.on_write_error = self.on_flushed = _ignore
         self.safe_end = _nothing_safe
 
     @property
@@ -98,7 +98,7 @@ class PartitionLog:
         """A readable batch boundary at or before `start`, which DeleteRecords may put inside a batch."""
         if self.start == self.end or not self.epochs:
             return self.start
-        has_files = bool(self.segments) and self.begins_at is None
+        has_files = bool(self.segments) and self.reset_to is None
         segment_base = self.segments[self._segment_at(self.start)].base if has_files else 0
         return min(self.start, max(segment_base, self.epochs[0].start))
 
@@ -108,54 +108,54 @@ class PartitionLog:
         return self.settings.loggos_durability == REPLICATED
 
     @property
-    def held(self) -> int:
+    def durable_end(self) -> int:
         """What ends there or before is kept here as its topic asks. Memory does only as long as the disk keeps up."""
-        if not self.is_in_memory or self.refusing:
+        if not self.is_in_memory or self.write_error:
             return self.flushed
-        waiting = self.recent[self._place(self.flushed) :]
+        waiting = self.recent[self._recent_index(self.flushed) :]
         is_behind = len(waiting) > UNSYNCED_BATCHES_MAX or sum([len(each.records) for each in waiting]) > UNSYNCED_BYTES_MAX
         return self.flushed if is_behind else self.end
 
     # --- writing -------------------------------------------------------------------------------------------------------------
 
-    def append(self, records: Buffer, batch: Batch) -> None:
+    def append(self, records: Buffer, batch: BatchHeader) -> None:
         """One batch, which begins at `end` or later."""
         assert batch.base >= self.end, (batch.base, self.end)
-        self.learn(batch, records)
-        if self.end == self.handed:
+        self.track_batch(batch, records)
+        if self.end == self.submitted:
             self._wake(self)
         self.end = batch.end
-        self.recent.append(Recent(batch.base, batch.end, batch.last_ms, records))
+        self.recent.append(CachedBatch(batch.base, batch.end, batch.last_ms, records))
 
-    def learn(self, batch: Batch, records: Buffer, at: int = 0) -> None:
+    def track_batch(self, batch: BatchHeader, records: Buffer, at: int = 0) -> None:
         """What the next batch of the log says; it lies there."""
         if not self.epochs or self.epochs[-1].number < batch.epoch:
-            self.epochs.append(Epoch(batch.epoch, batch.base))
+            self.epochs.append(LeaderEpoch(batch.epoch, batch.base))
         if batch.base > self.end or batch.records <= batch.last_delta:
             self.sparse_end = max(self.sparse_end, batch.end)
         if batch.producer >= 0:
             self.producers.appended(batch, records, at)
 
-    def replayed(self, batch: Batch, records: Buffer) -> None:
+    def replayed(self, batch: BatchHeader, records: Buffer) -> None:
         """The next batch was on disk when this life began, and not in its file."""
-        self.learn(batch, records)
-        self.recent.append(Recent(batch.base, batch.end, batch.last_ms, records))
-        self.end = self.handed = self.flushed = batch.end
+        self.track_batch(batch, records)
+        self.recent.append(CachedBatch(batch.base, batch.end, batch.last_ms, records))
+        self.end = self.submitted = self.flushed = batch.end
         self.unfiled += len(records)
-        if self.cut_to is not None:  # its file has remains of this or of what came later
-            self.cut_to = self.end
+        if self.truncate_to is not None:  # its file has remains of this or of what came later
+            self.truncate_to = self.end
 
-    def cut(self, end: int) -> None:
+    def truncate(self, end: int) -> None:
         """Give up what follows this offset, where a batch ends."""
         if end < self.start:
-            self.begin_at(end)
+            self.reset(end)
         elif end < self.end:
             self.truncations += 1
-            if end < self.handed:
-                self.cut_to = end if self.cut_to is None else min(end, self.cut_to)
-                self.handed = end
+            if end < self.submitted:
+                self.truncate_to = end if self.truncate_to is None else min(end, self.truncate_to)
+                self.submitted = end
             self.end, self.flushed, self.filed = end, min(self.flushed, end), min(self.filed, end)
-            del self.recent[self._place(end) :]
+            del self.recent[self._recent_index(end) :]
             self.unfiled = sum([len(batch.records) for batch in self.pending()])
             self.epochs = [epoch for epoch in self.epochs if epoch.start < end]
             self.compacted = tuple([each for each in self.compacted if each.end <= end])
@@ -168,16 +168,16 @@ class PartitionLog:
         self.start = max(self.start, min(offset, self.end))
         self.producers.forget_aborted(self.start)
         self.epochs = [
-            epoch for place, epoch in enumerate(self.epochs) if self._epoch_end(place) > self.start or epoch is self.epochs[-1]
+            epoch for position, epoch in enumerate(self.epochs) if self._epoch_end(position) > self.start or epoch is self.epochs[-1]
         ]
 
-    def _epoch_end(self, place: int) -> int:
-        return self.epochs[place + 1].start if place + 1 < len(self.epochs) else self.end
+    def _epoch_end(self, position: int) -> int:
+        return self.epochs[position + 1].start if position + 1 < len(self.epochs) else self.end
 
-    def begin_at(self, start: int) -> None:
+    def reset(self, start: int) -> None:
         """Give up everything: what comes next begins with this offset."""
-        self.recent, self.epochs, self.cut_to, self.unfiled, self.compacted = [], [], None, 0, ()
-        self.start = self.end = self.flushed = self.handed = self.filed = self.begins_at = start
+        self.recent, self.epochs, self.truncate_to, self.unfiled, self.compacted = [], [], None, 0, ()
+        self.start = self.end = self.flushed = self.submitted = self.filed = self.reset_to = start
         self.sparse_end = 0
         self.truncations += 1
         self.producers.begin()
@@ -186,12 +186,12 @@ class PartitionLog:
     # --- for the writer ------------------------------------------------------------------------------------------------------
 
     @property
-    def is_changing(self) -> bool:
+    def has_pending_truncation(self) -> bool:
         """Has the disk what is void? Nothing may be written before that is gone."""
-        return self.cut_to is not None or self.begins_at is not None
+        return self.truncate_to is not None or self.reset_to is not None
 
     def has_to_write(self) -> bool:
-        return self.end > self.handed and not self.is_changing
+        return self.end > self.submitted and not self.has_pending_truncation
 
     def needs_segment(self) -> bool:
         """Is there something to write that no segment is there for?"""
@@ -200,7 +200,7 @@ class PartitionLog:
         size = self.segments[-1].size + self.unfiled if self.segments else 0
         if not size:
             return not self.segments
-        batch, settings = self.recent[self._place(self.handed)], self.settings
+        batch, settings = self.recent[self._recent_index(self.submitted)], self.settings
         age_ms = self._active_age_ms(batch)
         is_old = age_ms > settings.segment_ms or age_ms > settings.max_compaction_lag_ms  # the last segment is not compacted
         return is_old or size + len(batch.records) > settings.segment_bytes
@@ -209,9 +209,9 @@ class PartitionLog:
     def active_first_ms(self) -> int:
         """The max timestamp of the active segment's first batch, which may be only in the journal; -1 if there is none."""
         first_ms = self.segments[-1].first_ms if self.segments else -1
-        return self.recent[self._place(self.filed)].newest_ms if first_ms < 0 and self.unfiled else first_ms
+        return self.recent[self._recent_index(self.filed)].newest_ms if first_ms < 0 and self.unfiled else first_ms
 
-    def _active_age_ms(self, batch: Recent) -> int:
+    def _active_age_ms(self, batch: CachedBatch) -> int:
         """Return the time that the active segment would span with this batch: by timestamps, or else by write times."""
         first_ms = self.active_first_ms
         if first_ms >= 0 and batch.newest_ms >= 0:
@@ -219,68 +219,68 @@ class PartitionLog:
         written = self.segments[-1].written
         return 0 if written is None else written.last_ms - written.first_ms
 
-    def _place(self, offset: int) -> int:
+    def _recent_index(self, offset: int) -> int:
         """Of the first recent batch that begins there or later."""
         return bisect_left(self.recent, (offset,))
 
-    def take(self) -> Sequence[Recent]:
+    def take_unwritten(self) -> Sequence[CachedBatch]:
         """What is to be written next: as much as the last segment has room for; nothing, if there is no segment for it."""
         if not self.has_to_write() or not self.segments:
             return ()
-        taken = self.recent[self._place(self.handed) :]
+        taken = self.recent[self._recent_index(self.submitted) :]
         used = self.segments[-1].size + self.unfiled
-        size, room = sum([len(batch.records) for batch in taken]), self.settings.segment_bytes - used
-        while size > room and len(taken) > (0 if used else 1):
+        size, bytes_left = sum([len(batch.records) for batch in taken]), self.settings.segment_bytes - used
+        while size > bytes_left and len(taken) > (0 if used else 1):
             size -= len(taken.pop().records)
         if taken:
-            self.handed = taken[-1].end
+            self.submitted = taken[-1].end
             self.unfiled += size
-        if self.handed < self.end:
+        if self.submitted < self.end:
             self._wake(self)
         return taken
 
-    def reached(self, end: int) -> None:
+    def mark_flushed(self, end: int) -> None:
         """What was taken and ends there or before is on disk, unless it was given up meanwhile."""
-        if self.begins_at is None:
-            self.flushed = min(end, self.handed)
+        if self.reset_to is None:
+            self.flushed = min(end, self.submitted)
             self.on_flushed()
 
-    def pending(self) -> Sequence[Recent]:
+    def pending(self) -> Sequence[CachedBatch]:
         """What was taken and is not in its file."""
-        return self.recent[self._place(self.filed) : self._place(self.handed)]
+        return self.recent[self._recent_index(self.filed) : self._recent_index(self.submitted)]
 
-    def _unfiled(self) -> Sequence[Recent]:
+    def _unfiled(self) -> Sequence[CachedBatch]:
         """All that is in no file yet."""
-        return self.recent[self._place(self.filed) :]
+        return self.recent[self._recent_index(self.filed) :]
 
-    def put(self, segment: Segment, batches: Sequence[Recent]) -> None:
+    def mark_filed(self, segment: Segment, batches: Sequence[CachedBatch]) -> None:
         """These are in that segment's file, synced."""
         for batch in batches:
             segment.added(batch.base, len(batch.records), batch.newest_ms)
-        if self.begins_at is None:
-            self.filed = min(batches[-1].end, self.handed)
+        if self.reset_to is None:
+            self.filed = min(batches[-1].end, self.submitted)
             self.unfiled = sum([len(batch.records) for batch in self.pending()])
 
-    def forget(self, end: int) -> None:
+    def evict_before(self, end: int) -> None:
         """Keep nothing in memory that ends there or before, if it is in its file."""
-        del self.recent[: self._place(min(end, self.filed))]
+        del self.recent[: self._recent_index(min(end, self.filed))]
 
     # --- reading -------------------------------------------------------------------------------------------------------------
 
-    def newest(self, offset: int, size_max: int, until: int) -> Found | None:
+    def read_cached(self, offset: int, size_max: int, until: int) -> ReadResult | None:
         """Batches from the one with `offset` on that end at `until` or before; None: they are not in memory."""
         if offset >= until:
-            return Found([], offset)
+            return ReadResult([], offset)
         recent = self.recent
-        place = bisect_right(recent, (offset, _BEHIND_ALL)) - 1
-        if place < 0:
+        position = bisect_right(recent, (offset, _MAX_OFFSET)) - 1
+        if position < 0:
             if offset < self.filed or not recent:
                 return None
-            place = 0  # it lies in a gap that compaction left, behind all that the files have
+            position = 0  # it lies in a gap that compaction left, behind all that the files have
         found, size, end = list[Buffer](), 0, offset
-        while place < len(recent):
-            batch = recent[place]
-            place += 1
+        while position < len(recent):
+            batch = recent[position]
+            position += 1
             if batch.end <= offset:
                 continue
             size += len(batch.records)
@@ -288,9 +288,9 @@ class PartitionLog:
                 break
             found.append(batch.records)
             end = batch.end
-        return Found(found, end)
+        return ReadResult(found, end)
 
-    async def read(self, offset: int, size_max: int, until: int) -> Found:
+    async def read(self, offset: int, size_max: int, until: int) -> ReadResult:
         """The same, of what is in the files. Records that are deleted or compacted during the read are not returned: the list of
         aborted transactions does not cover them any more."""
         cursor, start = offset, self.start
@@ -302,15 +302,15 @@ class PartitionLog:
                 found = None
             if self.start > max(start, offset):
                 break
-            place = self._segment_at(cursor)
-            if segment not in self.segments[place : place + 1]:
+            position = self._segment_at(cursor)
+            if segment not in self.segments[position : position + 1]:
                 continue  # it was replaced during the read
             if found is not None and found.chunks:
                 return found
-            if found is None or place + 1 == len(self.segments):
+            if found is None or position + 1 == len(self.segments):
                 break
-            cursor = self.segments[place + 1].base
-        return Found([], offset)
+            cursor = self.segments[position + 1].base
+        return ReadResult([], offset)
 
     def _segment_at(self, offset: int) -> int:
         """Return the position of the segment that would hold this offset."""
@@ -326,14 +326,14 @@ class PartitionLog:
             offset = batch.end  # the records that its header describes were deleted or compacted away
         return None
 
-    async def _record_in(self, batch: Batch, time_ms: int) -> tuple[int, int] | None:
+    async def _record_in(self, batch: BatchHeader, time_ms: int) -> tuple[int, int] | None:
         if not batch.records:
             return None
         is_whole = batch.records == batch.last_delta + 1
         if batch.has_log_time and is_whole:
             return (max(batch.base, self.start), batch.last_ms) if batch.end > self.start else None
         offset = max(batch.base, self.start)
-        found = self.newest(offset, 1, batch.end) or await self.read(offset, 1, batch.end)
+        found = self.read_cached(offset, 1, batch.end) or await self.read(offset, 1, batch.end)
         for chunk in found.chunks:
             stored = header(chunk)  # compaction may have rewritten it since `batch` was read
             for record in records_of(chunk, stored, self.settings.max_decompressed_message_bytes):
@@ -361,15 +361,15 @@ class PartitionLog:
 
     def time_of(self, base: int) -> int:
         """The newest one of the batch that begins there; -1: it is not in memory."""
-        place = self._place(base)
-        return self.recent[place].newest_ms if place < len(self.recent) and self.recent[place].base == base else -1
+        position = self._recent_index(base)
+        return self.recent[position].newest_ms if position < len(self.recent) and self.recent[position].base == base else -1
 
     @property
     def newest_ms(self) -> int:
         """The newest time of a record; -1: there is none."""
         return max([-1, *[segment.newest_ms for segment in self.segments], *[batch.newest_ms for batch in self._unfiled()]])
 
-    async def offset_at(self, time_ms: int, until: int, offset: int = 0) -> Batch | None:
+    async def offset_at(self, time_ms: int, until: int, offset: int = 0) -> BatchHeader | None:
         """Return the first batch that ends after `offset` and the log start offset, and whose max timestamp is at least
         `time_ms`; None if there is none, or it ends after `until`."""
         offset = max(offset, self.start)
@@ -379,7 +379,7 @@ class PartitionLog:
             if segment.newest_ms < time_ms:
                 continue
             try:
-                found = await self.reader.of_time(segment, time_ms, offset)
+                found = await self.reader.find_by_time(segment, time_ms, offset)
             except FileNotFoundError:
                 if segment in self.segments:
                     continue

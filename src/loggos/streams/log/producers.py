@@ -21,28 +21,28 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from loggos.base.limits import PRODUCER_CHANGES_MAX, TRANSACTIONS_UNSAFE_MAX
+from loggos.base.limits import PRODUCER_CHANGES_MAX, TRANSACTIONS_UNREPLICATED_MAX
 from loggos.base.ports import Buffer
 from loggos.streams.errors import Code
 from loggos.streams.log.aborted import Aborted as Aborted
 from loggos.streams.log.aborted import AbortedIndex
-from loggos.streams.log.batch import CONTROL, TRANSACTIONAL, Batch
+from loggos.streams.log.batch import CONTROL, TRANSACTIONAL, BatchHeader
 from loggos.streams.log.markers import marker_of
 
-KEPT: Final = 5
+BATCHES_KEPT: Final = 5
 SEQUENCES: Final = 1 << 31  # after the last number comes 0
-_EVERYBODY: Final = (1 << 63) - 1
+_MAX_PRODUCER_ID: Final = (1 << 63) - 1
 
 
-class Misplaced(Exception):
+class SequenceError(Exception):
     """A batch that cannot be the producer's next one. `code`: as Kafka names it."""
 
-    def __init__(self, code: Code, why: str) -> None:
-        super().__init__(why)
+    def __init__(self, code: Code, reason: str) -> None:
+        super().__init__(reason)
         self.code = code
 
 
-class Kept(NamedTuple):
+class BatchMetadata(NamedTuple):
     """A batch that the log has."""
 
     first: int  # sequence
@@ -52,22 +52,22 @@ class Kept(NamedTuple):
 
 
 # Stands for the batches that were deleted or expired before a marker was seen: their sequence numbers are unknown.
-_LOST: Final = (Kept(-1, -1, -1, -1),)
+_LOST: Final = (BatchMetadata(-1, -1, -1, -1),)
 
 
-class Producer(NamedTuple):
+class ProducerState(NamedTuple):
     """`kept`: the newest last. `last_ms`: as its newest batch has it. `turn`: of `forget_idle`, when it last came. `first`: the
     offset of its open transaction; -1: none. `marked`: the number of the last one that ended, and where its marker does."""
 
     epoch: int
-    kept: tuple[Kept, ...]
+    kept: tuple[BatchMetadata, ...]
     last_ms: int
     turn: int
     first: int = -1
     marked: tuple[int, int] = (-1, -1)
 
 
-class Ended(NamedTuple):
+class CompletedTransaction(NamedTuple):
     """A transaction with its marker."""
 
     first: int  # offset
@@ -77,9 +77,9 @@ class Ended(NamedTuple):
 class _Packed(msgspec.Struct, frozen=True, array_like=True):
     """What is known of them, for the next life."""
 
-    known: dict[int, Producer]
+    known: dict[int, ProducerState]
     aborted: list[Aborted]
-    ended: list[Ended]
+    ended: list[CompletedTransaction]
     turn: int
     forgotten: int
 
@@ -88,12 +88,12 @@ class Producers:
     """Of one partition. `known`: by id."""
 
     def __init__(self) -> None:
-        self.known: dict[int, Producer] = {}
+        self.known: dict[int, ProducerState] = {}
         self.open: dict[int, int] = {}  # producer → first offset of its transaction
         self.aborted_index = AbortedIndex()
-        self._ended: deque[Ended] = deque()  # whose markers may not be safe, in their order
-        self._changes: deque[tuple[int, int, Producer | None]] = deque()  # the end of a batch, its producer, what was known
-        self._known_to = 0  # what ends there or before cannot be taken back any more
+        self._ended: deque[CompletedTransaction] = deque()  # whose markers may not be safe, in their order
+        self._undo_log: deque[tuple[int, int, ProducerState | None]] = deque()  # the end of a batch, its producer, what was known
+        self._undo_floor = 0  # what ends there or before cannot be taken back any more
         self.cuts = 0
         self.is_whole = True  # after a cut that was too deep to take back it is not, before all is learnt again (learning.py)
         self._turn = 0
@@ -108,7 +108,7 @@ class Producers:
     def aborted(self, entries: list[Aborted]) -> None:
         self.aborted_index = AbortedIndex(entries)
 
-    def repeated(self, batch: Batch, *, is_oldest: bool = False) -> Kept | None:
+    def repeated(self, batch: BatchHeader, *, is_oldest: bool = False) -> BatchMetadata | None:
         """The batch of the log that this one repeats; None: it is the producer's next. Misplaced: it is neither.
         `is_oldest`: the producer has no earlier batch outstanding."""
         known = self.known.get(batch.producer)
@@ -121,24 +121,24 @@ class Producers:
             and (known.first < 0 or batch.attributes & TRANSACTIONAL)
         ):
             return None
-        return self._look(batch, known, is_oldest)
+        return self._check_sequence(batch, known, is_oldest)
 
     def is_new(self, producer: int) -> bool:
         """Return whether this producer has certainly never written to the partition."""
         return producer not in self.known and producer > self._forgotten
 
-    def _look(self, batch: Batch, known: Producer | None, is_oldest: bool) -> Kept | None:
+    def _check_sequence(self, batch: BatchHeader, known: ProducerState | None, is_oldest: bool) -> BatchMetadata | None:
         if not self.is_whole:
-            raise Misplaced(Code.LEADER_NOT_AVAILABLE, "the partition's producers are being learnt again")
+            raise SequenceError(Code.LEADER_NOT_AVAILABLE, "the partition's producers are being learnt again")
         first, last = batch.sequence, (batch.sequence + batch.last_delta) % SEQUENCES
-        who = f"producer {batch.producer}"
+        label = f"producer {batch.producer}"
         if known is None:
             if first and batch.is_transactional and not is_oldest and self.is_new(batch.producer):
-                raise Misplaced(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{who} begins with record {first}, not 0")
+                raise SequenceError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{label} begins with record {first}, not 0")
             return None
         if batch.producer_epoch < known.epoch:
-            why = f"{who} is in epoch {known.epoch}; this is of epoch {batch.producer_epoch}"
-            raise Misplaced(Code.INVALID_PRODUCER_EPOCH, why)
+            reason = f"{label} is in epoch {known.epoch}; this is of epoch {batch.producer_epoch}"
+            raise SequenceError(Code.INVALID_PRODUCER_EPOCH, reason)
         expected = 0
         if batch.producer_epoch == known.epoch and known.kept:
             for kept in known.kept:
@@ -146,20 +146,20 @@ class Producers:
                     return kept
             expected = first if known.kept == _LOST else (known.kept[-1].last + 1) % SEQUENCES
         if known.first >= 0 and not batch.is_transactional:
-            raise Misplaced(Code.INVALID_TXN_STATE, f"{who} has an open transaction, and sent a batch outside of it")
+            raise SequenceError(Code.INVALID_TXN_STATE, f"{label} has an open transaction, and sent a batch outside of it")
         if first != expected:
-            raise Misplaced(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{who} sent record {first}; its next is {expected}")
+            raise SequenceError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{label} sent record {first}; its next is {expected}")
         return None
 
-    def appended(self, batch: Batch, records: Buffer, at: int = 0) -> None:
+    def appended(self, batch: BatchHeader, records: Buffer, at: int = 0) -> None:
         """The log has one batch more; it lies there."""
         producer, attributes, end = batch.producer, batch.attributes, batch.base + batch.last_delta + 1
         if producer < 0:
             return
         known = self.known.get(producer)
-        self._changes.append((end, producer, known))
-        if len(self._changes) > PRODUCER_CHANGES_MAX:
-            self._known_to = self._changes.popleft()[0]
+        self._undo_log.append((end, producer, known))
+        if len(self._undo_log) > PRODUCER_CHANGES_MAX:
+            self._undo_floor = self._undo_log.popleft()[0]
         kept, first, marked = (known.kept, known.first, known.marked) if known is not None else ((), -1, (-1, -1))
         if known is not None and known.epoch != batch.producer_epoch:
             kept = ()
@@ -172,18 +172,18 @@ class Producers:
                 first, marked = -1, (marker.number, end)
         else:
             last = (batch.sequence + batch.last_delta) % SEQUENCES
-            kept = (*kept[1 - KEPT :], Kept(batch.sequence, last, batch.base, end))
+            kept = (*kept[1 - BATCHES_KEPT :], BatchMetadata(batch.sequence, last, batch.base, end))
             if first < 0 and attributes & TRANSACTIONAL:
                 first = self.open[producer] = batch.base
-        self.known[producer] = Producer(batch.producer_epoch, kept, batch.last_ms, self._turn, first, marked)
+        self.known[producer] = ProducerState(batch.producer_epoch, kept, batch.last_ms, self._turn, first, marked)
 
-    def _end(self, marker: Batch, first: int, is_commit: bool) -> None:
+    def _end(self, marker: BatchHeader, first: int, is_commit: bool) -> None:
         if self.open.pop(marker.producer, None) is None:
             return  # it wrote nothing here
-        self._ended.append(Ended(first, marker.end))
-        if len(self._ended) > TRANSACTIONS_UNSAFE_MAX:  # as one: the log counts as stable a little later
+        self._ended.append(CompletedTransaction(first, marker.end))
+        if len(self._ended) > TRANSACTIONS_UNREPLICATED_MAX:  # as one: the log counts as stable a little later
             oldest, next_one = self._ended.popleft(), self._ended.popleft()
-            self._ended.appendleft(Ended(min(oldest.first, next_one.first), next_one.end))
+            self._ended.appendleft(CompletedTransaction(min(oldest.first, next_one.first), next_one.end))
         if not is_commit:
             self.aborted_index.add(Aborted(marker.producer, first, marker.base))
 
@@ -204,9 +204,9 @@ class Producers:
     def cut(self, end: int) -> None:
         """The log ends there."""
         self.cuts += 1
-        self.is_whole = self.is_whole and end >= self._known_to
-        while self._changes and self._changes[-1][0] > end:
-            _, producer, known = self._changes.pop()
+        self.is_whole = self.is_whole and end >= self._undo_floor
+        while self._undo_log and self._undo_log[-1][0] > end:
+            _, producer, known = self._undo_log.pop()
             self.open.pop(producer, None)
             if known is None:
                 self.known.pop(producer, None)
@@ -220,10 +220,10 @@ class Producers:
 
     def begin(self) -> None:
         """Of a log that begins anew, perhaps not with its first record: who wrote before that is not known."""
-        for each in (self.known, self.open, self._ended, self._changes):
+        for each in (self.known, self.open, self._ended, self._undo_log):
             each.clear()
         self.aborted = []
-        self._forgotten, self.is_whole = _EVERYBODY, True
+        self._forgotten, self.is_whole = _MAX_PRODUCER_ID, True
 
     def forget_idle(self, start: int = 0) -> None:
         """Who has appended nothing since the last call is forgotten, and what was aborted before the log's start."""
@@ -236,10 +236,10 @@ class Producers:
 
     def packed(self, end: int) -> bytes | None:
         """What was known when the log ended there, for `unpack`; None: that cannot be told any more."""
-        if end < self._known_to or not self.is_whole:
+        if end < self._undo_floor or not self.is_whole:
             return None
         known = dict(self.known)
-        for until, producer, before in reversed(self._changes):
+        for until, producer, before in reversed(self._undo_log):
             if until <= end:
                 break
             if before is None:
@@ -257,4 +257,4 @@ class Producers:
         for aborted in found.aborted:
             self.aborted_index.add(aborted)
         self.open = {producer: known.first for producer, known in found.known.items() if known.first >= 0}
-        self._turn, self._forgotten, self._known_to = found.turn, found.forgotten, end
+        self._turn, self._forgotten, self._undo_floor = found.turn, found.forgotten, end

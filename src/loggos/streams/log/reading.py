@@ -9,67 +9,67 @@ from typing import NamedTuple
 
 from loggos.base.limits import STREAMS_BATCH_BYTES_MAX, STREAMS_INDEX_BYTES
 from loggos.base.ports import Buffer
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, LENGTH_AT, PREFIX, BadRecords, Batch, header
-from loggos.streams.log.files import Files
-from loggos.streams.log.segment import INDEX, Index, Segment, decoded_index
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, LENGTH_AT, PREFIX, CorruptRecordsError, BatchHeader, header
+from loggos.streams.log.files import FileCache
+from loggos.streams.log.segment import INDEX, SegmentIndex, Segment, decode_index
 
 
-class Found(NamedTuple):
+class ReadResult(NamedTuple):
     """Batches, and the offset after them."""
 
     chunks: list[Buffer]
     end: int
 
 
-class Reader:
+class SegmentReader:
     """Of the partition with this name. BadRecords: its file is damaged there."""
 
-    def __init__(self, partition: str, files: Files) -> None:
+    def __init__(self, partition: str, files: FileCache) -> None:
         self._partition, self._files = partition, files
 
-    async def headers(self, segment: Segment, position: int) -> AsyncGenerator[tuple[int, Batch], None]:
+    async def headers(self, segment: Segment, position: int) -> AsyncGenerator[tuple[int, BatchHeader], None]:
         """The batches from this position on, where each begins. FileNotFoundError: the segment was removed."""
         async with self._files.use(segment.name.path(self._partition)) as file:
             data, start = b"", position
             while position < segment.size:
                 if position + HEADER_BYTES > start + len(data):
                     data, start = await file.read(position, min(STREAMS_INDEX_BYTES, segment.size - position)), position
-                batch = Batch(*HEADER.unpack_from(data, position - start))
+                batch = BatchHeader(*HEADER.unpack_from(data, position - start))
                 if not HEADER_BYTES <= batch.size <= segment.size - position:
-                    raise BadRecords(f"a batch says that it has {batch.size} bytes")
+                    raise CorruptRecordsError(f"a batch says that it has {batch.size} bytes")
                 yield position, batch
                 position += batch.size
 
-    async def index(self, segment: Segment) -> Index:
+    async def index(self, segment: Segment) -> SegmentIndex:
         """From its file; if that is not whole, from the batches."""
         if segment.index is None:
-            found = Index()
+            found = SegmentIndex()
             if segment.entries == 1:
                 found.add(segment.base, 0, -1)
             elif segment.entries:
-                found = await self._saved_index(segment) or await self._indexed(segment)
+                found = await self._saved_index(segment) or await self._rebuild_index(segment)
             segment.index = segment.index or found  # somebody else may have been faster
         return segment.index
 
-    async def _saved_index(self, segment: Segment) -> Index | None:
+    async def _saved_index(self, segment: Segment) -> SegmentIndex | None:
         try:
             async with self._files.use(segment.name.path(self._partition, INDEX)) as file:
-                found = decoded_index(await file.read(0, await file.size()))
+                found = decode_index(await file.read(0, await file.size()))
         except FileNotFoundError:
             return None
         if found is None or len(found.offsets) < segment.entries:
             return None
-        found.cut(segment.size)
+        found.truncate(segment.size)
         return found
 
-    async def _indexed(self, segment: Segment) -> Index:
-        index, newest_ms = Index(), -1
+    async def _rebuild_index(self, segment: Segment) -> SegmentIndex:
+        index, newest_ms = SegmentIndex(), -1
         try:
             async for position, batch in self.headers(segment, 0):
                 if not index.positions or position - index.positions[-1] >= STREAMS_INDEX_BYTES:
                     index.add(batch.base, position, newest_ms)
                 newest_ms = max(newest_ms, batch.last_ms)
-        except BadRecords:  # who reads there hears of it
+        except CorruptRecordsError:  # who reads there hears of it
             pass
         return index
 
@@ -86,7 +86,7 @@ class Reader:
                 newest_ms = max(newest_ms, batch.last_ms)
         return segment.size, newest_ms
 
-    async def of_time(self, segment: Segment, time_ms: int, offset: int) -> Batch | None:
+    async def find_by_time(self, segment: Segment, time_ms: int, offset: int) -> BatchHeader | None:
         """Return the first batch that ends after `offset` and whose max timestamp is at least `time_ms`."""
         index = await self.index(segment)
         near = max(index.position_of_time(time_ms), index.position(offset))
@@ -96,7 +96,7 @@ class Reader:
                     return batch
         return None
 
-    async def read(self, segment: Segment, offset: int, size_max: int, until: int) -> Found:
+    async def read(self, segment: Segment, offset: int, size_max: int, until: int) -> ReadResult:
         """Whole batches from the one with `offset` on that end at `until` or before, the first one however large it is."""
         position, at, wanted = (await self.index(segment)).position(offset), 0, max(size_max, HEADER_BYTES)
         data, first, end = memoryview(b""), -1, offset
@@ -108,7 +108,7 @@ class Reader:
                     else HEADER_BYTES
                 )
                 if size > min(STREAMS_BATCH_BYTES_MAX, segment.size - position - at):
-                    raise BadRecords(f"a batch says that it has {size} bytes")
+                    raise CorruptRecordsError(f"a batch says that it has {size} bytes")
                 if at + size > len(data):
                     if first >= 0:
                         break
@@ -121,4 +121,4 @@ class Reader:
                 if batch.end > offset:
                     first, end = at if first < 0 else first, batch.end
                 at += batch.size
-        return Found([data[first:at]] if first >= 0 else [], end)
+        return ReadResult([data[first:at]] if first >= 0 else [], end)

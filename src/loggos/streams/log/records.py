@@ -13,47 +13,47 @@ from typing import Final, NamedTuple
 
 from loggos.base.limits import CHECKED_RECORDS_MAX
 from loggos.base.ports import Buffer
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, BadRecords, Batch, seal
-from loggos.streams.log.codecs import compressed, decompressed
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, CorruptRecordsError, BatchHeader, write_crc
+from loggos.streams.log.codecs import compress, decompress
 
 _CODEC: Final = 7  # of a batch's attributes
 
 
-class Record(NamedTuple):
+class BatchRecord(NamedTuple):
     """`time` and `offset`: less those of the batch. `whole`: as it lies there."""
 
     time: int
     offset: int
     key: bytes | None
-    is_deletion: bool  # has it no value?
+    is_tombstone: bool  # has it no value?
     whole: memoryview
 
 
-def records_of(data: Buffer, batch: Batch, size_max: int, at: int = 0) -> Iterator[Record]:
+def records_of(data: Buffer, batch: BatchHeader, size_max: int, at: int = 0) -> Iterator[BatchRecord]:
     """Of the batch that begins there. BadRecords: they are not as it says, or more than `size_max` bytes."""
     body = memoryview(data)[at + HEADER_BYTES : at + batch.size]
     if batch.codec:
-        body = memoryview(decompressed(body, batch.codec, size_max))
-    place = 0
+        body = memoryview(decompress(body, batch.codec, size_max))
+    position = 0
     try:
         for _ in range(batch.records):
-            start = place
-            length, place = _varint(body, place)
-            end = place + length
-            time, place = _varint(body, place + 1)
-            offset, place = _varint(body, place)
-            length, place = _varint(body, place)
-            key = bytes(body[place : place + length]) if length >= 0 else None
-            length, _ = _varint(body, place + max(length, 0))
+            start = position
+            length, position = _varint(body, position)
+            end = position + length
+            time, position = _varint(body, position + 1)
+            offset, position = _varint(body, position)
+            length, position = _varint(body, position)
+            key = bytes(body[position : position + length]) if length >= 0 else None
+            length, _ = _varint(body, position + max(length, 0))
             if end > len(body) or end <= start:
-                raise BadRecords("a record is longer than its batch")
-            yield Record(time, offset, key, length < 0, body[start:end])
-            place = end
+                raise CorruptRecordsError("a record is longer than its batch")
+            yield BatchRecord(time, offset, key, length < 0, body[start:end])
+            position = end
     except IndexError:
-        raise BadRecords("a record is cut off") from None
+        raise CorruptRecordsError("a record is cut off") from None
 
 
-def check_records(body: Buffer, batch: Batch, count: int) -> int:
+def check_records(body: Buffer, batch: BatchHeader, count: int) -> int:
     """Decode the first `count` records of the uncompressed `body` as a consumer does, and return their largest timestamp delta.
     Raise BadRecords if one is malformed, or if bytes follow the batch's last record."""
     at = newest = 0
@@ -70,24 +70,24 @@ def check_records(body: Buffer, batch: Batch, count: int) -> int:
             at += length if length > 0 else 0
             at = _after_headers(body, at) if body[at] else at + 1
             if at != end or end > len(body):
-                raise BadRecords(f"the fields of record {number} do not add up to its length")
+                raise CorruptRecordsError(f"the fields of record {number} do not add up to its length")
             if not 0 <= offset <= batch.last_delta:
-                raise BadRecords(f"record {number} has the offset delta {offset}, which is outside its batch")
+                raise CorruptRecordsError(f"record {number} has the offset delta {offset}, which is outside its batch")
     except IndexError:
-        raise BadRecords(f"the batch ends before the last of its {batch.records} records does") from None
+        raise CorruptRecordsError(f"the batch ends before the last of its {batch.records} records does") from None
     if count == batch.records and at != len(body):
-        raise BadRecords(f"{len(body) - at} bytes follow the last record of the batch")
+        raise CorruptRecordsError(f"{len(body) - at} bytes follow the last record of the batch")
     return newest
 
 
 def _after_headers(body: Buffer, at: int) -> int:
     count, at = _varint(body, at)
     if not 0 <= count <= CHECKED_RECORDS_MAX:
-        raise BadRecords(f"a record has {count} headers; 0 to {CHECKED_RECORDS_MAX} are allowed")
+        raise CorruptRecordsError(f"a record has {count} headers; 0 to {CHECKED_RECORDS_MAX} are allowed")
     for _ in range(count):
         length, at = _varint(body, at)
         if length < 0:
-            raise BadRecords("a record header has a null key")
+            raise CorruptRecordsError("a record header has a null key")
         length, at = _varint(body, at + length)
         at += max(length, 0)
     return at
@@ -108,30 +108,30 @@ def _varint(data: Buffer, at: int) -> tuple[int, int]:
         number |= (byte & 0x7F) << shift
         shift += 7
         if shift > 70:
-            raise BadRecords("a number in a record is too long")
+            raise CorruptRecordsError("a number in a record is too long")
     return (number >> 1) ^ -(number & 1), at + 1
 
 
-def with_records(batch: Batch, kept: Sequence[Record]) -> bytes:
+def with_records(batch: BatchHeader, kept: Sequence[BatchRecord]) -> bytes:
     """The same batch with only these of its records; it keeps its place, and may have none."""
     body = b"".join([record.whole for record in kept])
-    return bytes(_sealed(batch._replace(records=len(kept)), body, batch.codec if kept else 0))
+    return bytes(_build_batch(batch._replace(records=len(kept)), body, batch.codec if kept else 0))
 
 
-def repacked(data: Buffer, batch: Batch, codec: int, size_max: int, level: int | None = None) -> bytearray:
+def recompress(data: Buffer, batch: BatchHeader, codec: int, size_max: int, level: int | None = None) -> bytearray:
     """The one batch that is there, with its records packed in this way. BadRecords: they are damaged, or more than `size_max`
     bytes."""
     body: Buffer = memoryview(data)[HEADER_BYTES:]
     if batch.codec:
-        body = decompressed(memoryview(body), batch.codec, size_max)
-    return _sealed(batch, body, codec, level)
+        body = decompress(memoryview(body), batch.codec, size_max)
+    return _build_batch(batch, body, codec, level)
 
 
-def _sealed(batch: Batch, body: Buffer, codec: int, level: int | None = None) -> bytearray:
+def _build_batch(batch: BatchHeader, body: Buffer, codec: int, level: int | None = None) -> bytearray:
     """With its checksum. `body`: its records, not packed."""
-    body = compressed(body, codec, level) if codec else body
+    body = compress(body, codec, level) if codec else body
     attributes = batch.attributes & ~_CODEC | codec
     whole = bytearray(HEADER.pack(*batch._replace(length=HEADER_BYTES - PREFIX + len(body), attributes=attributes)))
     whole += body
-    seal(whole)
+    write_crc(whole)
     return whole

@@ -14,19 +14,19 @@ from collections.abc import Sequence
 from loggos.base.errors import DamageError
 from loggos.base.limits import STREAMS_READ_BYTES
 from loggos.base.ports import Buffer, File
-from loggos.streams.log.batch import BadRecords, Batch, batches, check
-from loggos.streams.log.checkpoint import Remembered
-from loggos.streams.log.files import Files
-from loggos.streams.log.journal import Entry
+from loggos.streams.log.batch import CorruptRecordsError, BatchHeader, batches, check_crc
+from loggos.streams.log.checkpoint import PartitionCheckpoint
+from loggos.streams.log.files import FileCache
+from loggos.streams.log.journal import JournalEntry
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.segment import Name, Segment, Summary
+from loggos.streams.log.segment import SegmentName, Segment, SegmentSummary
 
 _ENDLESS = 1 << 63
 
 
-def remember(log: PartitionLog) -> Remembered | None:
+def checkpoint_of(log: PartitionLog) -> PartitionCheckpoint | None:
     """What its files say, for the next start; None: not now."""
-    producers = None if log.is_changing else log.producers.packed(log.filed)
+    producers = None if log.has_pending_truncation else log.producers.packed(log.filed)
     if producers is None:
         return None
     segments = tuple([segment.summary() for segment in log.segments])
@@ -34,65 +34,65 @@ def remember(log: PartitionLog) -> Remembered | None:
     spilled = log.producers.aborted_index.spilled
     epochs = tuple(log.epochs)
     in_file = spilled if spilled.size else None
-    return Remembered(log.start, log.filed, epochs, segments, producers, log.compacted, written, in_file, log.sparse_end)
+    return PartitionCheckpoint(log.start, log.filed, epochs, segments, producers, log.compacted, written, in_file, log.sparse_end)
 
 
-def recall(log: PartitionLog, remembered: Remembered) -> None:
+def restore(log: PartitionLog, saved: PartitionCheckpoint) -> None:
     """All is as it was."""
-    log.start, log.end, log.compacted = remembered.start, remembered.until, remembered.compacted
-    log.sparse_end = remembered.sparse_end
-    log.epochs = [epoch for epoch in remembered.epochs if epoch.start < log.end]
-    log.segments = [Segment.remembered(summary) for summary in remembered.segments]
-    written = dict(remembered.written)
+    log.start, log.end, log.compacted = saved.start, saved.until, saved.compacted
+    log.sparse_end = saved.sparse_end
+    log.epochs = [epoch for epoch in saved.epochs if epoch.start < log.end]
+    log.segments = [Segment.from_summary(summary) for summary in saved.segments]
+    written = dict(saved.written)
     for segment in log.segments:
         segment.written = written.get(segment.name)
-    log.producers.unpack(remembered.producers, log.end)
-    log.flushed = log.handed = log.filed = log.end
+    log.producers.unpack(saved.producers, log.end)
+    log.flushed = log.submitted = log.filed = log.end
 
 
-async def recover(log: PartitionLog, files: Files, names: Sequence[Name], remembered: Remembered | None) -> None:
+async def recover(log: PartitionLog, files: FileCache, names: Sequence[SegmentName], saved: PartitionCheckpoint | None) -> None:
     """Read what is not remembered. DamageError."""
-    known: dict[Name, Summary] = {}
-    if remembered is not None and remembered.segments:
-        recall(log, remembered)
-        known = {summary.name: summary for summary in remembered.segments}
+    known: dict[SegmentName, SegmentSummary] = {}
+    if saved is not None and saved.segments:
+        restore(log, saved)
+        known = {summary.name: summary for summary in saved.segments}
     if names[0].base > log.end:  # batches were deleted that the checkpoint does not cover, so its producer state is stale
         log.producers.begin()
     log.end = max(log.end, names[0].base)
     written = {segment.name: segment.written for segment in log.segments}
     log.segments = []
     last_known = max(known, default=None)
-    for place, name in enumerate(names):
-        segment = Segment.remembered(known[name]) if name in known else Segment(name)
+    for position, name in enumerate(names):
+        segment = Segment.from_summary(known[name]) if name in known else Segment(name)
         segment.written = written.get(name)
         log.segments.append(segment)
-        until = names[place + 1].base if place + 1 < len(names) else _ENDLESS
+        until = names[position + 1].base if position + 1 < len(names) else _ENDLESS
         if name not in known or name == last_known:
             await log.reader.index(segment)
             async with files.use(name.path(log.name)) as file:
-                is_whole = await _Scan(log, segment, until).run(file)
+                is_whole = await _SegmentScan(log, segment, until).run(file)
             if name in known and segment.size > known[name].size:
                 segment.written = None  # it grew after the checkpoint, at an unknown time
             if until == _ENDLESS:
-                log.cut_to = None if is_whole else log.end
-            elif log.end < until and (segment.size or place):
-                log.flushed = log.handed = log.filed = log.end
+                log.truncate_to = None if is_whole else log.end
+            elif log.end < until and (segment.size or position):
+                log.flushed = log.submitted = log.filed = log.end
                 raise DamageError(file.path, segment.size, "batches are missing, or not as they were written")
             elif log.end < until:  # it was emptied, and begins anew
                 log.end = until
     log.segments = [segment for segment in log.segments if segment.size or segment is log.segments[-1]]
-    start = remembered.start if remembered is not None else 0
+    start = saved.start if saved is not None else 0
     log.start = min(max(start, log.segments[0].base), log.end)
-    log.flushed = log.handed = log.filed = log.end
+    log.flushed = log.submitted = log.filed = log.end
 
 
-def replay(log: PartitionLog, entry: Entry) -> None:
+def replay(log: PartitionLog, entry: JournalEntry) -> None:
     """What the journal has of it, if that is not void or in the files by now. DamageError."""
     if not log.segments or log.segments[-1].name.version != entry.version:
         return
     if entry.follows > log.end:
-        why = f"it ends at offset {log.end}, and the journal goes on from {entry.follows}"
-        raise DamageError(log.segments[-1].name.path(log.name), log.segments[-1].size, why)
+        reason = f"it ends at offset {log.end}, and the journal goes on from {entry.follows}"
+        raise DamageError(log.segments[-1].name.path(log.name), log.segments[-1].size, reason)
     for chunk in entry.chunks:
         for at, batch in batches(chunk):
             if batch.base >= log.end:
@@ -100,7 +100,7 @@ def replay(log: PartitionLog, entry: Entry) -> None:
                 log.segments[-1].written = None  # the checkpoint may be older than this batch
 
 
-class _Scan:
+class _SegmentScan:
     """Takes the batches of one file that follow what is known of it, and end at `until` or before."""
 
     def __init__(self, log: PartitionLog, segment: Segment, until: int) -> None:
@@ -123,17 +123,17 @@ class _Scan:
         """Take whole batches. Has it come to one that does not belong to the log?"""
         try:
             for at, batch in batches(data):
-                check(data, at, batch)
+                check_crc(data, at, batch)
                 if batch.base < self._end or batch.end > self._until:
                     return True
                 self._take(batch, data, at)
-        except BadRecords:
+        except CorruptRecordsError:
             pass
         return False
 
-    def _take(self, batch: Batch, data: Buffer, at: int) -> None:
+    def _take(self, batch: BatchHeader, data: Buffer, at: int) -> None:
         self._end = batch.end
         self._segment.added(batch.base, batch.size, batch.last_ms)
         if batch.base >= self._log.end:
-            self._log.learn(batch, data, at)
+            self._log.track_batch(batch, data, at)
             self._log.end = batch.end

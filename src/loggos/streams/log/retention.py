@@ -20,7 +20,7 @@ class _Extent(NamedTuple):
     time_ms: int
 
 
-def start_after(log: PartitionLog, now_ms: int) -> int:
+def start_after_retention(log: PartitionLog, now_ms: int) -> int:
     """Return the log start offset once the expired segments are deleted."""
     settings, start, size = log.settings, log.start, log.size
     if DELETE not in settings.cleanup_policy:
@@ -38,7 +38,7 @@ def start_after(log: PartitionLog, now_ms: int) -> int:
     return start
 
 
-def before_start(log: PartitionLog) -> int:
+def count_obsolete(log: PartitionLog) -> int:
     """Return how many segments hold only records before the log start offset."""
     count = 0
     for extent in _extents(log):
@@ -51,11 +51,11 @@ def before_start(log: PartitionLog) -> int:
 def _extents(log: PartitionLog) -> Iterator[_Extent]:
     """Yield nothing while a truncation has not reached the disk, because the segments do not match the log then."""
     segments = log.segments
-    if not segments or log.is_changing:
+    if not segments or log.has_pending_truncation:
         return
-    for place in range(1, len(segments)):
-        closed = segments[place - 1]
-        yield _Extent(segments[place].base, closed.size, closed.time_ms)
+    for position in range(1, len(segments)):
+        closed = segments[position - 1]
+        yield _Extent(segments[position].base, closed.size, closed.time_ms)
     active = segments[-1]
     newest_ms = max([active.newest_ms, *[batch.newest_ms for batch in log.pending()]])
-    yield _Extent(log.handed, active.size + log.unfiled, newest_ms if newest_ms >= 0 else active.time_ms)
+    yield _Extent(log.submitted, active.size + log.unfiled, newest_ms if newest_ms >= 0 else active.time_ms)

@@ -29,7 +29,7 @@ LOG, INDEX = ".log", ".index"
 _CRC_BYTES: Final = 4
 
 
-class Name(NamedTuple):
+class SegmentName(NamedTuple):
     """Of a segment."""
 
     base: int
@@ -40,24 +40,24 @@ class Name(NamedTuple):
         return f"{partition}.{self.base:020d}.{self.version}.{self.round}{kind}"
 
 
-def named(file: str) -> tuple[str, Name, str] | None:
+def parse_file_name(file: str) -> tuple[str, SegmentName, str] | None:
     """Partition, name and kind of a file; None: it is none of ours."""
     parts = file.split(".")
     if len(parts) != 5 or not all(map(str.isdecimal, parts[1:4])) or "." + parts[4] not in (LOG, INDEX):
         return None
-    return parts[0], Name(*map(int, parts[1:4])), "." + parts[4]
+    return parts[0], SegmentName(*map(int, parts[1:4])), "." + parts[4]
 
 
-def current(names: Iterable[Name]) -> list[Name]:
+def live_segments(names: Iterable[SegmentName]) -> list[SegmentName]:
     """Those that are not void, in the order of their offsets."""
-    found: list[Name] = []
+    found: list[SegmentName] = []
     for name in sorted(names, key=lambda name: (name.version, name.round), reverse=True):
         if not found or name.base < found[-1].base:
             found.append(name)
     return found[::-1]
 
 
-class Index:
+class SegmentIndex:
     """Some of a segment's batches, STREAMS_INDEX_BYTES apart or more: base offset, position, and the newest time of a record in
     front of it."""
 
@@ -73,18 +73,18 @@ class Index:
 
     def position(self, offset: int) -> int:
         """Of a batch that is not behind the one with this offset, and near it."""
-        place = bisect_right(self.offsets, offset) - 1
-        return self.positions[place] if place >= 0 else 0
+        slot = bisect_right(self.offsets, offset) - 1
+        return self.positions[slot] if slot >= 0 else 0
 
     def position_of_time(self, time_ms: int) -> int:
         """Of a batch that has nothing as new as this in front of it."""
-        place = bisect_left(self.times, time_ms) - 1
-        return self.positions[place] if place >= 0 else 0
+        slot = bisect_left(self.times, time_ms) - 1
+        return self.positions[slot] if slot >= 0 else 0
 
-    def cut(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         """Nothing behind this position."""
-        place = bisect_left(self.positions, size)
-        del self.offsets[place:], self.positions[place:], self.times[place:]
+        slot = bisect_left(self.positions, size)
+        del self.offsets[slot:], self.positions[slot:], self.times[slot:]
 
     def encoded(self) -> bytes:
         columns = [array("q", column) for column in (self.offsets, self.positions, self.times)]
@@ -95,9 +95,9 @@ class Index:
         return crc32c(body).to_bytes(_CRC_BYTES, "little") + body
 
 
-def decoded_index(data: Buffer) -> Index | None:
+def decode_index(data: Buffer) -> SegmentIndex | None:
     """None: it is not whole."""
-    body, index = memoryview(data)[_CRC_BYTES:], Index()
+    body, index = memoryview(data)[_CRC_BYTES:], SegmentIndex()
     if len(data) < _CRC_BYTES or len(body) % 24 or int.from_bytes(data[:_CRC_BYTES], "little") != crc32c(body):
         return None
     size = len(body) // 3
@@ -108,25 +108,25 @@ def decoded_index(data: Buffer) -> Index | None:
     return index
 
 
-class Summary(NamedTuple):
+class SegmentSummary(NamedTuple):
     """What is remembered of a segment without looking into it. `first_ms`: the time of its first batch; `newest_ms`: the newest
     of all. -1: it has none. `entries`: of its index."""
 
-    name: Name
+    name: SegmentName
     size: int
     first_ms: int
     newest_ms: int
     entries: int
 
 
-class Compacted(NamedTuple):
+class CompactionPass(NamedTuple):
     """By this time, all of a partition before `end` had been compacted. `at_ms` 0: its tombstones are removed too."""
 
     at_ms: int
     end: int
 
 
-class Written(NamedTuple):
+class WriteTimes(NamedTuple):
     """When this broker first and last wrote a batch without a timestamp to a segment."""
 
     first_ms: int
@@ -139,14 +139,14 @@ class Segment:
 
     __slots__ = ("entries", "first_ms", "index", "name", "newest_ms", "saved", "size", "written")
 
-    def __init__(self, name: Name) -> None:
+    def __init__(self, name: SegmentName) -> None:
         self.name, self.size, self.entries, self.saved = name, 0, 0, 0
         self.first_ms = self.newest_ms = -1
-        self.index: Index | None = Index()
-        self.written: Written | None = None
+        self.index: SegmentIndex | None = SegmentIndex()
+        self.written: WriteTimes | None = None
 
     @classmethod
-    def remembered(cls, summary: Summary) -> Segment:
+    def from_summary(cls, summary: SegmentSummary) -> Segment:
         segment = cls(summary.name)
         segment.size, segment.first_ms, segment.newest_ms, segment.entries = summary[1:]
         segment.saved = segment.entries
@@ -163,13 +163,13 @@ class Segment:
         Apache Kafka uses the file's modification time for the latter (LogSegment.largestTimestamp)."""
         return self.written.last_ms if self.newest_ms < 0 and self.written is not None else self.newest_ms
 
-    def note_write(self, now_ms: int) -> None:
+    def record_write(self, now_ms: int) -> None:
         """Record that a batch without a timestamp is written at this time."""
-        self.written = Written(now_ms if self.written is None else self.written.first_ms, now_ms)
+        self.written = WriteTimes(now_ms if self.written is None else self.written.first_ms, now_ms)
 
-    def summary(self) -> Summary:
+    def summary(self) -> SegmentSummary:
         entries = self.entries if self.index is None else len(self.index.offsets)
-        return Summary(self.name, self.size, self.first_ms, self.newest_ms, entries)
+        return SegmentSummary(self.name, self.size, self.first_ms, self.newest_ms, entries)
 
     def added(self, offset: int, size: int, newest_ms: int) -> None:
         """A batch that begins with this offset is at the end."""

@@ -10,26 +10,26 @@ from itertools import zip_longest
 from loggos.base.errors import OutOfSpaceError
 from loggos.base.ports import Disk
 from loggos.streams.log.aborted_file import ABORTED
-from loggos.streams.log.checkpoint import Checkpoint
-from loggos.streams.log.files import Files
+from loggos.streams.log.checkpoint import CheckpointFile
+from loggos.streams.log.files import FileCache
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.segment import INDEX, LOG, Name, Segment
+from loggos.streams.log.segment import INDEX, LOG, SegmentName, Segment
 
 logger = logging.getLogger(__name__)
 
 
-class Segments:
+class SegmentManager:
     """Of all partitions. `version`: of the next one; no two have the same."""
 
-    def __init__(self, disk: Disk, folder: str, files: Files, checkpoint: Checkpoint) -> None:
-        self._disk, self._folder, self._files, self._checkpoint = disk, folder, files, checkpoint
+    def __init__(self, disk: Disk, directory: str, files: FileCache, checkpoint: CheckpointFile) -> None:
+        self._disk, self._directory, self._files, self._checkpoint = disk, directory, files, checkpoint
         self.version = 0
-        self._void: list[str] = []  # files that no log uses any more; they outlast a change that ran out of space
+        self._obsolete: list[str] = []  # files that no log uses any more; they outlast a change that ran out of space
 
-    async def begin(self, logs: Sequence[PartitionLog]) -> None:
+    async def roll(self, logs: Sequence[PartitionLog]) -> None:
         """Each gets a segment that begins with what it has to write next. OutOfSpaceError: none does, and no file is left that a
         start would take for the end of an older segment."""
-        wanted = [(log, log.handed) for log in logs]  # now: a cut that comes meanwhile is for `change`
+        wanted = [(log, log.submitted) for log in logs]  # now: a cut that comes meanwhile is for `change`
         for log, segment in zip(logs, await self._create_all(wanted), strict=True):
             log.segments.append(segment)
 
@@ -40,7 +40,7 @@ class Segments:
             for log, base in wanted:
                 created.append(await self._create(log, base))
             if created:
-                await self._disk.sync_dir(self._folder)
+                await self._disk.sync_dir(self._directory)
         except OutOfSpaceError:
             await self.remove([path for (log, _), made in zip(wanted, created, strict=False) for path in _paths(log, [made])])
             raise
@@ -48,46 +48,46 @@ class Segments:
 
     async def _create(self, log: PartitionLog, base: int | None) -> Segment:
         assert base is not None
-        name = Name(base, self.version)
+        name = SegmentName(base, self.version)
         self.version += 1
-        self._files.give_back(await self._files.take(name.path(log.name), create=True))
+        self._files.release(await self._files.acquire(name.path(log.name), create=True))
         return Segment(name)
 
-    async def change(self, logs: Sequence[PartitionLog]) -> None:
+    async def apply_truncations(self, logs: Sequence[PartitionLog]) -> None:
         """Make void on the disk what they gave up: by a new segment where each ends, or where it begins anew."""
-        await self._checkpoint.strike_out({log.name: log.start if log.begins_at is None else 0 for log in logs})
-        changes = [(log, log.begins_at, log.cut_to) for log in logs]
+        await self._checkpoint.invalidate({log.name: log.start if log.reset_to is None else 0 for log in logs})
+        changes = [(log, log.reset_to, log.truncate_to) for log in logs]
         restarting = [(log, log.segments[0].base) for log, begins_at, _ in changes if begins_at is not None and log.segments]
         for (log, _), emptied in zip(restarting, await self._create_all(restarting), strict=True):
-            self._void += _paths(log, log.segments)
+            self._obsolete += _paths(log, log.segments)
             log.segments = [emptied]
         created = [await self._create(log, cut_to if at is None else at) for log, at, cut_to in changes]
-        await self._disk.sync_dir(self._folder)
+        await self._disk.sync_dir(self._directory)
         for (log, begins_at, cut_to), segment in zip(changes, created, strict=True):
             ending = 0 if begins_at is not None else bisect_left(log.segments, segment.base, key=lambda each: each.base)
             if ending:
-                await self._end(log, log.segments[ending - 1], segment.base)
-            self._void += _paths(log, log.segments[ending:])
+                await self._truncate(log, log.segments[ending - 1], segment.base)
+            self._obsolete += _paths(log, log.segments[ending:])
             log.segments[ending:] = [segment]
-            if (log.begins_at, log.cut_to) == (begins_at, cut_to):
-                log.begins_at = log.cut_to = None
-        await self._remove_void()
+            if (log.reset_to, log.truncate_to) == (begins_at, cut_to):
+                log.reset_to = log.truncate_to = None
+        await self._remove_obsolete()
 
-    async def _remove_void(self) -> None:
-        void, self._void = self._void, []
-        await self.remove(void)
+    async def _remove_obsolete(self) -> None:
+        obsolete, self._obsolete = self._obsolete, []
+        await self.remove(obsolete)
 
-    async def _end(self, log: PartitionLog, segment: Segment, end: int) -> None:
+    async def _truncate(self, log: PartitionLog, segment: Segment, end: int) -> None:
         """What follows this offset in it counts no more."""
         size, newest_ms = await log.reader.position(segment, end)
         index = await log.reader.index(segment)
-        index.cut(size)
+        index.truncate(size)
         segment.size, segment.newest_ms = size, newest_ms
 
     async def replace(self, log: PartitionLog, old: Sequence[Segment], new: Segment, written: str) -> None:
         """`old`: neighbours. `written`: the file of the new one, whole and synced, under another name."""
         await self._disk.rename(written, new.name.path(log.name))
-        await self._disk.sync_dir(self._folder)
+        await self._disk.sync_dir(self._directory)
         first = log.segments.index(old[0])
         log.segments[first : first + len(old)] = [new]
         await self.remove(_paths(log, old))
@@ -103,17 +103,17 @@ class Segments:
         stored = [log for log in logs if log.segments]
         for log in logs:
             log.detach()
-            log.begin_at(log.start)
+            log.reset(log.start)
         if stored:
             try:
-                await self.change(stored)
+                await self.apply_truncations(stored)
             except OutOfSpaceError as error:
                 logger.warning("partitions are removed without being emptied first: %s", error)
-                await self._remove_void()
+                await self._remove_obsolete()
         remaining = {log: log.segments for log in stored}
         for log in logs:
             log.segments = []
-            log.begins_at = None
+            log.reset_to = None
         await self.remove_oldest(remaining)
         if stored:
             await self.remove([log.name + ABORTED for log in stored])
@@ -128,7 +128,7 @@ class Segments:
                 await self._disk.remove(path)
             except FileNotFoundError:  # a segment may have no index
                 pass
-        await self._disk.sync_dir(self._folder)
+        await self._disk.sync_dir(self._directory)
 
 
 def _paths(log: PartitionLog, segments: Iterable[Segment]) -> list[str]:

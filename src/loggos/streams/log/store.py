@@ -10,46 +10,46 @@ from typing import Any, ClassVar, Final
 from loggos.base.errors import DamageError, OutOfSpaceError
 from loggos.base.limits import (
     BULK_RESERVE_BYTES,
-    BULK_RESERVE_PART,
+    BULK_RESERVE_DIVISOR,
     STREAMS_CHECKPOINT_MS,
     STREAMS_JOURNAL_BYTES,
     STREAMS_RECENT_BYTES,
-    STREAMS_RECOVERED_TOGETHER,
+    STREAMS_RECOVERY_PARTITIONS,
     STREAMS_RETENTION_MS,
-    STREAMS_ROOM_MS,
+    STREAMS_SPACE_CHECK_MS,
 )
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.streams.log.aborted_file import ABORTED, load, spill
-from loggos.streams.log.checkpoint import Checkpoint, Remembered
-from loggos.streams.log.compaction import NEW, Compaction, compactable, is_roll_due
-from loggos.streams.log.files import Files
-from loggos.streams.log.journal import Journal
+from loggos.streams.log.checkpoint import CheckpointFile, PartitionCheckpoint
+from loggos.streams.log.compaction import TEMP_SUFFIX, Compaction, compactable, is_roll_due
+from loggos.streams.log.files import FileCache
+from loggos.streams.log.journal import SharedJournal
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.recovery import recall, recover, remember, replay
-from loggos.streams.log.retention import before_start, start_after
-from loggos.streams.log.segment import INDEX, LOG, Name, Segment, current, named
-from loggos.streams.log.segments import Segments
-from loggos.streams.log.writer import Writer
+from loggos.streams.log.recovery import restore, recover, checkpoint_of, replay
+from loggos.streams.log.retention import count_obsolete, start_after_retention
+from loggos.streams.log.segment import INDEX, LOG, SegmentName, Segment, live_segments, parse_file_name
+from loggos.streams.log.segments import SegmentManager
+from loggos.streams.log.writer import PartitionWriter
 
 logger = logging.getLogger(__name__)
 
-FOLDER: Final = "topics"
+DIRECTORY: Final = "topics"
 
 
-class Store:
+class PartitionStore:
     """`await open()` first, and `close()` before the process ends: then the next start reads next to nothing."""
 
     COMPACTION: ClassVar[type[Compaction]] = Compaction
 
     def __init__(
-        self, world: World, journal_bytes: int = STREAMS_JOURNAL_BYTES, recent_bytes: int = STREAMS_RECENT_BYTES
+        self, env: Environment, journal_bytes: int = STREAMS_JOURNAL_BYTES, recent_bytes: int = STREAMS_RECENT_BYTES
     ) -> None:
-        self._world = world
-        self.files = Files(world)
-        self._checkpoint = Checkpoint(world.disk, FOLDER)
-        self._journal = Journal(world.disk, FOLDER, journal_bytes)
-        self._segments = Segments(world.disk, FOLDER, self.files, self._checkpoint)
-        self._writer = Writer(world, self.files, self._segments, self._journal, self._has_written, recent_bytes)
+        self._env = env
+        self.files = FileCache(env)
+        self._checkpoint = CheckpointFile(env.disk, DIRECTORY)
+        self._journal = SharedJournal(env.disk, DIRECTORY, journal_bytes)
+        self._segments = SegmentManager(env.disk, DIRECTORY, self.files, self._checkpoint)
+        self._writer = PartitionWriter(env, self.files, self._segments, self._journal, self._on_written, recent_bytes)
         self._logs: dict[str, PartitionLog] = {}
         self._damages: dict[PartitionLog, DamageError] = {}
         self._journal_damage: DamageError | None = None
@@ -59,67 +59,67 @@ class Store:
         self.on_written: Callable[[], None] = lambda: None  # a group is on the disk
 
     async def open(self) -> None:
-        """Find what an earlier life left. StorageError; DamageError: see `give_up_damaged`."""
-        disk = self._world.disk
-        await disk.make_directory(FOLDER)
+        """Find what an earlier life left. StorageError; DamageError: see `truncate_damaged`."""
+        disk = self._env.disk
+        await disk.make_directory(DIRECTORY)
         await disk.sync_dir("")
-        found: dict[str, list[Name]] = {}
-        files = dict.fromkeys(await disk.list(FOLDER))
+        found: dict[str, list[SegmentName]] = {}
+        files = dict.fromkeys(await disk.list(DIRECTORY))
         for file in files:
-            parts = named(file)
+            parts = parse_file_name(file)
             is_orphan = parts is not None and parts[2] == INDEX and file.removesuffix(INDEX) + LOG not in files
-            if file.endswith(LOG + NEW) or is_orphan:
-                await disk.remove(f"{FOLDER}/{file}")
+            if file.endswith(LOG + TEMP_SUFFIX) or is_orphan:
+                await disk.remove(f"{DIRECTORY}/{file}")
             if parts is not None and parts[2] == LOG:
-                found.setdefault(f"{FOLDER}/{parts[0]}", []).append(parts[1])
-        for path in [f"{FOLDER}/{file}" for file in files if file.endswith(ABORTED)]:
+                found.setdefault(f"{DIRECTORY}/{parts[0]}", []).append(parts[1])
+        for path in [f"{DIRECTORY}/{file}" for file in files if file.endswith(ABORTED)]:
             if path.removesuffix(ABORTED) not in found:
                 await disk.remove(path)
         await self._checkpoint.read()
-        self._checkpoint.keep(found)
-        limit = asyncio.Semaphore(STREAMS_RECOVERED_TOGETHER)
-        await asyncio.gather(*[self._find(name, names, limit) for name, names in found.items()])
+        self._checkpoint.retain(found)
+        limit = asyncio.Semaphore(STREAMS_RECOVERY_PARTITIONS)
+        await asyncio.gather(*[self._open_partition(name, names, limit) for name, names in found.items()])
         await self._replay()
         for damage in (*self._damages.values(), self._journal_damage):
             if damage is not None:
                 raise damage
         if self._checkpoint.is_clean:
             await self._checkpoint.write()
-        self._world.spawner.spawn(self._writer.run(), "write-partitions")
-        self._world.spawner.spawn(self._repeat(STREAMS_CHECKPOINT_MS, self._remember_changes), "remember-partitions")
-        self._world.spawner.spawn(self._repeat(STREAMS_ROOM_MS, self._look_at_room), "look-at-room")
-        self._world.spawner.spawn(self._repeat(STREAMS_RETENTION_MS, self._apply_retention), "tidy-partitions")
-        self._world.spawner.spawn(self._repeat(STREAMS_RETENTION_MS, self._compact_due), "compact-partitions")
+        self._env.spawner.spawn(self._writer.run(), "write-partitions")
+        self._env.spawner.spawn(self._repeat(STREAMS_CHECKPOINT_MS, self._checkpoint_if_changed), "remember-partitions")
+        self._env.spawner.spawn(self._repeat(STREAMS_SPACE_CHECK_MS, self._check_free_space), "look-at-room")
+        self._env.spawner.spawn(self._repeat(STREAMS_RETENTION_MS, self._apply_retention), "tidy-partitions")
+        self._env.spawner.spawn(self._repeat(STREAMS_RETENTION_MS, self._compact_due), "compact-partitions")
 
-    async def _find(self, name: str, names: Sequence[Name], limit: asyncio.Semaphore) -> None:
-        log, wanted = self._log(name), current(names)
-        remembered = await self._remembered(log, limit)
+    async def _open_partition(self, name: str, names: Sequence[SegmentName], limit: asyncio.Semaphore) -> None:
+        log, wanted = self._log(name), live_segments(names)
+        saved = await self._load_checkpoint(log, limit)
         self._segments.version = max(self._segments.version, *[each.version + 1 for each in names])
         # Retention or compaction may have changed the files after the checkpoint of a clean stop was written.
-        is_current = remembered is not None and [summary.name for summary in remembered.segments] == sorted(names)
-        if self._checkpoint.is_clean and remembered is not None and is_current:
-            recall(log, remembered)
+        is_current = saved is not None and [summary.name for summary in saved.segments] == sorted(names)
+        if self._checkpoint.is_clean and saved is not None and is_current:
+            restore(log, saved)
             return
         async with limit:
             if len(wanted) < len(names):
-                void = [each for each in names if each not in wanted]
-                await self._segments.remove([each.path(name, kind) for each in void for kind in (INDEX, LOG)])
+                obsolete = [each for each in names if each not in wanted]
+                await self._segments.remove([each.path(name, kind) for each in obsolete for kind in (INDEX, LOG)])
             try:
-                await recover(log, self.files, wanted, remembered)
+                await recover(log, self.files, wanted, saved)
             except DamageError as damage:
                 self._damages[log] = damage
         self._unsaved[log] = None
 
-    async def _remembered(self, log: PartitionLog, limit: asyncio.Semaphore) -> Remembered | None:
+    async def _load_checkpoint(self, log: PartitionLog, limit: asyncio.Semaphore) -> PartitionCheckpoint | None:
         """Return what the checkpoint has of a partition, and load the aborted transactions that it refers to."""
-        remembered = self._checkpoint.get(log.name)
-        if remembered is None or remembered.spilled is None:
-            return remembered
+        saved = self._checkpoint.get(log.name)
+        if saved is None or saved.spilled is None:
+            return saved
         async with limit:
-            if await load(self._world.disk, log, remembered.spilled):
-                return remembered
+            if await load(self._env.disk, log, saved.spilled):
+                return saved
         logger.warning("%s%s does not match the checkpoint, so the partition's segments are read", log.name, ABORTED)
-        return Remembered(remembered.start, 0, (), (), b"")
+        return PartitionCheckpoint(saved.start, 0, (), (), b"")
 
     async def _replay(self) -> None:
         """What the journal has goes to the logs, and from there to their files."""
@@ -138,16 +138,16 @@ class Store:
                     self._damages[log] = damage
                 replayed[log] = None
         if entries and not self._damages:
-            self._writer.empty(list(replayed))
+            self._writer.drain_journal(list(replayed))
 
-    async def give_up_damaged(self) -> None:
+    async def truncate_damaged(self) -> None:
         """Of each damaged partition keep what is whole, from its beginning on; the next life opens with that. Only for a node
         that counts as in sync nowhere any more: it may have acknowledged what is lost."""
         for log in self._damages:
-            log.cut_to = log.handed = log.filed
+            log.truncate_to = log.submitted = log.filed
             log.unfiled = 0
         if self._damages:
-            await self._segments.change(list(self._damages))
+            await self._segments.apply_truncations(list(self._damages))
         if self._journal_damage is not None:
             await self._journal.remove()
             self._checkpoint.journal = 0
@@ -155,7 +155,7 @@ class Store:
 
     def log(self, topic: bytes, number: int) -> PartitionLog:
         """Of a partition; an empty one if there is none yet."""
-        return self._log(f"{FOLDER}/{topic.hex()}-{number}")
+        return self._log(f"{DIRECTORY}/{topic.hex()}-{number}")
 
     def _log(self, name: str) -> PartitionLog:
         log = self._logs.get(name)
@@ -165,7 +165,7 @@ class Store:
 
     def partitions(self) -> list[tuple[bytes, int]]:
         """Those that have files here, or had something appended."""
-        found = [name.removeprefix(f"{FOLDER}/").rpartition("-") for name in self._logs]
+        found = [name.removeprefix(f"{DIRECTORY}/").rpartition("-") for name in self._logs]
         return [(bytes.fromhex(topic), int(number)) for topic, _, number in found]
 
     async def remove(self, topic: bytes, number: int) -> None:
@@ -174,7 +174,7 @@ class Store:
 
     async def remove_all(self, partitions: Sequence[tuple[bytes, int]]) -> None:
         """Remove several partitions, with shared syncs."""
-        found = [self._logs.pop(f"{FOLDER}/{topic.hex()}-{number}", None) for topic, number in partitions]
+        found = [self._logs.pop(f"{DIRECTORY}/{topic.hex()}-{number}", None) for topic, number in partitions]
         logs = [log for log in found if log is not None]
         async with self._writer.claim(logs):
             await self._segments.remove_all(logs)
@@ -186,7 +186,7 @@ class Store:
         """Return False if the log was removed. Background work checks this after it has waited."""
         return self._logs.get(log.name) is log
 
-    def _has_written(self, logs: Sequence[PartitionLog]) -> None:
+    def _on_written(self, logs: Sequence[PartitionLog]) -> None:
         for log in logs:
             if log.segments:  # a removed log has none
                 self._unsaved[log] = None
@@ -196,7 +196,7 @@ class Store:
         """Write what was appended, and what the next start has to know. What is appended later is never flushed."""
         self._is_closing = True
         await self._writer.close()
-        await self.remember(is_clean=True)
+        await self.write_checkpoint(is_clean=True)
 
     # --- what is old goes ----------------------------------------------------------------------------------------------------
 
@@ -206,24 +206,24 @@ class Store:
         self._unsaved[log] = None
 
     async def _apply_retention(self) -> None:
-        await self.tidy(self._world.clock.wall_ms())
+        await self.delete_expired(self._env.clock.wall_ms())
 
     async def _compact_due(self) -> None:
-        await self.compact(self._world.clock.wall_ms())
+        await self.compact(self._env.clock.wall_ms())
 
     @property
     def is_full(self) -> bool:
         """Does the disk take no records? It has no room for them, or it hangs."""
         return self._writer.is_full
 
-    def look(self) -> None:
+    def tick(self) -> None:
         """Call it every PARTITION_REVIEW_MS."""
-        self._writer.look()
+        self._writer.tick()
 
-    async def _look_at_room(self) -> None:
+    async def _check_free_space(self) -> None:
         """Once there was too little, it takes a little more: partitions do not come and go by every segment."""
-        disk = self._world.disk
-        reserve = min(BULK_RESERVE_BYTES, await disk.volume_bytes() // BULK_RESERVE_PART)
+        disk = self._env.disk
+        reserve = min(BULK_RESERVE_BYTES, await disk.volume_bytes() // BULK_RESERVE_DIVISOR)
         self._writer.is_low = await disk.free_bytes() < reserve + (reserve // 8 if self._writer.is_low else 0)
 
     async def _repeat(self, every_ms: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -236,17 +236,17 @@ class Store:
             except OutOfSpaceError as error:
                 logger.warning("partitions are looked after later: %s", error)
 
-    async def tidy(self, now_ms: int) -> None:
+    async def delete_expired(self, now_ms: int) -> None:
         """Delete the segments that are outdated, or of which the log has nothing any more."""
         obsolete = list[PartitionLog]()
         for log in list(self._logs.values()):
             if self._has(log):
                 self._expire(log, now_ms)
-                if before_start(log):
+                if count_obsolete(log):
                     obsolete.append(log)
             await asyncio.sleep(0)
         await self._delete_segments(obsolete)  # first, because a roll needs space
-        rolled = [log for log in obsolete if before_start(log)]
+        rolled = [log for log in obsolete if count_obsolete(log)]
         await self._writer.roll(rolled)
         await self._delete_segments(rolled)
 
@@ -254,9 +254,9 @@ class Store:
         """Advance the log start offset past what has expired."""
         for segment in log.segments:
             if segment.time_ms < 0 and (segment.size or log.unfiled):
-                segment.note_write(now_ms)  # its write time was lost in a crash, or an older release did not record it
+                segment.record_write(now_ms)  # its write time was lost in a crash, or an older release did not record it
                 self._unsaved[log] = None
-        start = start_after(log, now_ms)
+        start = start_after_retention(log, now_ms)
         if start > log.start:
             self.delete_before(log, start)
 
@@ -265,11 +265,11 @@ class Store:
         gone: dict[PartitionLog, list[Segment]] = {}
         for log in logs:
             async with self._writer.claim([log]):
-                count = min(before_start(log), len(log.segments) - 1)
+                count = min(count_obsolete(log), len(log.segments) - 1)
                 if count > 0:
                     gone[log] = log.segments[:count]
                     log.segments = log.segments[count:]
-                    log.forget(log.segments[0].base)
+                    log.evict_before(log.segments[0].base)
                     self._unsaved[log] = None
         await self._segments.remove_oldest(gone)
 
@@ -289,11 +289,11 @@ class Store:
 
     # --- what the next start has to know -------------------------------------------------------------------------------------
 
-    async def _remember_changes(self) -> None:
+    async def _checkpoint_if_changed(self) -> None:
         if self._unsaved:
-            await self.remember()
+            await self.write_checkpoint()
 
-    async def remember(self, *, is_clean: bool = False) -> None:
+    async def write_checkpoint(self, *, is_clean: bool = False) -> None:
         """Write it down: a start reads only what comes after that."""
         async with self._saving:
             self._unsaved = {log: None for log in self._unsaved if self._has(log)}
@@ -301,16 +301,16 @@ class Store:
                 for segment in list(log.segments):
                     await self._save_index(log, segment)
                 await self._spill_aborted(log)
-                remembered = remember(log)
-                if remembered is not None and self._has(log):
-                    self._checkpoint.put(log.name, remembered)
+                saved = checkpoint_of(log)
+                if saved is not None and self._has(log):
+                    self._checkpoint.put(log.name, saved)
                     self._unsaved.pop(log, None)
             self._checkpoint.journal = self._journal.count
             await self._checkpoint.write(is_clean=is_clean and not self._unsaved)
 
     async def _spill_aborted(self, log: PartitionLog) -> None:
         if self._has(log):
-            await spill(self._world.disk, log)
+            await spill(self._env.disk, log)
             if not self._has(log):  # it was removed meanwhile
                 await self._segments.remove([log.name + ABORTED])
 
@@ -321,13 +321,13 @@ class Store:
         saved, encoded = len(segment.index.offsets), segment.index.encoded()
         path = segment.name.path(log.name, INDEX)
         try:
-            held = await self.files.take(path)
+            cached = await self.files.acquire(path)
         except FileNotFoundError:
-            held = await self.files.take(path, create=True)
+            cached = await self.files.acquire(path, create=True)
         try:
-            await held.file.write(0, [encoded])
+            await cached.file.write(0, [encoded])
         finally:
-            self.files.give_back(held)
+            self.files.release(cached)
         segment.saved = saved
         if segment not in log.segments:  # it was deleted meanwhile
             await self._segments.remove([path])

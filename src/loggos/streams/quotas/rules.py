@@ -12,17 +12,17 @@ from typing import Final, NamedTuple
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import QUOTAS_MAX
-from loggos.base.machine import Command, Refused, Rule
+from loggos.base.machine import Command, CommandRejectedError, CommandHandler
 from loggos.base.table import Record, Table
 
 
-class Kind(StrEnum):
+class EntityType(StrEnum):
     USER = "user"
     CLIENT = "client-id"
     ADDRESS = "ip"
 
 
-class Limit(StrEnum):
+class QuotaType(StrEnum):
     """What is limited, by each broker."""
 
     PRODUCED = "producer_byte_rate"
@@ -32,7 +32,7 @@ class Limit(StrEnum):
     CONNECTIONS = "connection_creation_rate"
 
 
-EVERYBODY: Final = ""  # in the place of a name: each one that has no quota of its own
+DEFAULT_ENTITY: Final = ""  # in the place of a name: each one that has no quota of its own
 Entity = tuple[tuple[str, str], ...]  # kinds with names, sorted
 
 
@@ -49,7 +49,7 @@ class ChangeQuota(Command, frozen=True, tag=60):
     dropped: tuple[str, ...] = ()
 
 
-class Who(NamedTuple):
+class ClientIdentity(NamedTuple):
     user: str
     client: str
     address: str
@@ -60,12 +60,12 @@ class Quotas:
 
     def __init__(self) -> None:
         self.quotas: Table[Entity, Quota] = Table(Quota, lambda quota: quota.entity)
-        self.rules: Mapping[type[Command], Rule] = {ChangeQuota: self._change}
+        self.rules: Mapping[type[Command], CommandHandler] = {ChangeQuota: self._change}
 
     def _change(self, command: ChangeQuota, index: Index, stamps: Stamps) -> int:
         found = self.quotas.get(command.entity)
         if found is None and len(self.quotas) >= QUOTAS_MAX:
-            raise Refused(f"there are {QUOTAS_MAX} quotas: drop some")
+            raise CommandRejectedError(f"there are {QUOTAS_MAX} quotas: drop some")
         limits = {**dict(found.limits if found is not None else ()), **dict(command.told)}
         kept = tuple(sorted([(name, value) for name, value in limits.items() if name not in command.dropped]))
         if kept:
@@ -74,25 +74,25 @@ class Quotas:
             self.quotas.drop(command.entity)
         return len(kept)
 
-    def limit(self, limit: Limit, who: Who) -> tuple[float, Entity] | None:
+    def limit(self, limit: QuotaType, identity: ClientIdentity) -> tuple[float, Entity] | None:
         """How much of it this one may have a second, and with whom it shares that; None: as much as it likes."""
-        for entity in _entities(limit, who):
+        for entity in _entities(limit, identity):
             quota = self.quotas.get(entity)
             for name, value in quota.limits if quota is not None else ():
                 if name == limit:
-                    names = {Kind.USER: who.user, Kind.CLIENT: who.client, Kind.ADDRESS: who.address}
-                    return float(value), tuple([(kind, names[Kind(kind)]) for kind, _ in entity])
+                    names = {EntityType.USER: identity.user, EntityType.CLIENT: identity.client, EntityType.ADDRESS: identity.address}
+                    return float(value), tuple([(kind, names[EntityType(kind)]) for kind, _ in entity])
         return None
 
 
-def _entities(limit: Limit, who: Who) -> Iterator[Entity]:
+def _entities(limit: QuotaType, identity: ClientIdentity) -> Iterator[Entity]:
     """Whose quota counts, the nearest first."""
-    if limit is Limit.CONNECTIONS:
-        yield from (((Kind.ADDRESS, name),) for name in (who.address, EVERYBODY))
+    if limit is QuotaType.CONNECTIONS:
+        yield from (((EntityType.ADDRESS, name),) for name in (identity.address, DEFAULT_ENTITY))
         return
-    for user in (who.user, EVERYBODY):
-        for client in (who.client, EVERYBODY):
-            yield (Kind.CLIENT, client), (Kind.USER, user)
-        yield ((Kind.USER, user),)
-    for client in (who.client, EVERYBODY):
-        yield ((Kind.CLIENT, client),)
+    for user in (identity.user, DEFAULT_ENTITY):
+        for client in (identity.client, DEFAULT_ENTITY):
+            yield (EntityType.CLIENT, client), (EntityType.USER, user)
+        yield ((EntityType.USER, user),)
+    for client in (identity.client, DEFAULT_ENTITY):
+        yield ((EntityType.CLIENT, client),)

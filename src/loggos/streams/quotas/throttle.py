@@ -9,10 +9,10 @@ from __future__ import annotations
 from math import ceil
 
 from loggos.base.limits import QUOTA_BURST_S, QUOTA_CLIENTS_MAX, QUOTA_WAIT_MS_MAX
-from loggos.streams.quotas.rules import Entity, Limit, Quotas, Who
+from loggos.streams.quotas.rules import Entity, QuotaType, Quotas, ClientIdentity
 
 
-class _Had:
+class _Usage:
     """`amount`: that it had and has not been forgiven at `at_s`."""
 
     __slots__ = ("amount", "at_s", "rate")
@@ -24,33 +24,33 @@ class _Had:
         return max(0.0, self.amount - self.rate * (now_s - self.at_s))
 
 
-class Throttle:
+class QuotaThrottle:
     """Of one broker."""
 
     def __init__(self, quotas: Quotas) -> None:
         self._quotas = quotas
-        self._had: dict[tuple[Limit, Entity], _Had] = {}
+        self._usage: dict[tuple[QuotaType, Entity], _Usage] = {}
 
     @property
     def is_needed(self) -> bool:
         return len(self._quotas.quotas) > 0
 
-    def charge(self, limit: Limit, who: Who, amount: float, now_s: float) -> int:
+    def charge(self, limit: QuotaType, identity: ClientIdentity, amount: float, now_s: float) -> int:
         """It had so much more. Gives how many milliseconds it has to wait."""
-        found = self._quotas.limit(limit, who)
+        found = self._quotas.limit(limit, identity)
         if found is None:
             return 0
         rate, entity = found
-        had = self._had.get((limit, entity))
-        if had is None:
-            self._make_room(now_s)
-            had = self._had[limit, entity] = _Had(rate, now_s)
-        had.amount, had.rate, had.at_s = had.left(now_s) + amount, rate, now_s
-        return min(ceil(max(0.0, had.amount / rate - QUOTA_BURST_S) * 1000), QUOTA_WAIT_MS_MAX)
+        usage = self._usage.get((limit, entity))
+        if usage is None:
+            self._evict_if_full(now_s)
+            usage = self._usage[limit, entity] = _Usage(rate, now_s)
+        usage.amount, usage.rate, usage.at_s = usage.left(now_s) + amount, rate, now_s
+        return min(ceil(max(0.0, usage.amount / rate - QUOTA_BURST_S) * 1000), QUOTA_WAIT_MS_MAX)
 
-    def _make_room(self, now_s: float) -> None:
+    def _evict_if_full(self, now_s: float) -> None:
         """Who owes nothing is forgotten; if all do, the oldest is."""
-        if len(self._had) >= QUOTA_CLIENTS_MAX:
-            self._had = {key: had for key, had in self._had.items() if had.left(now_s) > 0}
-        if len(self._had) >= QUOTA_CLIENTS_MAX:
-            del self._had[next(iter(self._had))]
+        if len(self._usage) >= QUOTA_CLIENTS_MAX:
+            self._usage = {key: usage for key, usage in self._usage.items() if usage.left(now_s) > 0}
+        if len(self._usage) >= QUOTA_CLIENTS_MAX:
+            del self._usage[next(iter(self._usage))]

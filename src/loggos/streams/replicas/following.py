@@ -19,187 +19,187 @@ import msgspec
 from loggos.base.errors import PeerError
 from loggos.base.limits import REPLICA_FRAME_BYTES_MAX
 from loggos.base.ports import Buffer
-from loggos.node.frames import Frames
+from loggos.node.frames import BulkFrameReader
 from loggos.node.wire import frame
-from loggos.streams.log.batch import BadRecords, Batch, batches, check
+from loggos.streams.log.batch import CorruptRecordsError, BatchHeader, batches, check_crc
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.replicas.partition import Partition
+from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.wire import (
     COUNT,
     PROTOCOL,
-    Held,
-    Hello,
-    Place,
-    Type,
+    LeaderLog,
+    BrokerHello,
+    PartitionId,
+    ReplicaFrame,
     decode_follows,
-    decode_held,
+    decode_leader_log,
     decode_hello,
     encode_end,
-    place_of,
+    decode_partition,
 )
 from loggos.streams.topics.records import PartitionKey
 
 logger = logging.getLogger(__name__)
 
 
-class Home(Protocol):
+class FollowerContext(Protocol):
     """The broker."""
 
     @property
-    def partitions(self) -> dict[PartitionKey, Partition]: ...
+    def partitions(self) -> dict[PartitionKey, LocalReplica]: ...
 
-    def hello(self) -> Hello: ...
+    def hello(self) -> BrokerHello: ...
 
 
-class _Due(NamedTuple):
+class _PendingAck(NamedTuple):
     """What is said when this much of a log is on the disk. `log`: None for what waits for nothing, for it was refused. `count`:
     of frames; 0: `message` is said."""
 
-    place: Place
+    partition_id: PartitionId
     log: PartitionLog | None
     end: int
     frames: int
-    message: tuple[Type, bytes, bytes] | None = None
+    message: tuple[ReplicaFrame, bytes, bytes] | None = None
 
 
-def _append_across_start(log: PartitionLog, records: Buffer, batch: Batch) -> None:
+def _append_across_start(log: PartitionLog, records: Buffer, batch: BatchHeader) -> None:
     """Append the first batch of an empty log whose start offset is inside that batch, as DeleteRecords may leave it."""
     start = log.start
     if start != log.end or batch.end <= start:
         raise PeerError(f"the leader sent offset {batch.base} of {log.name}, whose log ends at {log.end}")
-    log.begin_at(batch.base)
+    log.reset(batch.base)
     log.append(records, batch)
     log.delete_before(start)
 
 
-class Following(asyncio.BufferedProtocol):
+class FollowerConnection(asyncio.BufferedProtocol):
     """`gone(self)` is called when the connection is closed."""
 
-    def __init__(self, home: Home, gone: Callable[[Following], None]) -> None:
-        self._home, self._gone = home, gone
-        self._opened: dict[PartitionKey, Place] = {}
-        self._early: dict[PartitionKey, tuple[Place, Held]] = {}  # opened under an epoch that the log has not told here yet
-        self._due: deque[_Due] = deque()
+    def __init__(self, broker: FollowerContext, on_closed: Callable[[FollowerConnection], None]) -> None:
+        self._broker, self._on_closed = broker, on_closed
+        self._opened: dict[PartitionKey, PartitionId] = {}
+        self._early: dict[PartitionKey, tuple[PartitionId, LeaderLog]] = {}  # opened under an epoch that the log has not told here yet
+        self._pending_acks: deque[_PendingAck] = deque()
         self._count = 0
-        self._is_known = False
-        self._frames = Frames(self._received, Type)
+        self._is_greeted = False
+        self._frames = BulkFrameReader(self._received, ReplicaFrame)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._frames.place()
+        return self._frames.get_buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
         try:
-            self._frames.filled(nbytes)
-        except (PeerError, BadRecords) as error:
+            self._frames.buffer_updated(nbytes)
+        except (PeerError, CorruptRecordsError) as error:
             logger.warning("replication connection closed", {"why": str(error)})
             self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._gone(self)
+        self._on_closed(self)
 
     def close(self) -> None:
         self._transport.abort()
 
-    def _say(self, kind: Type, *body: Buffer) -> None:
+    def _send_frame(self, kind: ReplicaFrame, *body: Buffer) -> None:
         self._transport.writelines(frame(kind, *body))
 
-    def welcome(self) -> None:
+    def send_welcome(self) -> None:
         """Say who this broker is, and whether its disk has room."""
-        if self._is_known:
-            self._say(Type.WELCOME, msgspec.json.encode(self._home.hello()))
+        if self._is_greeted:
+            self._send_frame(ReplicaFrame.WELCOME, msgspec.json.encode(self._broker.hello()))
 
     # --- what the leader says ------------------------------------------------------------------------------------------------
 
-    def _received(self, kind: Type, body: memoryview) -> None:
-        if not self._is_known:
-            own, hello = self._home.hello(), decode_hello(body) if kind is Type.HELLO else None
+    def _received(self, kind: ReplicaFrame, body: memoryview) -> None:
+        if not self._is_greeted:
+            own, hello = self._broker.hello(), decode_hello(body) if kind is ReplicaFrame.HELLO else None
             if hello is None or (hello.protocol, hello.cell) != (PROTOCOL, own.cell):
                 raise PeerError("whoever dials is no broker of this cell")
-            self._is_known = True
+            self._is_greeted = True
             self._frames.size_max = REPLICA_FRAME_BYTES_MAX
-            self.welcome()
+            self.send_welcome()
             return
-        place, rest = place_of(body)
-        if kind is Type.OPEN:
-            self._open(place, decode_held(rest))
-        elif kind is Type.RECORDS:
+        partition_id, rest = decode_partition(body)
+        if kind is ReplicaFrame.OPEN:
+            self._open(partition_id, decode_leader_log(rest))
+        elif kind is ReplicaFrame.RECORDS:
             self._count += 1
-            self._append(place, rest)
+            self._append(partition_id, rest)
         else:
             raise PeerError(f"a leader sent {kind.name}")
 
-    def _open(self, place: Place, held: Held) -> None:
-        self._early.pop(place.key, None)
-        if self._opened.pop(place.key, None) is not None:
-            self._due = deque([due._replace(log=None) if due.place.key == place.key else due for due in self._due])
-        partition = self._home.partitions.get(place.key)
-        if partition is None or partition.row.leader_epoch < place.epoch:
-            self._early[place.key] = place, held
-        elif partition.row.leader_epoch == place.epoch and partition.leading is None:
-            end = partition.follow(held)
-            self._opened[place.key] = place
-            self._due.append(_Due(place, partition.log, end, 0, (Type.OPENED, place.packed(), encode_end(end))))
-            self.flushed()
+    def _open(self, partition_id: PartitionId, leader_log: LeaderLog) -> None:
+        self._early.pop(partition_id.key, None)
+        if self._opened.pop(partition_id.key, None) is not None:
+            self._pending_acks = deque([due._replace(log=None) if due.partition_id.key == partition_id.key else due for due in self._pending_acks])
+        partition = self._broker.partitions.get(partition_id.key)
+        if partition is None or partition.row.leader_epoch < partition_id.epoch:
+            self._early[partition_id.key] = partition_id, leader_log
+        elif partition.row.leader_epoch == partition_id.epoch and partition.leader_state is None:
+            end = partition.truncate_to_leader(leader_log)
+            self._opened[partition_id.key] = partition_id
+            self._pending_acks.append(_PendingAck(partition_id, partition.log, end, 0, (ReplicaFrame.OPENED, partition_id.packed(), encode_end(end))))
+            self.send_acks()
 
-    def look(self) -> None:
+    def on_partitions_changed(self) -> None:
         """The log of the cell has told more: other leaders, or what an early one waits for."""
-        for place in list(self._opened.values()):
-            if not self._is_open(place):
-                self._refuse(place)
-        for place, held in list(self._early.values()):
-            self._open(place, held)
-        self.flushed()
+        for partition_id in list(self._opened.values()):
+            if not self._is_open(partition_id):
+                self._reject(partition_id)
+        for partition_id, leader_log in list(self._early.values()):
+            self._open(partition_id, leader_log)
+        self.send_acks()
 
-    def _is_open(self, place: Place) -> bool:
-        partition = self._home.partitions.get(place.key)
-        return partition is not None and partition.row.leader_epoch == place.epoch and self._opened.get(place.key) == place
+    def _is_open(self, partition_id: PartitionId) -> bool:
+        partition = self._broker.partitions.get(partition_id.key)
+        return partition is not None and partition.row.leader_epoch == partition_id.epoch and self._opened.get(partition_id.key) == partition_id
 
-    def _append(self, place: Place, rest: memoryview) -> None:
+    def _append(self, partition_id: PartitionId, rest: memoryview) -> None:
         follows, safe, records = decode_follows(rest)
-        partition = self._home.partitions[place.key] if self._is_open(place) else None
+        partition = self._broker.partitions[partition_id.key] if self._is_open(partition_id) else None
         if partition is None or follows != partition.log.end:
-            self._refuse(place)
-            self._due.append(_Due(place, None, 0, self._count))
-            self.flushed()
+            self._reject(partition_id)
+            self._pending_acks.append(_PendingAck(partition_id, None, 0, self._count))
+            self.send_acks()
             return
         log = partition.log
         for at, batch in batches(records):
-            check(records, at, batch)
+            check_crc(records, at, batch)
             if batch.base < log.end:
                 _append_across_start(log, records[at : at + batch.size], batch)
             else:
                 log.append(records[at : at + batch.size], batch)
         if log.sparse_end > follows:  # the leader may have compacted all that is committed
             log.sparse_end = max(log.sparse_end, safe)
-        partition.heard_safe(safe)
-        self._due.append(_Due(place, log, log.end, self._count))
+        partition.update_watermark(safe)
+        self._pending_acks.append(_PendingAck(partition_id, log, log.end, self._count))
         if log.is_in_memory:
-            self.flushed()
+            self.send_acks()
 
-    def _refuse(self, place: Place) -> None:
+    def _reject(self, partition_id: PartitionId) -> None:
         """Nothing that comes for it counts before it is opened anew."""
-        if self._opened.pop(place.key, None) is not None:
-            self._say(Type.REFUSED, place.packed())
+        if self._opened.pop(partition_id.key, None) is not None:
+            self._send_frame(ReplicaFrame.REFUSED, partition_id.packed())
 
     # --- what is on this disk ------------------------------------------------------------------------------------------------
 
-    def flushed(self) -> None:
+    def send_acks(self) -> None:
         """More is on the disk, or may be. What is not open any more was refused: the count passes it, and says nothing of it."""
-        due, count = self._due, 0
+        due, count = self._pending_acks, 0
         while due and self._is_done(due[0]):
             done = due.popleft()
             if done.message is None:
                 count = done.frames
-            elif self._is_open(done.place):
+            elif self._is_open(done.partition_id):
                 if count:
-                    self._say(Type.FLUSHED, COUNT.pack(count))
+                    self._send_frame(ReplicaFrame.FLUSHED, COUNT.pack(count))
                     count = 0
-                self._say(done.message[0], *done.message[1:])
+                self._send_frame(done.message[0], *done.message[1:])
         if count:
-            self._say(Type.FLUSHED, COUNT.pack(count))
+            self._send_frame(ReplicaFrame.FLUSHED, COUNT.pack(count))
 
-    def _is_done(self, due: _Due) -> bool:
-        return due.log is None or due.log.flushed >= due.end or due.log.held >= due.end or not self._is_open(due.place)
+    def _is_done(self, due: _PendingAck) -> bool:
+        return due.log is None or due.log.flushed >= due.end or due.log.durable_end >= due.end or not self._is_open(due.partition_id)

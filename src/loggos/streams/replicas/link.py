@@ -19,26 +19,26 @@ from loggos.base.limits import (
     REPLICA_CATCH_UP_PARTITIONS,
     REPLICA_CATCH_UP_RUN,
     REPLICA_CONNECT_MS,
-    REPLICA_IDLE_LOOKS_MAX,
+    REPLICA_STALL_CHECKS_MAX,
     REPLICA_LAG_CHECKS_MAX,
     REPLICA_PIECE_BYTES,
     REPLICA_RECONNECT_MS,
     REPLICA_WINDOW_BYTES,
 )
-from loggos.base.ports import Buffer, World
+from loggos.base.ports import Buffer, Environment
 from loggos.node.wire import FrameReader, frame
-from loggos.streams.log.batch import BadRecords, batches, check
-from loggos.streams.replicas.copy import Copy
+from loggos.streams.log.batch import CorruptRecordsError, batches, check_crc
+from loggos.streams.replicas.copy import RemoteReplica
 from loggos.streams.replicas.wire import (
     PROTOCOL,
-    Hello,
-    Type,
+    BrokerHello,
+    ReplicaFrame,
     decode_count,
     decode_end,
     decode_hello,
     encode_follows,
-    encode_held,
-    place_of,
+    encode_leader_log,
+    decode_partition,
 )
 from loggos.streams.topics.records import PartitionKey, Replica
 
@@ -46,40 +46,40 @@ logger = logging.getLogger(__name__)
 
 
 class _Sent(NamedTuple):
-    copy: Copy
-    times: int  # that it was opened
+    remote: RemoteReplica
+    generation: int  # that it was opened
     end: int
     size: int
 
 
-class Link(asyncio.Protocol):
+class ReplicaLink(asyncio.Protocol):
     """To `node`. `address()`: where it is; None: it is not there. `hello()`: who this broker is. `reached(replica, copy, end)`
     is told how far a copy is on its node's disk, and `welcomed(link)` whether that `is_full`."""
 
     def __init__(
         self,
-        world: World,
+        env: Environment,
         node: int,
         address: Callable[[], tuple[str, int] | None],
-        hello: Callable[[], Hello],
-        reached: Callable[[Replica, Copy, int], None],
-        welcomed: Callable[[Link], None],
-        pace: Callable[[int, Copy, int], float] = lambda node, copy, size: 0.0,
+        hello: Callable[[], BrokerHello],
+        reached: Callable[[Replica, RemoteReplica, int], None],
+        welcomed: Callable[[ReplicaLink], None],
+        throttle: Callable[[int, RemoteReplica, int], float] = lambda node, remote, size: 0.0,
     ) -> None:
         self.node = node
-        self._says_full = False
+        self._reports_full = False
         self._needs_aligned_start = False
         self._has_progressed = True  # since the last check
         self._idle_checks = 0
         self._reconnect_checks = REPLICA_LAG_CHECKS_MAX  # the connection is replaced after this many checks without progress
         self._error = ""  # why a connection failed since the follower last made progress
         self.unreachable = ""  # the same, once that has lasted for REPLICA_IDLE_LOOKS_MAX checks
-        self._reading: dict[Copy, None] = {}  # a task reads their files, or waits for its turn
-        self._world, self._address, self._hello, self._reached = world, address, hello, reached
-        self._on_welcome, self._pace = welcomed, pace
+        self._reading: dict[RemoteReplica, None] = {}  # a task reads their files, or waits for its turn
+        self._env, self._address, self._hello, self._reached = env, address, hello, reached
+        self._on_welcome, self._throttle = welcomed, throttle
         self._catching_up = asyncio.Semaphore(REPLICA_CATCH_UP_PARTITIONS)
-        self._moved = asyncio.Event()  # something has come to the other's disk, or the connection has broken
-        self.copies: dict[PartitionKey, Copy] = {}
+        self._progress = asyncio.Event()  # something has come to the other's disk, or the connection has broken
+        self.remotes: dict[PartitionKey, RemoteReplica] = {}
         self._transport: asyncio.Transport | None = None
         self._is_up = False
         self.lost_s: float | None = None  # when the other hung up, by the monotonic clock, and has not come back since
@@ -88,24 +88,24 @@ class Link(asyncio.Protocol):
         self._sent_bytes = self._sent_count = self._flushed_count = 0
         self._out: list[Buffer] = []
         self._broken = asyncio.Event()
-        world.spawner.spawn(self._keep_connected(), f"link-{node}")
+        env.spawner.spawn(self._keep_connected(), f"link-{node}")
 
     # --- the connection ------------------------------------------------------------------------------------------------------
 
     async def _keep_connected(self) -> None:
         while True:
             address = self._address()
-            if address is not None and self.copies:
+            if address is not None and self.remotes:
                 await self._connect(*address)
             await asyncio.sleep(REPLICA_RECONNECT_MS / 1000)
 
     async def _connect(self, host: str, port: int) -> None:
         """Connect, and return when the connection has failed or ended."""
         self._broken.clear()
-        deadline = self._world.loop.call_later(REPLICA_CONNECT_MS / 1000, self._end_if_silent)
+        deadline = self._env.loop.call_later(REPLICA_CONNECT_MS / 1000, self._disconnect_if_silent)
         try:
             async with asyncio.timeout(REPLICA_CONNECT_MS / 1000):
-                await self._world.network.connect(host, port, lambda: self)
+                await self._env.network.connect(host, port, lambda: self)
         except OSError as error:
             self._error = f"cannot connect to {host}:{port}: {error.strerror or str(error) or 'timed out'}"
         else:
@@ -113,42 +113,42 @@ class Link(asyncio.Protocol):
             self._error = self._error or f"connections to {host}:{port} are closed or get no answer"
         deadline.cancel()
 
-    def _end_if_silent(self) -> None:
+    def _disconnect_if_silent(self) -> None:
         """A proxy may accept a connection and forward nothing."""
         if not self._is_up:
-            self._break()
+            self._disconnect()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._reader = FrameReader(self._received, Type)
-        self._say(Type.HELLO, msgspec.json.encode(self._hello()))
+        self._reader = FrameReader(self._received, ReplicaFrame)
+        self._send_frame(ReplicaFrame.HELLO, msgspec.json.encode(self._hello()))
 
     def data_received(self, data: bytes) -> None:
         try:
             self._reader.feed(data)
         except PeerError as error:
             self._error = str(error)
-            self._break()
+            self._disconnect()
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._is_up:
-            self.lost_s = self._world.clock.monotonic()
+            self.lost_s = self._env.clock.monotonic()
         self._transport, self._is_up, self._replicas = None, False, None
         self._sent.clear()
         self._out.clear()
         self._sent_bytes = self._sent_count = self._flushed_count = 0
-        for copy in self.copies.values():
-            copy.sent = None
+        for remote in self.remotes.values():
+            remote.sent = None
         self._broken.set()
-        self._moved.set()
+        self._progress.set()
 
-    def _break(self) -> None:
+    def _disconnect(self) -> None:
         if self._transport is not None:
             self._transport.abort()
 
-    def _say(self, kind: Type, *body: Buffer) -> None:
+    def _send_frame(self, kind: ReplicaFrame, *body: Buffer) -> None:
         if not self._out:
-            self._world.loop.call_soon(self._flush)
+            self._env.loop.call_soon(self._flush)
         self._out += frame(kind, *body)
 
     def _flush(self) -> None:
@@ -159,24 +159,24 @@ class Link(asyncio.Protocol):
     @property
     def is_full(self) -> bool:
         """Can the other write nothing? It says so, or its disk hangs."""
-        return self._says_full or self._idle_checks >= REPLICA_IDLE_LOOKS_MAX
+        return self._reports_full or self._idle_checks >= REPLICA_STALL_CHECKS_MAX
 
     @property
     def problem(self) -> str:
         """Why the follower takes no records; empty if there is no known reason."""
         if self.unreachable:
             return f"its replica port is unreachable ({self.unreachable}); check streams.replica_port and firewalls"
-        if self._says_full and self._is_up:
+        if self._reports_full and self._is_up:
             return "its disk is full or hangs; free space or check the disk"
         return "it confirms none of the records that it is sent; check its disk and network" if self.is_full else ""
 
-    def look(self) -> None:
+    def tick(self) -> None:
         """Call it every PARTITION_REVIEW_MS. Checks are counted, not timed, so that a paused leader blames no follower."""
         was_full = self.is_full
-        is_expected = bool(self.copies) and self._address() is not None
-        waits = not self._is_up or bool(self._sent) or any(copy.sent is None for copy in self.copies.values())
+        is_expected = bool(self.remotes) and self._address() is not None
+        waits = not self._is_up or bool(self._sent) or any(remote.sent is None for remote in self.remotes.values())
         if is_expected and waits and not self._has_progressed:
-            self._idle()
+            self._on_idle()
         else:
             self._idle_checks = 0
             self._reconnect_checks = REPLICA_LAG_CHECKS_MAX
@@ -185,152 +185,152 @@ class Link(asyncio.Protocol):
         if self.is_full != was_full:
             self._on_welcome(self)
 
-    def _idle(self) -> None:
+    def _on_idle(self) -> None:
         self._idle_checks += 1
-        if self._idle_checks >= REPLICA_IDLE_LOOKS_MAX:
+        if self._idle_checks >= REPLICA_STALL_CHECKS_MAX:
             self.unreachable = self.unreachable or self._error
-        if self._idle_checks >= self._reconnect_checks and self._is_up and not self._says_full:
+        if self._idle_checks >= self._reconnect_checks and self._is_up and not self._reports_full:
             self._reconnect_checks = 2 * self._idle_checks  # doubled, so that a large batch gets through a slow network
-            self._break()
+            self._disconnect()
 
     # --- what the other says -------------------------------------------------------------------------------------------------
 
-    def _received(self, kind: Type, body: bytes) -> None:
-        if not self._is_up or kind is Type.WELCOME:
-            self._welcomed(kind, body)
-        elif kind is Type.FLUSHED:
+    def _received(self, kind: ReplicaFrame, body: bytes) -> None:
+        if not self._is_up or kind is ReplicaFrame.WELCOME:
+            self._handle_welcome(kind, body)
+        elif kind is ReplicaFrame.FLUSHED:
             self._on_flushed(decode_count(body))
-        elif kind in (Type.OPENED, Type.REFUSED):
-            place, rest = place_of(body)
-            copy = self.copies.get(place.key)
-            if copy is None or copy.place != place:
+        elif kind in (ReplicaFrame.OPENED, ReplicaFrame.REFUSED):
+            partition_id, rest = decode_partition(body)
+            remote = self.remotes.get(partition_id.key)
+            if remote is None or remote.partition_id != partition_id:
                 return  # of an epoch that is over
-            if kind is Type.REFUSED:
-                copy.open()
+            if kind is ReplicaFrame.REFUSED:
+                remote.open()
             else:
-                self._reached(self._replica_of(copy), copy, decode_end(rest))
-                copy.opened(decode_end(rest))
+                self._reached(self._replica_of(remote), remote, decode_end(rest))
+                remote.on_opened(decode_end(rest))
         else:
             raise PeerError(f"a follower sent {kind.name}")
 
-    def _welcomed(self, kind: Type, body: bytes) -> None:
-        welcome = decode_hello(body) if kind is Type.WELCOME else None
+    def _handle_welcome(self, kind: ReplicaFrame, body: bytes) -> None:
+        welcome = decode_hello(body) if kind is ReplicaFrame.WELCOME else None
         if welcome is None or welcome.node != self.node or welcome.protocol != PROTOCOL:
             raise PeerError("this is not the broker that was looked for")
         was, self._is_up, self.lost_s = self._replicas, True, None
         self._replicas = Replica(self.node, welcome.directory), Replica(self.node, welcome.directory, welcome.part)
         self._needs_aligned_start = not welcome.starts_inside_batches
-        for copy in list(self.copies.values()) if self._replicas != was else ():
-            copy.open()
-        self._says_full = welcome.is_full
+        for remote in list(self.remotes.values()) if self._replicas != was else ():
+            remote.open()
+        self._reports_full = welcome.is_full
         self._on_welcome(self)
 
-    def _replica_of(self, copy: Copy) -> Replica:
+    def _replica_of(self, remote: RemoteReplica) -> Replica:
         assert self._replicas is not None
-        return self._replicas[copy.log.is_in_memory]
+        return self._replicas[remote.log.is_in_memory]
 
     def _on_flushed(self, count: int) -> None:
         if not self._flushed_count < count <= self._sent_count:
             raise PeerError(f"a follower has {count} frames on its disk, and {self._sent_count} were sent")
-        reached: dict[Copy, int] = {}
-        had_room = self.has_room()
+        reached: dict[RemoteReplica, int] = {}
+        had_capacity = self.has_capacity()
         for _ in range(count - self._flushed_count):
             sent = self._sent.popleft()
             self._sent_bytes -= sent.size
-            if sent.times == sent.copy.times:
-                reached[sent.copy] = sent.end
+            if sent.generation == sent.remote.generation:
+                reached[sent.remote] = sent.end
         self._flushed_count = count
         self._has_progressed = True
-        self._moved.set()
-        for copy, end in reached.items():
-            if copy.sent is not None and self.copies.get(copy.place.key) is copy:
-                self._reached(self._replica_of(copy), copy, end)
-        if self.has_room() and not had_room:  # only a full window leaves copies waiting
-            for copy in list(self.copies.values()):
-                copy.feed()
+        self._progress.set()
+        for remote, end in reached.items():
+            if remote.sent is not None and self.remotes.get(remote.partition_id.key) is remote:
+                self._reached(self._replica_of(remote), remote, end)
+        if self.has_capacity() and not had_capacity:  # only a full window leaves copies waiting
+            for remote in list(self.remotes.values()):
+                remote.feed()
 
     # --- what copies say (copy.Way) ------------------------------------------------------------------------------------------
 
-    def add(self, copy: Copy) -> None:
+    def add(self, remote: RemoteReplica) -> None:
         """Feed this one from now on, in the place of an earlier one of its partition."""
-        self.copies[copy.place.key] = copy
-        copy.open()
+        self.remotes[remote.partition_id.key] = remote
+        remote.open()
 
-    def drop(self, copy: Copy) -> None:
+    def drop(self, remote: RemoteReplica) -> None:
         """Feed it no more."""
-        copy.sent = None
-        if self.copies.get(copy.place.key) is copy:
-            del self.copies[copy.place.key]
+        remote.sent = None
+        if self.remotes.get(remote.partition_id.key) is remote:
+            del self.remotes[remote.partition_id.key]
 
-    def open(self, copy: Copy) -> None:
+    def open(self, remote: RemoteReplica) -> None:
         if self._is_up:
-            log = copy.log
-            copy.announced = log.start, log.safe_end()
-            copy.needs_aligned_start = self._needs_aligned_start
-            self._say(Type.OPEN, copy.place.packed(), encode_held(copy.start, log.end, log.safe_end(), log.epochs))
+            log = remote.log
+            remote.announced = log.start, log.safe_end()
+            remote.needs_aligned_start = self._needs_aligned_start
+            self._send_frame(ReplicaFrame.OPEN, remote.partition_id.packed(), encode_leader_log(remote.start, log.end, log.safe_end(), log.epochs))
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return self._sent_bytes < REPLICA_WINDOW_BYTES
 
-    def send(self, copy: Copy, follows: int, chunks: list[Buffer], end: int) -> None:
+    def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None:
         size = sum(map(len, chunks))
-        self._sent.append(_Sent(copy, copy.times, end, size))
+        self._sent.append(_Sent(remote, remote.generation, end, size))
         self._sent_bytes += size
         self._sent_count += 1
-        self._say(Type.RECORDS, copy.place.packed(), encode_follows(follows, copy.log.safe_end()), *chunks)
+        self._send_frame(ReplicaFrame.RECORDS, remote.partition_id.packed(), encode_follows(follows, remote.log.safe_end()), *chunks)
 
-    def read_later(self, copy: Copy) -> None:
-        copy.is_reading = True
-        if copy not in self._reading:
-            self._reading[copy] = None
-            self._world.spawner.spawn(self._read(copy), "read-for-replica")
+    def read_later(self, remote: RemoteReplica) -> None:
+        remote.is_reading = True
+        if remote not in self._reading:
+            self._reading[remote] = None
+            self._env.spawner.spawn(self._read(remote), "read-for-replica")
 
-    async def _read(self, copy: Copy) -> None:
+    async def _read(self, remote: RemoteReplica) -> None:
         """Few pieces are on their way at a time: what producers wait for does not queue behind them. `pace(node, copy, size)`
         says how many seconds that kind has to wait once so much was sent."""
-        while copy.is_reading:
-            wait_s = self._pace(self.node, copy, 0)
+        while remote.is_reading:
+            wait_s = self._throttle(self.node, remote, 0)
             if wait_s > 0:
                 await asyncio.sleep(min(wait_s, 1.0))  # the rate may be reconfigured
                 continue
             async with self._catching_up:
-                await self._read_run(copy)
-        del self._reading[copy]
+                await self._read_run(remote)
+        del self._reading[remote]
 
-    async def _read_run(self, copy: Copy) -> None:
+    async def _read_run(self, remote: RemoteReplica) -> None:
         """Send consecutive pieces of one partition, reading each while the follower writes the one before. Taking turns piece by
         piece would reopen a file on both brokers for every piece, once there are more partitions than open files."""
         transport, until = self._transport, 0
         for _ in range(REPLICA_CATCH_UP_RUN):
-            wait_s = self._pace(self.node, copy, await self._read_piece(copy))
+            wait_s = self._throttle(self.node, remote, await self._read_piece(remote))
             previous, until = until, self._sent_count
             await self._until_flushed(transport, previous)
-            if wait_s > 0 or not copy.is_reading:
+            if wait_s > 0 or not remote.is_reading:
                 break
         await self._until_flushed(transport, until)
 
     async def _until_flushed(self, transport: asyncio.Transport | None, count: int) -> None:
         while transport is not None and self._transport is transport and self._flushed_count < count:
-            self._moved.clear()
-            await self._moved.wait()
+            self._progress.clear()
+            await self._progress.wait()
 
-    async def _read_piece(self, copy: Copy) -> int:
+    async def _read_piece(self, remote: RemoteReplica) -> int:
         """Send it what comes next; gives its size. What is damaged on this disk goes to no other: the copy gets nothing more
         before somebody else leads."""
-        if copy.sent is None:  # it was closed meanwhile
-            copy.read(copy.times, [], 0)
+        if remote.sent is None:  # it was closed meanwhile
+            remote.on_read(remote.generation, [], 0)
             return 0
-        times = copy.times
+        generation = remote.generation
         try:
-            found = await copy.log.read(copy.sent, REPLICA_PIECE_BYTES, copy.log.flushed)
+            found = await remote.log.read(remote.sent, REPLICA_PIECE_BYTES, remote.log.flushed)
             for chunk in found.chunks:
                 for at, batch in batches(chunk):
-                    check(chunk, at, batch)
-        except BadRecords as error:
-            logger.error("%s is damaged on this disk after offset %s, and is not copied: %s", copy.log.name, copy.sent, error)
-            if times == copy.times:
-                copy.failure = f"the leader's log is damaged after offset {copy.sent}; move the leadership or delete records"
-            copy.read(times, [], 0)
+                    check_crc(chunk, at, batch)
+        except CorruptRecordsError as error:
+            logger.error("%s is damaged on this disk after offset %s, and is not copied: %s", remote.log.name, remote.sent, error)
+            if generation == remote.generation:
+                remote.failure = f"the leader's log is damaged after offset {remote.sent}; move the leadership or delete records"
+            remote.on_read(generation, [], 0)
             return 0
-        copy.read(times, found.chunks, found.end)
+        remote.on_read(generation, found.chunks, found.end)
         return sum(map(len, found.chunks))

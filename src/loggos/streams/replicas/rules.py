@@ -18,26 +18,26 @@ from typing import NamedTuple
 from loggos.streams.topics.records import Replica
 
 
-class Epoch(NamedTuple):
+class LeaderEpoch(NamedTuple):
     """A leader's time: its number, and the first offset that was written in it."""
 
     number: int
     start: int
 
 
-def epoch_at(epochs: Sequence[Epoch], offset: int) -> int:
+def epoch_at(epochs: Sequence[LeaderEpoch], offset: int) -> int:
     """Return the number of the last epoch that starts at or before this offset, or else of the first one."""
     return next((epoch.number for epoch in reversed(epochs) if epoch.start <= offset), epochs[0].number)
 
 
-def shared_end(own: Sequence[Epoch], own_end: int, leaders: Sequence[Epoch], leaders_end: int) -> int:
+def truncation_offset(own: Sequence[LeaderEpoch], own_end: int, leaders: Sequence[LeaderEpoch], leaders_end: int) -> int:
     """How far a log has what its leader's has: up to there, in the newest epoch that both know, one begins with the other.
     The follower cuts the rest."""
-    known = {epoch.number: place for place, epoch in enumerate(leaders)}
-    for place in reversed(range(len(own))):
-        if own[place].number in known:
-            theirs = known[own[place].number]
-            own_until = own[place + 1].start if place + 1 < len(own) else own_end
+    known = {epoch.number: position for position, epoch in enumerate(leaders)}
+    for position in reversed(range(len(own))):
+        if own[position].number in known:
+            theirs = known[own[position].number]
+            own_until = own[position + 1].start if position + 1 < len(own) else own_end
             their_until = leaders[theirs + 1].start if theirs + 1 < len(leaders) else leaders_end
             return min(own_until, their_until)
     return min(own[0].start if own else own_end, leaders[0].start if leaders else leaders_end)

@@ -25,11 +25,11 @@ import msgspec
 
 from loggos.base.errors import PeerError
 from loggos.base.ports import Buffer
-from loggos.streams.replicas.rules import Epoch
+from loggos.streams.replicas.rules import LeaderEpoch
 from loggos.streams.topics.records import PartitionKey
 
 PROTOCOL: Final = 1
-_PLACE: Final = struct.Struct(">16sii")
+_PARTITION: Final = struct.Struct(">16sii")
 _END: Final = struct.Struct(">q")
 _RANGE: Final = struct.Struct(">qqq")
 _FOLLOWS: Final = struct.Struct(">qq")
@@ -37,7 +37,7 @@ _EPOCH: Final = struct.Struct(">iq")
 COUNT: Final = struct.Struct(">Q")
 
 
-class Type(IntEnum):
+class ReplicaFrame(IntEnum):
     HELLO = 1
     WELCOME = 2
     OPEN = 3
@@ -47,7 +47,7 @@ class Type(IntEnum):
     REFUSED = 7
 
 
-class Hello(msgspec.Struct, frozen=True):
+class BrokerHello(msgspec.Struct, frozen=True):
     """`directory`: what the sender's data lie in. `is_full`: it can write nothing there for the moment. `part`: the epoch of its
     part, 0 while it has none. `starts_inside_batches`: its replicas accept a log start offset that is inside a batch; those of
     release 0.1 do not."""
@@ -61,38 +61,38 @@ class Hello(msgspec.Struct, frozen=True):
     starts_inside_batches: bool = False
 
 
-class Place(NamedTuple):
+class PartitionId(NamedTuple):
     """A partition in one leader epoch."""
 
     key: PartitionKey
     epoch: int
 
     def packed(self) -> bytes:
-        return _PLACE.pack(*self.key, self.epoch)
+        return _PARTITION.pack(*self.key, self.epoch)
 
 
-class Held(NamedTuple):
+class LeaderLog(NamedTuple):
     """What the leader has. `safe`: its watermark."""
 
     start: int
     end: int
     safe: int
-    epochs: tuple[Epoch, ...]
+    epochs: tuple[LeaderEpoch, ...]
 
 
-def decode_hello(body: Buffer) -> Hello:
+def decode_hello(body: Buffer) -> BrokerHello:
     try:
-        return msgspec.json.decode(body, type=Hello)
+        return msgspec.json.decode(body, type=BrokerHello)
     except msgspec.MsgspecError as error:
         raise PeerError(f"a broker's hello that cannot be read: {error}") from None
 
 
-def place_of(body: Buffer) -> tuple[Place, memoryview]:
+def decode_partition(body: Buffer) -> tuple[PartitionId, memoryview]:
     """The partition that a frame is about, and what follows."""
-    if len(body) < _PLACE.size:
+    if len(body) < _PARTITION.size:
         raise PeerError("a broker's frame without a partition")
-    topic, number, epoch = _PLACE.unpack_from(body)
-    return Place((topic, number), epoch), memoryview(body)[_PLACE.size :]
+    topic, number, epoch = _PARTITION.unpack_from(body)
+    return PartitionId((topic, number), epoch), memoryview(body)[_PARTITION.size :]
 
 
 def encode_end(end: int) -> bytes:
@@ -113,16 +113,16 @@ def decode_follows(rest: memoryview) -> tuple[int, int, memoryview]:
     return follows, safe, rest[_FOLLOWS.size :]
 
 
-def encode_held(start: int, end: int, safe: int, epochs: Sequence[Epoch]) -> bytes:
+def encode_leader_log(start: int, end: int, safe: int, epochs: Sequence[LeaderEpoch]) -> bytes:
     return _RANGE.pack(start, end, safe) + b"".join([_EPOCH.pack(*epoch) for epoch in epochs])
 
 
-def decode_held(rest: memoryview) -> Held:
+def decode_leader_log(rest: memoryview) -> LeaderLog:
     start, end, safe = _unpack(_RANGE, rest[: _RANGE.size])
     epochs = rest[_RANGE.size :]
     if len(epochs) % _EPOCH.size:
         raise PeerError("a broker's epochs are cut off")
-    return Held(start, end, safe, tuple([Epoch(*each) for each in _EPOCH.iter_unpack(epochs)]))
+    return LeaderLog(start, end, safe, tuple([LeaderEpoch(*each) for each in _EPOCH.iter_unpack(epochs)]))
 
 
 def decode_count(body: Buffer) -> int:

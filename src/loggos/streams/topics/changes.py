@@ -12,8 +12,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, Refused, Rule
-from loggos.streams.topics.records import BrokerSettings, Partition, Setting, Stall, Topic, TopicId
+from loggos.base.machine import Command, CommandRejectedError, CommandHandler
+from loggos.streams.topics.records import BrokerSettings, PartitionRow, Setting, Stall, Topic, TopicId
 from loggos.streams.topics.rules import IN_MEMORY, Topics
 
 STALLS_LEVEL: Final = 5  # the feature level from which ReportStalls may be proposed
@@ -33,7 +33,7 @@ class ChangeSettings(Command, frozen=True, tag=7):
     settings: tuple[Setting, ...]
 
 
-class Move(Command, frozen=True, tag=8):
+class ReassignPartition(Command, frozen=True, tag=8):
     """The partition's replicas are to be on these nodes, the preferred leader first; none: where they were before it moved.
 
     A node that comes begins a new leader epoch, though the leader stays: it may have had the partition before, and deleted it
@@ -45,13 +45,13 @@ class Move(Command, frozen=True, tag=8):
     nodes: tuple[int, ...]
 
 
-class Prefer(Command, frozen=True, tag=9):
+class ElectPreferred(Command, frozen=True, tag=9):
     """Each partition that still has this epoch is led by its preferred leader, if that may lead. Gives how many changed."""
 
     partitions: tuple[tuple[TopicId, int, int], ...]
 
 
-class AcceptLoss(Command, frozen=True, tag=10):
+class ElectUnclean(Command, frozen=True, tag=10):
     """Nobody in sync is left: another replica leads, and what it lacks is lost."""
 
     topic: TopicId
@@ -68,7 +68,7 @@ class DeleteBefore(Command, frozen=True, tag=11):
     offset: int
 
 
-class ChangeBrokers(Command, frozen=True, tag=12):
+class ChangeBrokerSettings(Command, frozen=True, tag=12):
     """One broker has these settings in the place of others, or all of them: `node` is 0 then."""
 
     node: int
@@ -85,18 +85,18 @@ class ReportStalls(Command, frozen=True, tag=19):
     stalls: tuple[Stall, ...]
 
 
-class Changes:
+class TopicChanges:
     """The rules."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
-        self.rules: Mapping[type[Command], Rule] = {
+        self.rules: Mapping[type[Command], CommandHandler] = {
             AddPartitions: self._add_partitions,
             ChangeSettings: self._change_settings,
-            ChangeBrokers: self._change_brokers,
-            Move: self._move,
-            Prefer: self._prefer,
-            AcceptLoss: self._accept_loss,
+            ChangeBrokerSettings: self._change_broker_settings,
+            ReassignPartition: self._reassign,
+            ElectPreferred: self._elect_preferred,
+            ElectUnclean: self._elect_unclean,
             DeleteBefore: self._delete_before,
             ReportStalls: self._report_stalls,
         }
@@ -104,94 +104,94 @@ class Changes:
     def _topic(self, topic: TopicId) -> Topic:
         found = self._topics.topics.get(topic)
         if found is None:
-            raise Refused("there is no such topic")
+            raise CommandRejectedError("there is no such topic")
         return found
 
-    def _partition(self, topic: TopicId, number: int, epoch: int) -> Partition:
+    def _partition(self, topic: TopicId, number: int, epoch: int) -> PartitionRow:
         found = self._topics.partitions.get((topic, number))
         if found is None or found.epoch != epoch:
-            raise Refused("the partition has changed since")
+            raise CommandRejectedError("the partition has changed since")
         return found
 
     def _add_partitions(self, command: AddPartitions, index: Index, stamps: Stamps) -> int:
         topic = self._topic(command.topic)
         if topic.partitions != command.had:
-            raise Refused(f"topic {topic.name} has {topic.partitions} partitions by now")
-        self._topics.refuse_bad(command.assignment)
+            raise CommandRejectedError(f"topic {topic.name} has {topic.partitions} partitions by now")
+        self._topics.check_assignment(command.assignment)
         self._topics.topics.put(replace(topic, partitions=topic.partitions + len(command.assignment)))
-        self._topics.place(topic.id, topic.partitions, command.assignment)
+        self._topics.create_partitions(topic.id, topic.partitions, command.assignment)
         return topic.partitions + len(command.assignment)
 
     def _change_settings(self, command: ChangeSettings, index: Index, stamps: Stamps) -> int:
         topic = self._topic(command.topic)
         if topic.settings != command.was:
-            raise Refused(f"the settings of topic {topic.name} have changed since")
+            raise CommandRejectedError(f"the settings of topic {topic.name} have changed since")
         if (IN_MEMORY in topic.settings) != (IN_MEMORY in command.settings):
-            raise Refused(f"{IN_MEMORY.name} is chosen when a topic is made: make another one")
+            raise CommandRejectedError(f"{IN_MEMORY.name} is chosen when a topic is made: make another one")
         self._topics.topics.put(replace(topic, settings=command.settings))
         return 0
 
-    def _change_brokers(self, command: ChangeBrokers, index: Index, stamps: Stamps) -> int:
-        found = self._topics.told.get(command.node)
+    def _change_broker_settings(self, command: ChangeBrokerSettings, index: Index, stamps: Stamps) -> int:
+        found = self._topics.broker_settings.get(command.node)
         if (found.settings if found is not None else ()) != command.was:
-            raise Refused("the settings of brokers have changed since")
+            raise CommandRejectedError("the settings of brokers have changed since")
         if command.settings:
-            self._topics.told.put(BrokerSettings(command.node, command.settings))
+            self._topics.broker_settings.put(BrokerSettings(command.node, command.settings))
         elif found is not None:
-            self._topics.told.drop(command.node)
+            self._topics.broker_settings.drop(command.node)
         return 0
 
-    def _move(self, command: Move, index: Index, stamps: Stamps) -> int:
+    def _reassign(self, command: ReassignPartition, index: Index, stamps: Stamps) -> int:
         partition = self._partition(command.topic, command.number, command.epoch)
-        if not command.nodes and not partition.moves:
-            raise Refused("the partition does not move")
+        if not command.nodes and not partition.is_reassigning:
+            raise CommandRejectedError("the partition does not move")
         before = tuple([node for node in partition.replicas if node not in partition.adding])
         nodes = command.nodes or before
         if len(set(nodes)) != len(nodes):
-            raise Refused("a partition has replicas on nodes of their own")
+            raise CommandRejectedError("a partition has replicas on nodes of their own")
         removing = tuple([node for node in before if node not in nodes])
         replicas = (*nodes, *removing)
         isr = tuple([replica for replica in partition.isr if replica.node in replicas])
         if not isr:
-            raise Refused("none of the replicas that would be left is in sync")
+            raise CommandRejectedError("none of the replicas that would be left is in sync")
         adding = tuple([node for node in nodes if node not in before])
         changed = replace(partition, replicas=replicas, isr=isr, adding=adding, removing=removing, epoch=partition.epoch + 1)
-        if self._topics.is_led(partition) and not set(replicas) <= set(partition.replicas):
-            changed = self._topics.led_by_node(changed, partition.leader, isr)
-        changed = self._topics.elected(changed) or changed
+        if self._topics.has_leader(partition) and not set(replicas) <= set(partition.replicas):
+            changed = self._topics.with_leader(changed, partition.leader, isr)
+        changed = self._topics.elect(changed) or changed
         if changed.leader and changed.leader not in replicas:
-            raise Refused("none of the replicas that would be left can lead")
+            raise CommandRejectedError("none of the replicas that would be left can lead")
         self._topics.partitions.put(changed)
         return 0
 
-    def _prefer(self, command: Prefer, index: Index, stamps: Stamps) -> int:
+    def _elect_preferred(self, command: ElectPreferred, index: Index, stamps: Stamps) -> int:
         changed = 0
         for topic, number, epoch in command.partitions:
             partition = self._topics.partitions.get((topic, number))
-            if partition is not None and partition.epoch == epoch and self._topics.may_prefer(partition):
-                self._topics.partitions.put(self._topics.led_by_node(partition, partition.replicas[0], partition.isr))
+            if partition is not None and partition.epoch == epoch and self._topics.can_elect_preferred(partition):
+                self._topics.partitions.put(self._topics.with_leader(partition, partition.replicas[0], partition.isr))
                 changed += 1
         return changed
 
-    def _accept_loss(self, command: AcceptLoss, index: Index, stamps: Stamps) -> int:
+    def _elect_unclean(self, command: ElectUnclean, index: Index, stamps: Stamps) -> int:
         partition = self._partition(command.topic, command.number, command.epoch)
         live = [node for node in partition.replicas if node in self._topics.brokers]
-        if self._topics.is_led(partition) or not live:
-            raise Refused("the partition has a leader" if live else "no replica is there")
-        self._topics.partitions.put(self._topics.elected(partition) or self._topics.led_by_node(partition, live[0], []))
+        if self._topics.has_leader(partition) or not live:
+            raise CommandRejectedError("the partition has a leader" if live else "no replica is there")
+        self._topics.partitions.put(self._topics.elect(partition) or self._topics.with_leader(partition, live[0], []))
         return 0
 
     def _report_stalls(self, command: ReportStalls, index: Index, stamps: Stamps) -> int:
         partition = self._topics.partitions.get((command.topic, command.number))
         if partition is None or partition.leader_epoch != command.leader_epoch:
-            raise Refused("the partition has another leader by now")
+            raise CommandRejectedError("the partition has another leader by now")
         self._topics.partitions.put(replace(partition, stalls=command.stalls))
         return 0
 
     def _delete_before(self, command: DeleteBefore, index: Index, stamps: Stamps) -> int:
         partition = self._topics.partitions.get((command.topic, command.number))
         if partition is None or partition.leader_epoch != command.leader_epoch:
-            raise Refused("the partition has another leader by now")
+            raise CommandRejectedError("the partition has another leader by now")
         if command.offset > partition.start:
             self._topics.partitions.put(replace(partition, start=command.offset))
         return max(partition.start, command.offset)

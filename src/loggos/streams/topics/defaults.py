@@ -11,9 +11,9 @@ from typing import Final
 
 from loggos.base.table import Table
 from loggos.streams.topics.records import BrokerSettings, Setting
-from loggos.streams.topics.settings import FOREVER, KNOWN, BadSetting, Known, Range, checked
+from loggos.streams.topics.settings import FOREVER, KNOWN, InvalidSettingError, SettingDefinition, Range, check_settings
 
-ALL: Final = 0  # in the place of a node
+ALL_BROKERS: Final = 0  # in the place of a node
 TOPIC_NAMES: Final[Mapping[str, str]] = {
     "compression.type": "compression.type",
     "log.cleaner.delete.retention.ms": "delete.retention.ms",
@@ -34,27 +34,27 @@ TOPIC_NAMES: Final[Mapping[str, str]] = {
     "unclean.leader.election.enable": "unclean.leader.election.enable",
 }
 BROKER_NAMES: Final[Mapping[str, str]] = {topic: broker for broker, topic in TOPIC_NAMES.items()}
-TOGETHER: Final = ("min.insync.replicas", "unclean.leader.election.enable")  # they hold for a partition, whoever leads it
-_HELD_BACK: Final = "So many bytes a second, at the most, for replicas that catch up and that their topics name."
-KNOWN_TO_BROKERS: Final[Mapping[str, Known]] = {
+CLUSTER_WIDE: Final = ("min.insync.replicas", "unclean.leader.election.enable")  # they hold for a partition, whoever leads it
+_THROTTLE_DESCRIPTION: Final = "So many bytes a second, at the most, for replicas that catch up and that their topics name."
+BROKER_SETTINGS: Final[Mapping[str, SettingDefinition]] = {
     **{name: KNOWN[topic]._replace(name=name) for name, topic in TOPIC_NAMES.items()},
     **{
-        name: Known(name, int, str(FOREVER), Range(0, FOREVER), _HELD_BACK)
+        name: SettingDefinition(name, int, str(FOREVER), Range(0, FOREVER), _THROTTLE_DESCRIPTION)
         for name in ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
     },
 }
 
 
-def checked_for(node: int, told: Iterable[tuple[str, str | None]]) -> tuple[Setting, ...]:
+def check_broker_settings(node: int, settings: Iterable[tuple[str, str | None]]) -> tuple[Setting, ...]:
     """As the log has them, sorted. BadSetting: one of them is wrong, or not for one broker."""
-    found = checked(told, KNOWN_TO_BROKERS)
-    alone = [setting.name for setting in found if setting.name in TOGETHER] if node != ALL else ()
+    found = check_settings(settings, BROKER_SETTINGS)
+    alone = [setting.name for setting in found if setting.name in CLUSTER_WIDE] if node != ALL_BROKERS else ()
     if alone:
-        raise BadSetting(f"{alone[0]} is the same for all brokers: name none")
+        raise InvalidSettingError(f"{alone[0]} is the same for all brokers: name none")
     return found
 
 
-def topic_defaults(told: Table[int, BrokerSettings], node: int) -> tuple[Setting, ...]:
+def topic_defaults(settings: Table[int, BrokerSettings], node: int) -> tuple[Setting, ...]:
     """By the names of topics, for `settings_of`: of two with the same name the later one counts."""
-    found = [setting for who in (ALL, node) if who in told for setting in told[who].settings]
+    found = [setting for scope in (ALL_BROKERS, node) if scope in settings for setting in settings[scope].settings]
     return tuple([Setting(TOPIC_NAMES[each.name], each.value) for each in found if each.name in TOPIC_NAMES])

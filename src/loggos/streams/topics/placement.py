@@ -6,21 +6,21 @@ from collections import Counter
 from collections.abc import Container, Mapping, Sequence
 
 
-def place(
-    partitions: int, copies: int, racks: Mapping[int, str], had: Mapping[int, int], down: Container[int] = ()
+def place_replicas(
+    partitions: int, replication_factor: int, racks: Mapping[int, str], replica_counts: Mapping[int, int], down: Container[int] = ()
 ) -> list[tuple[int, ...]]:
     """The nodes of each partition, its first leader in front: each node gets about as many as the others, and leads as many;
     replicas are in different racks if there are enough. `racks` has the rack of every node, and `had` its number of replicas.
 
     A node that is `down` gets a replica only where the others are too few, and is never the first leader, as with Apache Kafka's
     StripedReplicaPlacer."""
-    assert 0 < copies <= len(racks)
-    load = Counter({node: had.get(node, 0) for node in racks})
+    assert 0 < replication_factor <= len(racks)
+    load = Counter({node: replica_counts.get(node, 0) for node in racks})
     leads: Counter[int] = Counter()
     placed = []
     for _ in range(partitions):
         chosen: list[int] = []
-        while len(chosen) < copies:
+        while len(chosen) < replication_factor:
             taken = Counter(racks[node] for node in chosen)
             free = [node for node in racks if node not in chosen]
             chosen.append(min(free, key=lambda node: (node in down, taken[racks[node]], load[node], leads[node], node)))
@@ -31,6 +31,6 @@ def place(
     return placed
 
 
-def spread(assignment: Sequence[tuple[int, ...]]) -> Counter[int]:
+def count_replicas(assignment: Sequence[tuple[int, ...]]) -> Counter[int]:
     """How many replicas each node has."""
     return Counter(node for nodes in assignment for node in nodes)

@@ -10,7 +10,7 @@ PartitionKey = tuple[TopicId, int]
 RECOVERED_PRODUCERS = "recovered producers"  # the Counter that holds the first producer id after the last `loggos recover`
 
 
-class Broker(Record, frozen=True):
+class BrokerRow(Record, frozen=True):
     """A data process that serves streams. `epoch`: of its part (node/members). `directory`: what its data lie in; another one has
     none of them."""
 
@@ -48,7 +48,7 @@ class Replica(Record, frozen=True):
     life: int = 0
 
 
-class Offered(Record, frozen=True):
+class ReportedLogEnd(Record, frozen=True):
     """How far the log of a node goes that has lost what was in memory: its last record's leader epoch, and its end. `part`: the
     epoch of the part that said so."""
 
@@ -65,7 +65,7 @@ class Stall(Record, frozen=True):
     why: str
 
 
-class Partition(Record, frozen=True):
+class PartitionRow(Record, frozen=True):
     """`replicas`: nodes, the preferred leader first. `leader`: 0 for none; it leads as long as its part has the epoch
     `leader_part`. `leader_epoch` rises with each leader, `epoch` with each change.
 
@@ -86,11 +86,11 @@ class Partition(Record, frozen=True):
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
     start: int = 0
-    offered: tuple[Offered, ...] = ()
+    offered: tuple[ReportedLogEnd, ...] = ()
     stalls: tuple[Stall, ...] = ()  # reported by the current leader
 
     @property
-    def moves(self) -> bool:
+    def is_reassigning(self) -> bool:
         return bool(self.adding or self.removing)
 
     @property

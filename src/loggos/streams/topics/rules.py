@@ -21,17 +21,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.base.events import Event, PartDraining, PartFenced, PartLive
+from loggos.base.events import Event, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import TOPIC_NAME_CHARACTERS_MAX
-from loggos.base.machine import Command, Refused, Rule
+from loggos.base.machine import Command, CommandRejectedError, CommandHandler
 from loggos.base.table import Table
 from loggos.streams.topics.records import (
-    Broker,
+    BrokerRow,
     BrokerSettings,
     Counter,
-    Offered,
-    Partition,
+    ReportedLogEnd,
+    PartitionRow,
     PartitionKey,
     Replica,
     Setting,
@@ -42,7 +42,7 @@ from loggos.streams.topics.records import (
 DATA: Final = "data"  # the kind of the parts that serve streams
 UNCLEAN: Final = Setting("unclean.leader.election.enable", "true")
 IN_MEMORY: Final = Setting("loggos.durability", "replicated")
-PRODUCERS: Final = 1_000  # ids that a broker reserves at a time
+PRODUCER_ID_BLOCK: Final = 1_000  # ids that a broker reserves at a time
 
 
 class CreateTopic(Command, frozen=True, tag=1):
@@ -58,7 +58,7 @@ class DropTopic(Command, frozen=True, tag=2):
     id: TopicId
 
 
-class Elect(Command, frozen=True, tag=3):
+class ElectLeaders(Command, frozen=True, tag=3):
     """Each partition that still has this epoch gets a leader, if any may lead. Gives how many changed."""
 
     partitions: tuple[tuple[TopicId, int, int], ...]
@@ -74,12 +74,12 @@ class ChangeIsr(Command, frozen=True, tag=4):
     members: tuple[tuple[int, int], ...]
 
 
-class ReserveProducers(Command, frozen=True, tag=5):
+class ReserveProducerIds(Command, frozen=True, tag=5):
     """Gives the first of PRODUCERS ids that nobody else gets."""
 
 
-class Offer(Command, frozen=True, tag=13):
-    """By a node that was in sync and has lost what was in memory: how far its log goes (`Offered`)."""
+class ReportLogEnd(Command, frozen=True, tag=13):
+    """By a node that was in sync and has lost what was in memory: how far its log goes (`ReportedLogEnd`)."""
 
     topic: TopicId
     number: int
@@ -90,20 +90,20 @@ class Offer(Command, frozen=True, tag=13):
     end: int
 
 
-def topic_error(name: str) -> str:
+def topic_name_error(name: str) -> str:
     """Why no topic can have this name; "" if one can."""
     if not name or name in (".", ".."):
         return "a topic needs a name other than . and .."
     if len(name) > TOPIC_NAME_CHARACTERS_MAX:
         return f"a topic's name has at most {TOPIC_NAME_CHARACTERS_MAX} characters, not {len(name)}"
-    wrong = [letter for letter in name if not (letter.isascii() and (letter.isalnum() or letter in "._-"))]
-    return f"a topic's name has letters, digits, '.', '_' and '-', not {wrong[0]!r}" if wrong else ""
+    illegal = [letter for letter in name if not (letter.isascii() and (letter.isalnum() or letter in "._-"))]
+    return f"a topic's name has letters, digits, '.', '_' and '-', not {illegal[0]!r}" if illegal else ""
 
 
-def _moved(partition: Partition) -> Partition:
+def _complete_reassignment(partition: PartitionRow) -> PartitionRow:
     """Without the replicas that are to leave, if all that came for them are in sync."""
     staying = tuple([replica for replica in partition.isr if replica.node not in partition.removing])
-    if not partition.moves or not staying or not set(partition.adding) <= set(partition.in_sync):
+    if not partition.is_reassigning or not staying or not set(partition.adding) <= set(partition.in_sync):
         return partition
     nodes = tuple([node for node in partition.replicas if node not in partition.removing])
     return replace(partition, replicas=nodes, isr=staying, adding=(), removing=())
@@ -113,20 +113,20 @@ class Topics:
     """Tables with their rules."""
 
     def __init__(self) -> None:
-        self.brokers: Table[int, Broker] = Table(Broker, lambda broker: broker.node)
+        self.brokers: Table[int, BrokerRow] = Table(BrokerRow, lambda broker: broker.node)
         self.topics: Table[TopicId, Topic] = Table(Topic, lambda topic: topic.id)
-        self.partitions: Table[PartitionKey, Partition] = Table(Partition, lambda partition: partition.key)
+        self.partitions: Table[PartitionKey, PartitionRow] = Table(PartitionRow, lambda partition: partition.key)
         self.counters: Table[str, Counter] = Table(Counter, lambda counter: counter.name)
-        self.told: Table[int, BrokerSettings] = Table(BrokerSettings, lambda told: told.node)
+        self.broker_settings: Table[int, BrokerSettings] = Table(BrokerSettings, lambda broker_settings: broker_settings.node)
         self._named = self.topics.group(lambda topic: topic.name)
         self.led_by = self.partitions.group(lambda partition: partition.leader)
-        self.rules: Mapping[type[Command], Rule] = {
+        self.rules: Mapping[type[Command], CommandHandler] = {
             CreateTopic: self._create,
             DropTopic: self._drop,
-            Elect: self._elect,
+            ElectLeaders: self._elect,
             ChangeIsr: self._change_isr,
-            ReserveProducers: self._reserve_producers,
-            Offer: self._offer,
+            ReserveProducerIds: self._reserve_producers,
+            ReportLogEnd: self._report_log_end,
         }
 
     # --- what the log says ---------------------------------------------------------------------------------------------------
@@ -135,45 +135,45 @@ class Topics:
         found = self._named.of(name)
         return self.topics[found[0]] if found else None
 
-    def is_led(self, partition: Partition) -> bool:
+    def has_leader(self, partition: PartitionRow) -> bool:
         """Has it a leader that may lead?"""
         broker = self.brokers.get(partition.leader)
         return broker is not None and broker.epoch == partition.leader_part
 
-    def has_copy(self, replica: Replica) -> bool:
+    def is_replica_live(self, replica: Replica) -> bool:
         """Is this replica there, with the data that made it one?"""
         broker = self.brokers.get(replica.node)
         return broker is not None and broker.directory == replica.directory and replica.life in (0, broker.epoch)
 
-    def copies(self, topic: TopicId) -> dict[Replica, int]:
+    def live_replicas(self, topic: TopicId) -> dict[Replica, int]:
         """What a replica on each live node is once it has all, and the epoch of that node's part."""
         found = self.topics.get(topic)
         if found is not None and IN_MEMORY in found.settings:
             return {Replica(broker.node, broker.directory, broker.epoch): broker.epoch for broker in self.brokers}
         return {Replica(broker.node, broker.directory): broker.epoch for broker in self.brokers}
 
-    def _copy(self, topic: TopicId, node: int) -> Replica:
-        return next(replica for replica in self.copies(topic) if replica.node == node)
+    def _live_replica(self, topic: TopicId, node: int) -> Replica:
+        return next(replica for replica in self.live_replicas(topic) if replica.node == node)
 
-    def elected(self, partition: Partition) -> Partition | None:
+    def elect(self, partition: PartitionRow) -> PartitionRow | None:
         """The partition with the leader that it should have, and moved if it can be; None: it should stay as it is."""
-        for wanted in dict.fromkeys((_moved(partition), partition)):
-            found = self._led(wanted)
+        for wanted in dict.fromkeys((_complete_reassignment(partition), partition)):
+            found = self._with_clean_leader(wanted)
             if found is not None:
                 return replace(found, epoch=partition.epoch + 1) if found != partition else None
-        longest = self._longest(partition)
+        longest = self._longest_log(partition)
         if longest:
-            return self.led_by_node(partition, longest, [])
+            return self.with_leader(partition, longest, [])
         live = [node for node in partition.replicas if node in self.brokers]
-        return self.led_by_node(partition, live[0], []) if live and self._may_lose(self.topics[partition.topic]) else None
+        return self.with_leader(partition, live[0], []) if live and self._allows_unclean(self.topics[partition.topic]) else None
 
-    def _may_lose(self, topic: Topic) -> bool:
+    def _allows_unclean(self, topic: Topic) -> bool:
         """By its own settings, or by those that all brokers were told."""
         own = [setting for setting in topic.settings if setting.name == UNCLEAN.name]
-        everywhere = self.told.get(0)
+        everywhere = self.broker_settings.get(0)
         return UNCLEAN in (own or (everywhere.settings if everywhere is not None else ()))
 
-    def _longest(self, partition: Partition) -> int:
+    def _longest_log(self, partition: PartitionRow) -> int:
         """The node with the longest log of those in sync, who have all lost what was in memory; 0: that is not known."""
         offered = {each.node: each for each in partition.offered}
         for replica in partition.isr:
@@ -183,21 +183,21 @@ class Topics:
         members = [offered[replica.node] for replica in partition.isr]
         return max(members, key=lambda each: (each.last, each.end)).node if members else 0
 
-    def _led(self, partition: Partition) -> Partition | None:
+    def _with_clean_leader(self, partition: PartitionRow) -> PartitionRow | None:
         """With a leader who may lead; None: there is nobody. Who drains leads only where nobody else can."""
-        present = [replica for replica in partition.isr if self.has_copy(replica)]
+        present = [replica for replica in partition.isr if self.is_replica_live(replica)]
         staying = [replica.node for replica in present if not self.brokers[replica.node].is_draining]
         able = [node for node in partition.replicas if node in (staying or [replica.node for replica in present])]
-        if self.is_led(partition) and partition.leader in able:
+        if self.has_leader(partition) and partition.leader in able:
             return partition
-        return self.led_by_node(partition, able[0], present) if able else None
+        return self.with_leader(partition, able[0], present) if able else None
 
-    def led_by_node(self, partition: Partition, node: int, isr: Sequence[Replica]) -> Partition:
+    def with_leader(self, partition: PartitionRow, node: int, isr: Sequence[Replica]) -> PartitionRow:
         """In the next leader epoch. No `isr`: what only others have is given up."""
         broker = self.brokers[node]
         return replace(
             partition,
-            isr=tuple(isr) or (self._copy(partition.topic, node),),
+            isr=tuple(isr) or (self._live_replica(partition.topic, node),),
             leader=node,
             leader_part=broker.epoch,
             leader_epoch=partition.leader_epoch + 1,
@@ -206,11 +206,11 @@ class Topics:
             stalls=(),
         )
 
-    def may_prefer(self, partition: Partition) -> bool:
+    def can_elect_preferred(self, partition: PartitionRow) -> bool:
         """Does somebody else lead though the first of the replicas could?"""
         first = partition.replicas[0]
-        is_able = any(replica.node == first and self.has_copy(replica) for replica in partition.isr)
-        leads = partition.leader == first and self.is_led(partition)
+        is_able = any(replica.node == first and self.is_replica_live(replica) for replica in partition.isr)
+        leads = partition.leader == first and self.has_leader(partition)
         return is_able and not leads and not self.brokers[first].is_draining
 
     # --- what other machines say ---------------------------------------------------------------------------------------------
@@ -218,15 +218,15 @@ class Topics:
     def hear(self, event: Event) -> bool:
         """A broker came, drains or is gone. What it led is given to others by the controller, in bounded steps; until then nobody
         leads it, for its leader's part has ended."""
-        if isinstance(event, PartLive) and event.part == DATA:
-            self.brokers.put(Broker(event.node, event.epoch, event.directory))
+        if isinstance(event, RegistrationLive) and event.part == DATA:
+            self.brokers.put(BrokerRow(event.node, event.epoch, event.directory))
             return True
-        if not isinstance(event, PartDraining | PartFenced) or event.part != DATA:
+        if not isinstance(event, RegistrationDraining | RegistrationFenced) or event.part != DATA:
             return False
         broker = self.brokers.get(event.node)
         if broker is None or broker.epoch != event.epoch:
             return False
-        if isinstance(event, PartDraining):
+        if isinstance(event, RegistrationDraining):
             self.brokers.put(replace(broker, is_draining=True))
         else:
             self.brokers.drop(event.node)
@@ -235,82 +235,82 @@ class Topics:
     # --- commands ------------------------------------------------------------------------------------------------------------
 
     def _create(self, command: CreateTopic, index: Index, stamps: Stamps) -> int:
-        why = topic_error(command.name)
-        if why:
-            raise Refused(why)
+        reason = topic_name_error(command.name)
+        if reason:
+            raise CommandRejectedError(reason)
         if self.named(command.name) is not None or command.id in self.topics:
-            raise Refused(f"topic {command.name} exists")
-        self.refuse_bad(command.assignment)
+            raise CommandRejectedError(f"topic {command.name} exists")
+        self.check_assignment(command.assignment)
         self.topics.put(Topic(command.id, command.name, len(command.assignment), command.settings))
-        self.place(command.id, 0, command.assignment)
+        self.create_partitions(command.id, 0, command.assignment)
         return len(command.assignment)
 
-    def refuse_bad(self, assignment: Sequence[tuple[int, ...]]) -> None:
+    def check_assignment(self, assignment: Sequence[tuple[int, ...]]) -> None:
         """Refused: partitions cannot begin on these nodes."""
         if not assignment or not all(nodes and len(set(nodes)) == len(nodes) for nodes in assignment):
-            raise Refused("a topic has partitions, and each has replicas on nodes of its own")
+            raise CommandRejectedError("a topic has partitions, and each has replicas on nodes of its own")
         if not all(any(node in self.brokers for node in nodes) for nodes in assignment):
-            raise Refused("a partition begins with a live replica")
+            raise CommandRejectedError("a partition begins with a live replica")
 
-    def place(self, topic: TopicId, first: int, assignment: Sequence[tuple[int, ...]]) -> None:
+    def create_partitions(self, topic: TopicId, first: int, assignment: Sequence[tuple[int, ...]]) -> None:
         """Partitions of a topic begin, the first of them with this number."""
         for number, nodes in enumerate(assignment, first):
-            present = tuple([self._copy(topic, node) for node in nodes if node in self.brokers])
-            partition = Partition(topic, number, nodes, present)
-            self.partitions.put(self.elected(partition) or partition)
+            present = tuple([self._live_replica(topic, node) for node in nodes if node in self.brokers])
+            partition = PartitionRow(topic, number, nodes, present)
+            self.partitions.put(self.elect(partition) or partition)
 
     def _drop(self, command: DropTopic, index: Index, stamps: Stamps) -> int:
         topic = self.topics.get(command.id)
         if topic is None:
-            raise Refused("there is no such topic")
+            raise CommandRejectedError("there is no such topic")
         for number in range(topic.partitions):
             self.partitions.drop((topic.id, number))
         self.topics.drop(topic.id)
         return 0
 
-    def _elect(self, command: Elect, index: Index, stamps: Stamps) -> int:
+    def _elect(self, command: ElectLeaders, index: Index, stamps: Stamps) -> int:
         changed = 0
         for topic, number, epoch in command.partitions:
             partition = self.partitions.get((topic, number))
-            elected = self.elected(partition) if partition is not None and partition.epoch == epoch else None
-            if elected is not None:
-                self.partitions.put(elected)
+            elect = self.elect(partition) if partition is not None and partition.epoch == epoch else None
+            if elect is not None:
+                self.partitions.put(elect)
                 changed += 1
         return changed
 
     def _change_isr(self, command: ChangeIsr, index: Index, stamps: Stamps) -> int:
         partition = self.partitions.get((command.topic, command.number))
         if partition is None or (partition.epoch, partition.leader_epoch) != (command.epoch, command.leader_epoch):
-            raise Refused("the partition has changed since")
+            raise CommandRejectedError("the partition has changed since")
         was = {replica.node: replica for replica in partition.isr}
         members = []
-        for node, part in command.members:
+        for node, broker_epoch in command.members:
             broker = self.brokers.get(node)
-            if node in was and (broker is None or self.has_copy(was[node])):
+            if node in was and (broker is None or self.is_replica_live(was[node])):
                 members.append(was[node])
-            elif broker is None or broker.epoch != part or node not in partition.replicas:
-                raise Refused(f"node {node} has no replica of it that is live in epoch {part}")
+            elif broker is None or broker.epoch != broker_epoch or node not in partition.replicas:
+                raise CommandRejectedError(f"node {node} has no replica of it that is live in epoch {broker_epoch}")
             else:
-                members.append(self._copy(command.topic, node))
+                members.append(self._live_replica(command.topic, node))
         leads_on = partition.leader in [replica.node for replica in members]
-        if not leads_on and not any(map(self.has_copy, members)):
-            raise Refused("the leader leaves only where another one can lead")
+        if not leads_on and not any(map(self.is_replica_live, members)):
+            raise CommandRejectedError("the leader leaves only where another one can lead")
         changed = replace(partition, isr=tuple(members), epoch=partition.epoch + 1)
-        changed = (self.elected(changed) if changed.moves or not leads_on else None) or changed
+        changed = (self.elect(changed) if changed.is_reassigning or not leads_on else None) or changed
         self.partitions.put(changed)
         return changed.epoch
 
-    def _offer(self, command: Offer, index: Index, stamps: Stamps) -> int:
+    def _report_log_end(self, command: ReportLogEnd, index: Index, stamps: Stamps) -> int:
         partition = self.partitions.get((command.topic, command.number))
-        if partition is None or partition.leader_epoch != command.leader_epoch or self.is_led(partition):
-            raise Refused("the partition has a leader by now")
+        if partition is None or partition.leader_epoch != command.leader_epoch or self.has_leader(partition):
+            raise CommandRejectedError("the partition has a leader by now")
         others = [each for each in partition.offered if each.node != command.node]
-        told = Offered(command.node, command.part, command.last, command.end)
-        changed = replace(partition, offered=(*others, told))
-        self.partitions.put(self.elected(changed) or changed)
+        reported = ReportedLogEnd(command.node, command.part, command.last, command.end)
+        changed = replace(partition, offered=(*others, reported))
+        self.partitions.put(self.elect(changed) or changed)
         return 0
 
-    def _reserve_producers(self, command: ReserveProducers, index: Index, stamps: Stamps) -> int:
+    def _reserve_producers(self, command: ReserveProducerIds, index: Index, stamps: Stamps) -> int:
         counter = self.counters.get("producers") or Counter("producers", 0)
-        self.counters.put(replace(counter, value=counter.value + PRODUCERS))
+        self.counters.put(replace(counter, value=counter.value + PRODUCER_ID_BLOCK))
         return counter.value

@@ -28,7 +28,7 @@ PRODUCER, UNCOMPRESSED = "producer", "uncompressed"  # compression.type
 CREATE_TIME, LOG_APPEND_TIME = "CreateTime", "LogAppendTime"  # message.timestamp.type
 
 
-class BadSetting(Exception):
+class InvalidSettingError(Exception):
     """A name or a value that no topic can have; says which, what was given and what is allowed."""
 
 
@@ -130,7 +130,7 @@ class TopicSettings:
         return self.compression_zstd_level if self.compression_type == "zstd" else None
 
 
-class Known(NamedTuple):
+class SettingDefinition(NamedTuple):
     """One setting. `allowed`: a range of numbers, or words; no words: any. `default`: as text."""
 
     name: str
@@ -140,103 +140,103 @@ class Known(NamedTuple):
     text: str
 
 
-def _known() -> dict[str, Known]:
+def _definitions() -> dict[str, SettingDefinition]:
     found = {}
     for each in fields(TopicSettings):
         name = each.name.replace("_", ".")
-        found[name] = Known(name, type(each.default), shown(each.default), each.metadata["allowed"], each.metadata["text"])
+        found[name] = SettingDefinition(name, type(each.default), format_value(each.default), each.metadata["allowed"], each.metadata["text"])
     return found
 
 
-def shown(value: Any) -> str:
+def format_value(value: Any) -> str:
     """A value as Kafka's protocol has it."""
     if isinstance(value, bool):
         return str(value).lower()
     return ",".join(value) if isinstance(value, tuple) else str(value)
 
 
-KNOWN: Final[Mapping[str, Known]] = _known()
+KNOWN: Final[Mapping[str, SettingDefinition]] = _definitions()
 
 
-def parsed(name: str, text: str | None, among: Mapping[str, Known] = KNOWN) -> Any:
+def parse_value(name: str, text: str | None, definitions: Mapping[str, SettingDefinition] = KNOWN) -> Any:
     """The value that a setting gets by this text. BadSetting: there is no such setting, or it cannot have that."""
-    known = among.get(name)
-    if known is None:
-        raise BadSetting(f"there is no setting {name!r} for {'topics' if among is KNOWN else 'brokers that run'}")
-    value = _value(known, "" if text is None else text.strip())
+    definition = definitions.get(name)
+    if definition is None:
+        raise InvalidSettingError(f"there is no setting {name!r} for {'topics' if definitions is KNOWN else 'brokers that run'}")
+    value = _value(definition, "" if text is None else text.strip())
     if text is None or value is None:
-        raise BadSetting(f"{name} is {_allowed(known)}, not {'null' if text is None else repr(text)}")
+        raise InvalidSettingError(f"{name} is {_allowed(definition)}, not {'null' if text is None else repr(text)}")
     return value
 
 
-def _value(known: Known, text: str) -> Any:
+def _value(definition: SettingDefinition, text: str) -> Any:
     """None: it cannot be that."""
-    if known.kind is bool:
-        is_allowed = not known.allowed or text.lower() in known.allowed
+    if definition.kind is bool:
+        is_allowed = not definition.allowed or text.lower() in definition.allowed
         return {"true": True, "false": False}.get(text.lower()) if is_allowed else None
-    if known.kind is tuple:
+    if definition.kind is tuple:
         words = tuple([word.strip() for word in text.split(",")]) if text else ()
-        return words if all(_is_word(known, word) for word in words) and len(set(words)) == len(words) else None
-    if known.kind is str:
-        return text if _is_word(known, text) else None
-    assert isinstance(known.allowed, Range)
+        return words if all(_is_word(definition, word) for word in words) and len(set(words)) == len(words) else None
+    if definition.kind is str:
+        return text if _is_word(definition, text) else None
+    assert isinstance(definition.allowed, Range)
     try:
-        value = known.kind(text)
+        value = definition.kind(text)
     except ValueError:
         return None
-    if "_" in text or (known.name == "compression.gzip.level" and value == 0):  # Kafka accepts neither
+    if "_" in text or (definition.name == "compression.gzip.level" and value == 0):  # Kafka accepts neither
         return None
-    return value if known.allowed.low <= value <= known.allowed.high else None
+    return value if definition.allowed.low <= value <= definition.allowed.high else None
 
 
-def _is_word(known: Known, word: str) -> bool:
-    if known.allowed:
-        return word in known.allowed
+def _is_word(definition: SettingDefinition, word: str) -> bool:
+    if definition.allowed:
+        return word in definition.allowed
     partition, _, node = word.partition(":")
     return word == "*" or (partition.isdecimal() and node.isdecimal())
 
 
-def _allowed(known: Known) -> str:
-    if known.kind is bool:
-        return "false, because there is no tiered storage" if known.allowed else "true or false"
-    if known.name == "compression.gzip.level":
+def _allowed(definition: SettingDefinition) -> str:
+    if definition.kind is bool:
+        return "false, because there is no tiered storage" if definition.allowed else "true or false"
+    if definition.name == "compression.gzip.level":
         return "-1 or a whole number from 1 to 9"
-    if isinstance(known.allowed, Range):
-        low, high = known.allowed
-        what = "a whole number" if known.kind is int else "a number"
+    if isinstance(definition.allowed, Range):
+        low, high = definition.allowed
+        what = "a whole number" if definition.kind is int else "a number"
         return f"{what} of at least {low}" if high == FOREVER else f"{what} from {low} to {high}"
-    if not known.allowed:
+    if not definition.allowed:
         return "* or a list of partition:broker, with commas"
-    words = f"{', '.join(known.allowed[:-1])} or {known.allowed[-1]}"
-    return f"a list of {words}, with commas" if known.kind is tuple else words
+    words = f"{', '.join(definition.allowed[:-1])} or {definition.allowed[-1]}"
+    return f"a list of {words}, with commas" if definition.kind is tuple else words
 
 
 @lru_cache(maxsize=1_024)
-def settings_of(told: tuple[Setting, ...]) -> TopicSettings:
+def settings_of(settings: tuple[Setting, ...]) -> TopicSettings:
     """What a topic has that was told these; of two with the same name the later one counts. What another release has allowed, and
     this one does not, has its default."""
     values = {}
-    for each in told:
-        with suppress(BadSetting):
-            values[each.name.replace(".", "_")] = parsed(each.name, each.value)
+    for each in settings:
+        with suppress(InvalidSettingError):
+            values[each.name.replace(".", "_")] = parse_value(each.name, each.value)
     return TopicSettings(**values)
 
 
-def checked_for_topic(wanted: Iterable[tuple[str, str | None]]) -> tuple[Setting, ...]:
+def check_topic_settings(wanted: Iterable[tuple[str, str | None]]) -> tuple[Setting, ...]:
     """Return what `checked` does. Also raise BadSetting if the settings contradict each other."""
-    found = checked(wanted)
+    found = check_settings(wanted)
     settings = settings_of(found)
     low, high = settings.min_compaction_lag_ms, settings.max_compaction_lag_ms
     if low > high:
-        raise BadSetting(f"min.compaction.lag.ms ({low}) exceeds max.compaction.lag.ms ({high}): change one of them")
+        raise InvalidSettingError(f"min.compaction.lag.ms ({low}) exceeds max.compaction.lag.ms ({high}): change one of them")
     return found
 
 
-def checked(told: Iterable[tuple[str, str | None]], among: Mapping[str, Known] = KNOWN) -> tuple[Setting, ...]:
+def check_settings(settings: Iterable[tuple[str, str | None]], definitions: Mapping[str, SettingDefinition] = KNOWN) -> tuple[Setting, ...]:
     """The same as a topic's record has them, sorted. BadSetting: one of them is wrong, or there twice."""
     found: dict[str, Setting] = {}
-    for name, text in told:
+    for name, text in settings:
         if name in found:
-            raise BadSetting(f"{name} is told twice")
-        found[name] = Setting(name, shown(parsed(name, text, among)))
+            raise InvalidSettingError(f"{name} is told twice")
+        found[name] = Setting(name, format_value(parse_value(name, text, definitions)))
     return tuple([found[name] for name in sorted(found)])

@@ -12,12 +12,12 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from loggos.base.ports import World
+from loggos.base.ports import Environment
 from loggos.streams.errors import Code
 from loggos.streams.log.batch import HEADER_BYTES, TRANSACTIONAL
-from loggos.streams.replicas.partition import Appended, Partition, Told
+from loggos.streams.replicas.partition import AppendResult, LocalReplica, AppendCallback
 from loggos.streams.topics.records import PartitionKey
-from loggos.streams.transactions.records import Identity
+from loggos.streams.transactions.records import ProducerIdentity
 from loggos.streams.transactions.rules import Transactions
 
 _ATTRIBUTES_AT: Final = 22  # the low byte
@@ -25,8 +25,8 @@ _PRODUCER: Final = struct.Struct(">qh")
 _PRODUCER_AT: Final = 43
 
 Append = Callable[[], None]
-Waiting = deque[tuple[Append, Told]]
-_TOLD: Final = {  # what producers know, and how they go on: with another epoch, or once more
+Waiting = deque[tuple[Append, AppendCallback]]
+_PRODUCE_ERRORS: Final = {  # what producers know, and how they go on: with another epoch, or once more
     Code.PRODUCER_FENCED: Code.INVALID_PRODUCER_EPOCH,
     Code.CONCURRENT_TRANSACTIONS: Code.NOT_ENOUGH_REPLICAS,
     Code.COORDINATOR_NOT_AVAILABLE: Code.NOT_ENOUGH_REPLICAS,
@@ -38,45 +38,45 @@ def is_transactional(records: memoryview) -> bool:
     return len(records) >= HEADER_BYTES and bool(records[_ATTRIBUTES_AT] & TRANSACTIONAL)
 
 
-class Admission:
+class TransactionVerifier:
     """`barrier()`: waits until this broker's copy has all that the log held when it was asked. `join(name, identity, partition)`
     asks the log to let the partition join."""
 
     def __init__(
         self,
-        world: World,
+        env: Environment,
         log: Transactions,
         barrier: Callable[[], Awaitable[Code]],
-        join: Callable[[str, Identity, PartitionKey], Awaitable[Code]],
+        join: Callable[[str, ProducerIdentity, PartitionKey], Awaitable[Code]],
     ) -> None:
-        self._world, self._log, self._barrier, self._join = world, log, barrier, join
-        self._waiting: dict[tuple[PartitionKey, Identity], Waiting] = {}
+        self._env, self._log, self._barrier, self._join = env, log, barrier, join
+        self._waiting: dict[tuple[PartitionKey, ProducerIdentity], Waiting] = {}
 
-    def produce(self, partition: Partition, records: memoryview, append: Append, told: Told, name: str, joins: bool) -> None:
+    def produce(self, partition: LocalReplica, records: memoryview, append: Append, on_done: AppendCallback, name: str, joins: bool) -> None:
         """Call `append` once the batch is admitted, or else `told` with the error. `name`: the transactional id. `joins`: the
         client does not send AddPartitionsToTxn."""
         if not name:
-            why = "a transactional batch in a request without a transactional id"
-            told(Appended(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, why=why))
+            reason = "a transactional batch in a request without a transactional id"
+            on_done(AppendResult(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason=reason))
             return
-        identity, key = Identity(*_PRODUCER.unpack_from(records, _PRODUCER_AT)), partition.row.key
+        identity, key = ProducerIdentity(*_PRODUCER.unpack_from(records, _PRODUCER_AT)), partition.row.key
         waiting = self._waiting.get((key, identity))
         if waiting is not None:
-            waiting.append((append, told))
-        elif partition.leading is None or self._log.may_write(*key, identity):
+            waiting.append((append, on_done))
+        elif partition.leader_state is None or self._log.may_write(*key, identity):
             append()
         else:
-            self._waiting[key, identity] = deque([(append, told)])
-            self._world.spawner.spawn(self._look_again(partition, identity, name, joins), "admit-transaction")
+            self._waiting[key, identity] = deque([(append, on_done)])
+            self._env.spawner.spawn(self._verify_later(partition, identity, name, joins), "admit-transaction")
 
-    async def _look_again(self, partition: Partition, identity: Identity, name: str, joins: bool) -> None:
+    async def _verify_later(self, partition: LocalReplica, identity: ProducerIdentity, name: str, joins: bool) -> None:
         key = partition.row.key
         error = await (self._join(name, identity, key) if joins else self._barrier())
         if error == Code.NONE and not self._log.may_write(*key, identity):
             error = self._log.error(name, identity) or Code.TRANSACTION_ABORTABLE
-        for append, told in self._waiting.pop((key, identity)):
+        for append, on_done in self._waiting.pop((key, identity)):
             if error == Code.NONE:
                 append()
             else:
-                why = f"the partition is in no open transaction of producer {identity.producer}, epoch {identity.epoch}"
-                told(Appended(_TOLD.get(error, error), why=why))
+                reason = f"the partition is in no open transaction of producer {identity.producer}, epoch {identity.epoch}"
+                on_done(AppendResult(_PRODUCE_ERRORS.get(error, error), reason=reason))

@@ -7,22 +7,22 @@ from typing import Any
 
 from loggos.base.limits import TRANSACTIONAL_ID_IDLE_MS, TRANSACTIONS_PER_COMMAND_MAX
 from loggos.base.machine import Command
-from loggos.streams.transactions.records import State, Transactional
-from loggos.streams.transactions.rules import Forget, Overrun, Transactions
+from loggos.streams.transactions.records import TransactionState, TransactionRow
+from loggos.streams.transactions.rules import ExpireTransactionalIds, AbortTimedOut, Transactions
 
 
-def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], cell_ms: int) -> tuple[list[Command], int | None]:
+def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int | None]:
     """What to propose when these transactional ids have changed, and when to look at all of them again."""
     rows = [row for row in map(transactions.ids.get, changed[0]) if row is not None and not row.state.is_decided]
-    due = [row for row in rows if _until_ms(row) <= cell_ms]
-    overrun = [(row.name, row.number) for row in due if row.state is State.ONGOING]
-    idle = [(row.name, row.changed_ms) for row in due if row.state is not State.ONGOING]
+    due = [row for row in rows if _deadline_ms(row) <= cluster_ms]
+    timed_out = [(row.name, row.number) for row in due if row.state is TransactionState.ONGOING]
+    idle = [(row.name, row.changed_ms) for row in due if row.state is not TransactionState.ONGOING]
     step = TRANSACTIONS_PER_COMMAND_MAX
-    commands: list[Command] = [Overrun(tuple(overrun[first : first + step])) for first in range(0, len(overrun), step)]
-    commands += [Forget(tuple(idle[first : first + step])) for first in range(0, len(idle), step)]
-    return commands, min([_until_ms(row) for row in rows if _until_ms(row) > cell_ms], default=None)
+    commands: list[Command] = [AbortTimedOut(tuple(timed_out[first : first + step])) for first in range(0, len(timed_out), step)]
+    commands += [ExpireTransactionalIds(tuple(idle[first : first + step])) for first in range(0, len(idle), step)]
+    return commands, min([_deadline_ms(row) for row in rows if _deadline_ms(row) > cluster_ms], default=None)
 
 
-def _until_ms(row: Transactional) -> int:
+def _deadline_ms(row: TransactionRow) -> int:
     """In cell time."""
-    return row.changed_ms + (row.timeout_ms if row.state is State.ONGOING else TRANSACTIONAL_ID_IDLE_MS)
+    return row.changed_ms + (row.timeout_ms if row.state is TransactionState.ONGOING else TRANSACTIONAL_ID_IDLE_MS)

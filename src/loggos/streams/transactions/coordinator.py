@@ -11,63 +11,63 @@ from loggos.base.ids import Index
 from loggos.base.limits import PRODUCER_IDLE_MS, TRANSACTION_END_WAIT_MS
 from loggos.base.machine import Command
 from loggos.streams.errors import Code
-from loggos.streams.groups.rules import Commit
-from loggos.streams.log.learning import learn_producers
+from loggos.streams.groups.rules import OffsetCommit
+from loggos.streams.log.learning import rebuild_producers
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.topics.records import PartitionKey
-from loggos.streams.transactions.admission import Admission
-from loggos.streams.transactions.closing import Closing
+from loggos.streams.transactions.admission import TransactionVerifier
+from loggos.streams.transactions.closing import MarkerWriter
 from loggos.streams.transactions.ids import ProducerIds
-from loggos.streams.transactions.records import Identity, Speaker
+from loggos.streams.transactions.records import ProducerIdentity, ConnectionId
 from loggos.streams.transactions.rules import (
     ABORTED_FIRST,
-    HOLDER,
-    LOCK,
-    OUTDATED,
-    End,
-    Initialise,
-    Join,
-    Promise,
+    LOCK_HOLDER,
+    LOCK_PREFIX,
+    STALE_CONNECTION,
+    EndTxn,
+    InitProducer,
+    AddToTxn,
+    TxnOffsetCommit,
     Transactions,
-    unpacked,
+    unpack_identity,
 )
 
 if TYPE_CHECKING:
     from loggos.streams.broker import Broker
-    from loggos.streams.kafka.connection import Connection
+    from loggos.streams.kafka.connection import KafkaConnection
 
-Answer = Identity | Code
+IdentityResult = ProducerIdentity | Code
 
 
 class TransactionCoordinator:
     """`look()` after each batch of the log; `look_in(partition)` when the log says something of one."""
 
     def __init__(self, broker: Broker) -> None:
-        site = broker.site
-        self._site, self._loop = site, site.world.loop
+        context = broker.context
+        self._context, self._loop = context, context.env.loop
         self.log: Transactions = broker.machine.transactions
-        self.ids = ProducerIds(site.ask)
-        self._closing = Closing(site.world, broker, self.log)
-        join = lambda name, identity, partition: self.join(name, identity, (partition,), (), None)
-        self.produce = Admission(site.world, self.log, self.barrier, join).produce
-        self.look_in = self._closing.look_in
+        self.ids = ProducerIds(context.propose)
+        self._markers = MarkerWriter(context.env, broker, self.log)
+        join = lambda name, identity, partition: self.add_to_transaction(name, identity, (partition,), (), None)
+        self.produce = TransactionVerifier(context.env, self.log, self.barrier, join).produce
+        self.check_partition = self._markers.check_partition
         self._partitions = broker.partitions
-        self._forgot_s = self._loop.time()
-        self._learning: dict[PartitionLog, None] = {}
+        self._expired_s = self._loop.time()
+        self._rebuilding: dict[PartitionLog, None] = {}
         self._changed = self.log.ids.watch()
         self._waiting: dict[str, list[asyncio.Future[None]]] = {}  # for a transaction to be complete
-        self._connections: WeakKeyDictionary[Connection, set[str]] = WeakKeyDictionary()  # for which ids each has spoken
+        self._connections: WeakKeyDictionary[KafkaConnection, set[str]] = WeakKeyDictionary()  # for which ids each has spoken
 
     # --- the log -------------------------------------------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def on_changes(self) -> None:
         changed = list(self._changed)
         self._changed.clear()
         for name in changed:
-            self._closing.look_at(name)
+            self._markers.check_transaction(name)
             self._wake(name)
 
-    def look_at_all(self) -> None:
+    def on_restored(self) -> None:
         self._changed.clear()
         for name in list(self._waiting):
             self._wake(name)
@@ -78,30 +78,30 @@ class TransactionCoordinator:
                 if not done.done():
                     done.set_result(None)
 
-    def review(self) -> None:
+    def tick(self) -> None:
         """Now and then."""
-        self._closing.review()
+        self._markers.tick()
         is_time, logs = (
-            self._loop.time() - self._forgot_s > PRODUCER_IDLE_MS / 1000,
+            self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000,
             [each.log for each in self._partitions.values()],
         )
         for log in logs if is_time else ():
             log.producers.forget_idle(log.start)
-            self._forgot_s = self._loop.time()
+            self._expired_s = self._loop.time()
         for log in logs:
-            if not log.producers.is_whole and log not in self._learning:
-                self._learning[log] = None
-                self._site.world.spawner.spawn(self._learn(log), "learn-producers")
+            if not log.producers.is_whole and log not in self._rebuilding:
+                self._rebuilding[log] = None
+                self._context.env.spawner.spawn(self._rebuild(log), "learn-producers")
 
-    async def _learn(self, log: PartitionLog) -> None:
-        await learn_producers(log)
-        del self._learning[log]
+    async def _rebuild(self, log: PartitionLog) -> None:
+        await rebuild_producers(log)
+        del self._rebuilding[log]
 
     def _is_ending(self, name: str) -> bool:
         row = self.log.ids.get(name)
         return row is not None and row.state.is_decided
 
-    async def _ended(self, name: str, until: float) -> bool:
+    async def _await_completion(self, name: str, until: float) -> bool:
         """Is what was decided complete, before this time of the loop?"""
         while self._is_ending(name):
             done = self._loop.create_future()
@@ -115,39 +115,39 @@ class TransactionCoordinator:
     async def barrier(self) -> Code:
         """Have all that the log holds now."""
         done: asyncio.Future[Index | None] = self._loop.create_future()
-        self._site.log.read_barrier(lambda index: None if done.done() else done.set_result(index))
+        self._context.log.read_barrier(lambda index: None if done.done() else done.set_result(index))
         return Code.COORDINATOR_NOT_AVAILABLE if await done is None else Code.NONE
 
-    async def _ask(self, command: Command) -> int:
+    async def _execute(self, command: Command) -> int:
         """What the rule gives (rules.py)."""
         try:
-            outcome = await self._site.ask(command)
+            outcome = await self._context.propose(command)
         except (NotReadyError, OverloadedError):
             return -Code.COORDINATOR_LOAD_IN_PROGRESS
         if outcome is None:
             return -Code.COORDINATOR_NOT_AVAILABLE
-        if outcome.marks == [OUTDATED]:
+        if outcome.marks == [STALE_CONNECTION]:
             raise NotReadyError("a newer connection speaks for this transactional id")  # the door closes this one
         return outcome.marks[0] if outcome.is_done else -Code.INVALID_REQUEST
 
-    def speaker(self, connection: Connection, name: str) -> Speaker:
-        spoken = self._connections.setdefault(connection, set())
-        is_known = name in spoken
-        spoken.add(name)
-        return Speaker(self._site.registration.epoch, connection.number, is_known)
+    def connection_id(self, connection: KafkaConnection, name: str) -> ConnectionId:
+        names = self._connections.setdefault(connection, set())
+        is_known = name in names
+        names.add(name)
+        return ConnectionId(self._context.registration.epoch, connection.number, is_known)
 
     # --- requests ------------------------------------------------------------------------------------------------------------
 
-    async def initialise(self, name: str, timeout_ms: int, expected: Identity | None, speaker: Speaker, token: int = 0) -> Answer:
+    async def init_producer(self, name: str, timeout_ms: int, expected: ProducerIdentity | None, connection_id: ConnectionId, token: int = 0) -> IdentityResult:
         """The identity of whoever writes under this name from now on."""
-        error = await self._bind(name.removeprefix(LOCK), token) if name.startswith(LOCK) else Code.NONE
+        error = await self._bind(name.removeprefix(LOCK_PREFIX), token) if name.startswith(LOCK_PREFIX) else Code.NONE
         if error != Code.NONE:
             return error
         until = self._loop.time() + TRANSACTION_END_WAIT_MS / 1000
-        while await self._ended(name, until):
-            mark = await self._ask(Initialise(name, timeout_ms, await self.ids.take(), expected, speaker, token))
+        while await self._await_completion(name, until):
+            mark = await self._execute(InitProducer(name, timeout_ms, await self.ids.allocate(), expected, connection_id, token))
             if mark > 0:
-                return unpacked(mark)
+                return unpack_identity(mark)
             if mark not in (ABORTED_FIRST, -Code.CONCURRENT_TRANSACTIONS):
                 return Code(-mark)
         return Code.CONCURRENT_TRANSACTIONS
@@ -156,42 +156,42 @@ class TransactionCoordinator:
         """The log knows from now on when this lock is lost."""
         done: asyncio.Future[bool | None] = self._loop.create_future()
         try:
-            self._site.locks.bind(path.encode(), token, HOLDER, lambda bound: None if done.done() else done.set_result(bound))
+            self._context.locks.bind(path.encode(), token, LOCK_HOLDER, lambda bound: None if done.done() else done.set_result(bound))
         except (NotReadyError, OverloadedError):
             return Code.COORDINATOR_LOAD_IN_PROGRESS
         return {True: Code.NONE, False: Code.PRODUCER_FENCED, None: Code.COORDINATOR_NOT_AVAILABLE}[await done]
 
-    async def join(
+    async def add_to_transaction(
         self,
         name: str,
-        identity: Identity,
+        identity: ProducerIdentity,
         partitions: tuple[PartitionKey, ...],
         groups: tuple[str, ...],
-        speaker: Speaker | None,
+        connection_id: ConnectionId | None,
     ) -> Code:
         if not name:
             return Code.INVALID_REQUEST
         until = self._loop.time() + TRANSACTION_END_WAIT_MS / 1000
-        while await self._ended(name, until):
-            mark = await self._ask(Join(name, identity, partitions, groups, speaker))
+        while await self._await_completion(name, until):
+            mark = await self._execute(AddToTxn(name, identity, partitions, groups, connection_id))
             if mark != -Code.CONCURRENT_TRANSACTIONS:
                 return Code(-mark)
         return Code.CONCURRENT_TRANSACTIONS
 
-    async def promise(self, name: str, identity: Identity, commit: Commit, joins: bool) -> Code:
+    async def commit_offsets(self, name: str, identity: ProducerIdentity, commit: OffsetCommit, joins: bool) -> Code:
         """Offsets that a group gets if the transaction is committed."""
         if not name:
             return Code.INVALID_REQUEST
-        return Code(-await self._ask(Promise(name, identity, commit, joins)))
+        return Code(-await self._execute(TxnOffsetCommit(name, identity, commit, joins)))
 
-    async def end(self, name: str, identity: Identity, is_commit: bool, speaker: Speaker | None) -> Answer:
+    async def end(self, name: str, identity: ProducerIdentity, is_commit: bool, connection_id: ConnectionId | None) -> IdentityResult:
         """`speaker`: None for clients that want another identity for each transaction. It waits until this one is complete, so
         that readers have it when its producer hears of it; but not for ever."""
         if not name:
             return Code.INVALID_REQUEST
-        fresh = await self.ids.take() if speaker is None else -1
-        mark = await self._ask(End(name, identity, is_commit, fresh, speaker))
+        fresh = await self.ids.allocate() if connection_id is None else -1
+        mark = await self._execute(EndTxn(name, identity, is_commit, fresh, connection_id))
         if mark < 0:
             return Code(-mark)
-        await self._ended(name, self._loop.time() + TRANSACTION_END_WAIT_MS / 1000)
-        return unpacked(mark) if speaker is None else identity
+        await self._await_completion(name, self._loop.time() + TRANSACTION_END_WAIT_MS / 1000)
+        return unpack_identity(mark) if connection_id is None else identity

@@ -11,7 +11,7 @@ JoinedKey = tuple[TopicId, int, int]  # topic, partition, producer
 PendingKey = tuple[int, str, TopicId, int]  # producer, group, topic, partition
 
 
-class State(IntEnum):
+class TransactionState(IntEnum):
     """Of the newest transaction of a transactional id."""
 
     EMPTY = 0  # there is none
@@ -24,10 +24,10 @@ class State(IntEnum):
     @property
     def is_decided(self) -> bool:
         """And not complete."""
-        return self in (State.COMMITTING, State.ABORTING)
+        return self in (TransactionState.COMMITTING, TransactionState.ABORTING)
 
 
-class Speaker(Record, frozen=True):
+class ConnectionId(Record, frozen=True):
     """A client's connection. `part`: the epoch of its broker's part. `number`: a newer connection of that broker has a higher
     one. `is_known`: it has spoken for this transactional id before."""
 
@@ -36,33 +36,33 @@ class Speaker(Record, frozen=True):
     is_known: bool = False
 
 
-class Identity(Record, frozen=True):
+class ProducerIdentity(Record, frozen=True):
     """What a producer's batches bear."""
 
     producer: int
     epoch: int
 
 
-class Transactional(Record, frozen=True):
+class TransactionRow(Record, frozen=True):
     """One transactional id. `number`: of its newest transaction. `was`: the identity before, if whoever has it may ask once more
     for what gave it the present one. `marker`: what the markers of the newest transaction bear. `groups`: that get offsets by it.
     `changed_ms`: the cell's time when the transaction began, or when it ended. `token`: of the lock that it is bound to."""
 
     name: str
-    identity: Identity
+    identity: ProducerIdentity
     timeout_ms: int
-    state: State = State.EMPTY
+    state: TransactionState = TransactionState.EMPTY
     number: int = 0
-    was: Identity | None = None
-    marker: Identity | None = None
+    was: ProducerIdentity | None = None
+    marker: ProducerIdentity | None = None
     groups: tuple[str, ...] = ()
     changed_ms: int = 0
     began_wall_ms: int = 0
-    speaker: Speaker | None = None
+    speaker: ConnectionId | None = None
     token: int = 0
 
 
-class Joined(Record, frozen=True):
+class TransactionPartition(Record, frozen=True):
     """A partition that belongs to a producer's transaction, until that's marker is safe there."""
 
     topic: TopicId
@@ -75,7 +75,7 @@ class Joined(Record, frozen=True):
         return self.topic, self.partition, self.producer
 
 
-class Pending(Record, frozen=True):
+class PendingOffset(Record, frozen=True):
     """An offset that a group gets if the transaction is committed."""
 
     producer: int
@@ -91,7 +91,7 @@ class Pending(Record, frozen=True):
         return self.producer, self.group, self.topic, self.partition
 
 
-class Bound(Record, frozen=True):
+class BoundLock(Record, frozen=True):
     """A lock of coordination that somebody holds, and by which producers may be fenced."""
 
     token: int

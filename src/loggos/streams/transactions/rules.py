@@ -24,102 +24,102 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.base.events import Event, LockBound, LockGone
+from loggos.base.events import Event, LockBound, LockReleased
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import TRANSACTION_OFFSETS_MAX
-from loggos.base.machine import Command, Rule
+from loggos.base.machine import Command, CommandHandler
 from loggos.base.table import Table
 from loggos.streams.errors import Code
-from loggos.streams.groups.rules import Commit, Groups, Position
+from loggos.streams.groups.rules import OffsetCommit, Groups, PartitionOffset
 from loggos.streams.topics.records import RECOVERED_PRODUCERS, TopicId
 from loggos.streams.topics.rules import Topics
 from loggos.streams.transactions.records import (
-    Bound,
-    Identity,
-    Joined,
+    BoundLock,
+    ProducerIdentity,
+    TransactionPartition,
     JoinedKey,
-    Pending,
+    PendingOffset,
     PendingKey,
-    Speaker,
-    State,
-    Transactional,
+    ConnectionId,
+    TransactionState,
+    TransactionRow,
 )
 
-LOCK: Final = "lock:"  # so begins a transactional id that is bound to the lock at the path that follows
-HOLDER: Final = b"transactional id"  # for whom its lock is bound
+LOCK_PREFIX: Final = "lock:"  # so begins a transactional id that is bound to the lock at the path that follows
+LOCK_HOLDER: Final = b"transactional id"  # for whom its lock is bound
 EPOCH_LAST: Final = (1 << 15) - 2  # the one after it is for markers alone
-OUTDATED: Final = -Code.NETWORK_EXCEPTION  # no client is told: its connection is closed
+STALE_CONNECTION: Final = -Code.NETWORK_EXCEPTION  # no client is told: its connection is closed
 RESUMES_FROM_LEVEL: Final = 5  # the feature level from which a producer can continue after its transaction timed out
 ORDERED_FROM_LEVEL: Final = 5  # the feature level from which a plain offset commit supersedes earlier transactional ones
 ABORTED_FIRST: Final = 0  # what Initialise gives where it had to end a transaction: ask again once that is complete
 
 
-class Initialise(Command, frozen=True, tag=40):
+class InitProducer(Command, frozen=True, tag=40):
     """Gives the identity, packed, or ABORTED_FIRST. `fresh`: a producer's id that nobody has, if one is needed. `expected`: whose
     wish it is, if he was a producer before."""
 
     name: str
     timeout_ms: int
     fresh: int
-    expected: Identity | None = None
-    speaker: Speaker | None = None
+    expected: ProducerIdentity | None = None
+    speaker: ConnectionId | None = None
     token: int = 0
 
 
-class Join(Command, frozen=True, tag=41):
+class AddToTxn(Command, frozen=True, tag=41):
     """Partitions and groups belong to the producer's transaction, which begins with the first of them."""
 
     name: str
-    identity: Identity
+    identity: ProducerIdentity
     partitions: tuple[tuple[TopicId, int], ...] = ()
     groups: tuple[str, ...] = ()
-    speaker: Speaker | None = None
+    speaker: ConnectionId | None = None
 
 
-class Promise(Command, frozen=True, tag=42):
+class TxnOffsetCommit(Command, frozen=True, tag=42):
     """Offsets that the group gets if the transaction is committed. `joins`: the group joins it by this."""
 
     name: str
-    identity: Identity
-    commit: Commit
+    identity: ProducerIdentity
+    commit: OffsetCommit
     joins: bool = False
 
 
-class End(Command, frozen=True, tag=43):
+class EndTxn(Command, frozen=True, tag=43):
     """By its producer. `fresh`: not -1 where he wants another identity for the next one; then it gives that, packed."""
 
     name: str
-    identity: Identity
+    identity: ProducerIdentity
     is_commit: bool
     fresh: int = -1
-    speaker: Speaker | None = None
+    speaker: ConnectionId | None = None
 
 
-class Overrun(Command, frozen=True, tag=44):
+class AbortTimedOut(Command, frozen=True, tag=44):
     """These transactions took longer than they may: name, number."""
 
     transactions: tuple[tuple[str, int], ...]
 
 
-class Marked(Command, frozen=True, tag=45):
+class MarkersWritten(Command, frozen=True, tag=45):
     """These partitions have the markers of these transactions: topic, partition, producer, number."""
 
     partitions: tuple[tuple[TopicId, int, int, int], ...]
 
 
-class Forget(Command, frozen=True, tag=46):
+class ExpireTransactionalIds(Command, frozen=True, tag=46):
     """Transactional ids that have done nothing since: name, changed_ms."""
 
     names: tuple[tuple[str, int], ...]
 
 
-def packed(identity: Identity) -> int:
+def pack_identity(identity: ProducerIdentity) -> int:
     """At least 1."""
     return ((identity.producer + 1) << 16) + identity.epoch
 
 
-def unpacked(mark: int) -> Identity:
-    return Identity((mark >> 16) - 1, mark & 0xFFFF)
+def unpack_identity(mark: int) -> ProducerIdentity:
+    return ProducerIdentity((mark >> 16) - 1, mark & 0xFFFF)
 
 
 class Transactions:
@@ -127,10 +127,10 @@ class Transactions:
 
     def __init__(self, topics: Topics, groups: Groups) -> None:
         self._topics, self._groups = topics, groups
-        self.ids: Table[str, Transactional] = Table(Transactional, lambda row: row.name)
-        self.joined: Table[JoinedKey, Joined] = Table(Joined, lambda row: row.key)
-        self.pending: Table[PendingKey, Pending] = Table(Pending, lambda row: row.key)
-        self.bound: Table[int, Bound] = Table(Bound, lambda row: row.token)
+        self.ids: Table[str, TransactionRow] = Table(TransactionRow, lambda row: row.name)
+        self.joined: Table[JoinedKey, TransactionPartition] = Table(TransactionPartition, lambda row: row.key)
+        self.pending: Table[PendingKey, PendingOffset] = Table(PendingOffset, lambda row: row.key)
+        self.bound: Table[int, BoundLock] = Table(BoundLock, lambda row: row.token)
         self.partitions_of = self.joined.group(lambda row: row.name)
         self.joined_in = self.joined.group(lambda row: (row.topic, row.partition))
         self.joined_with = self.joined.group(lambda row: row.topic)
@@ -138,23 +138,23 @@ class Transactions:
         self.offsets_for = self.pending.group(lambda row: (row.group, row.topic, row.partition))
         groups.on_commit = self._supersede
         self.tables = (self.ids, self.joined, self.pending, self.bound)
-        self.rules: Mapping[type[Command], Rule] = {
-            Initialise: self._initialise,
-            Join: self._join,
-            Promise: self._promise,
-            End: self._end,
-            Overrun: self._overrun,
-            Marked: self._marked,
-            Forget: self._forget,
+        self.rules: Mapping[type[Command], CommandHandler] = {
+            InitProducer: self._init_producer,
+            AddToTxn: self._add_to_txn,
+            TxnOffsetCommit: self._txn_offset_commit,
+            EndTxn: self._end_txn,
+            AbortTimedOut: self._abort_timed_out,
+            MarkersWritten: self._markers_written,
+            ExpireTransactionalIds: self._expire_ids,
         }
 
     # --- what the log says ---------------------------------------------------------------------------------------------------
 
-    def may_write(self, topic: TopicId, partition: int, identity: Identity) -> bool:
+    def may_write(self, topic: TopicId, partition: int, identity: ProducerIdentity) -> bool:
         """Does the partition belong to an open transaction of this producer?"""
         joined = self.joined.get((topic, partition, identity.producer))
         row = self.ids[joined.name] if joined is not None else None
-        return row is not None and row.state is State.ONGOING and row.identity == identity
+        return row is not None and row.state is TransactionState.ONGOING and row.identity == identity
 
     @property
     def first_live_producer(self) -> int:
@@ -162,14 +162,14 @@ class Transactions:
         counter = self._topics.counters.get(RECOVERED_PRODUCERS)
         return 0 if counter is None else counter.value
 
-    def error(self, name: str, identity: Identity) -> Code:
+    def error(self, name: str, identity: ProducerIdentity) -> Code:
         """Is this still the id's producer?"""
         row = self.ids.get(name)
         if row is None or row.identity.producer != identity.producer:
             return Code.INVALID_PRODUCER_ID_MAPPING
         return Code.NONE if row.identity == identity else Code.PRODUCER_FENCED
 
-    def _is_late(self, row: Transactional, speaker: Speaker | None) -> bool:
+    def _is_stale_connection(self, row: TransactionRow, speaker: ConnectionId | None) -> bool:
         """Has a newer connection spoken for it, or has this one's broker gone?"""
         newest = row.speaker
         if speaker is None or newest is None:
@@ -180,65 +180,65 @@ class Transactions:
 
     # --- who writes ----------------------------------------------------------------------------------------------------------
 
-    def _initialise(self, command: Initialise, index: Index, stamps: Stamps) -> int:
+    def _init_producer(self, command: InitProducer, index: Index, stamps: Stamps) -> int:
         if not self._holds_lock(command):
             return -Code.PRODUCER_FENCED
         row = self.ids.get(command.name)
         if row is None:
-            row = Transactional(command.name, Identity(command.fresh, -1), command.timeout_ms)
+            row = TransactionRow(command.name, ProducerIdentity(command.fresh, -1), command.timeout_ms)
             command = replace(command, expected=None)
         elif command.expected is not None and command.expected not in (row.identity, row.was):
             return -Code.PRODUCER_FENCED
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
-        if row.state is State.ONGOING:
-            self._decide(_fenced(row, command.expected), State.ABORTING, stamps)
+        if row.state is TransactionState.ONGOING:
+            self._decide(_fenced(row, command.expected), TransactionState.ABORTING, stamps)
             return ABORTED_FIRST
         if command.expected is None or command.expected == row.identity or row.identity.epoch > EPOCH_LAST:
-            row = replace(row, identity=_next(row.identity, command.fresh), was=command.expected)
-        row = replace(row, timeout_ms=command.timeout_ms, token=command.token, changed_ms=stamps.cell_ms)
-        self.ids.put(replace(row, state=State.EMPTY, speaker=command.speaker))
-        return packed(row.identity)
+            row = replace(row, identity=_next_identity(row.identity, command.fresh), was=command.expected)
+        row = replace(row, timeout_ms=command.timeout_ms, token=command.token, changed_ms=stamps.cluster_ms)
+        self.ids.put(replace(row, state=TransactionState.EMPTY, speaker=command.speaker))
+        return pack_identity(row.identity)
 
-    def _holds_lock(self, command: Initialise) -> bool:
+    def _holds_lock(self, command: InitProducer) -> bool:
         """Or needs none?"""
         bound = self.bound.get(command.token)
-        return not command.name.startswith(LOCK) or (bound is not None and LOCK + bound.path == command.name)
+        return not command.name.startswith(LOCK_PREFIX) or (bound is not None and LOCK_PREFIX + bound.path == command.name)
 
     # --- a transaction grows -------------------------------------------------------------------------------------------------
 
-    def _join(self, command: Join, index: Index, stamps: Stamps) -> int:
+    def _add_to_txn(self, command: AddToTxn, index: Index, stamps: Stamps) -> int:
         error = self.error(command.name, command.identity)
         if error != Code.NONE:
             return -error
         row = self.ids[command.name]
-        if self._is_late(row, command.speaker):
-            return OUTDATED
+        if self._is_stale_connection(row, command.speaker):
+            return STALE_CONNECTION
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
-        if row.state is not State.ONGOING:
-            row = self._began(row, stamps)
+        if row.state is not TransactionState.ONGOING:
+            row = self._begin(row, stamps)
         groups = tuple(dict.fromkeys((*row.groups, *command.groups)))
         row = replace(row, groups=groups, speaker=command.speaker or row.speaker)
         if row != self.ids[command.name]:
             self.ids.put(row)
         for key in command.partitions:
             if key in self._topics.partitions and (*key, row.identity.producer) not in self.joined:
-                self.joined.put(Joined(*key, row.identity.producer, row.name))
+                self.joined.put(TransactionPartition(*key, row.identity.producer, row.name))
         return 0
 
-    def _began(self, row: Transactional, stamps: Stamps) -> Transactional:
-        began = replace(row, state=State.ONGOING, number=row.number + 1, was=None, marker=None, groups=())
-        return replace(began, changed_ms=stamps.cell_ms, began_wall_ms=stamps.wall_ms)
+    def _begin(self, row: TransactionRow, stamps: Stamps) -> TransactionRow:
+        began = replace(row, state=TransactionState.ONGOING, number=row.number + 1, was=None, marker=None, groups=())
+        return replace(began, changed_ms=stamps.cluster_ms, began_wall_ms=stamps.wall_ms)
 
-    def _promise(self, command: Promise, index: Index, stamps: Stamps) -> int:
+    def _txn_offset_commit(self, command: TxnOffsetCommit, index: Index, stamps: Stamps) -> int:
         error = self.error(command.name, command.identity)
         if error != Code.NONE:
             return -error
         row, group = self.ids[command.name], command.commit.group
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
-        if not command.joins and (row.state is not State.ONGOING or group not in row.groups):
+        if not command.joins and (row.state is not TransactionState.ONGOING or group not in row.groups):
             return -Code.INVALID_TXN_STATE
         producer = row.identity.producer
         more = sum([(producer, group, one.topic, one.partition) not in self.pending for one in command.commit.positions])
@@ -250,12 +250,12 @@ class Transactions:
         if error != Code.NONE:
             return -error
         if command.joins:
-            self._join(Join(row.name, row.identity, groups=(group,)), index, stamps)
+            self._add_to_txn(AddToTxn(row.name, row.identity, groups=(group,)), index, stamps)
         for one in command.commit.positions:
-            self.pending.put(Pending(producer, group, one.topic, one.partition, one.offset, one.leader_epoch, one.metadata))
+            self.pending.put(PendingOffset(producer, group, one.topic, one.partition, one.offset, one.leader_epoch, one.metadata))
         return 0
 
-    def _supersede(self, commit: Commit, stamps: Stamps) -> None:
+    def _supersede(self, commit: OffsetCommit, stamps: Stamps) -> None:
         """As in Kafka, the offset that was sent last counts, however an open transaction ends. It stays unstable until then."""
         if not len(self.pending) or stamps.level < ORDERED_FROM_LEVEL:
             return
@@ -266,65 +266,65 @@ class Transactions:
 
     # --- it ends -------------------------------------------------------------------------------------------------------------
 
-    def _end(self, command: End, index: Index, stamps: Stamps) -> int:
+    def _end_txn(self, command: EndTxn, index: Index, stamps: Stamps) -> int:
         row, wants_next = self.ids.get(command.name), command.fresh >= 0
-        decided = (State.COMMITTING, State.COMMITTED) if command.is_commit else (State.ABORTING, State.ABORTED)
+        decided = (TransactionState.COMMITTING, TransactionState.COMMITTED) if command.is_commit else (TransactionState.ABORTING, TransactionState.ABORTED)
         if row is not None and wants_next and row.was == command.identity and row.state in decided:
             if row.identity.epoch > EPOCH_LAST and stamps.level >= RESUMES_FROM_LEVEL:  # the abort used up the last epoch
-                row = replace(row, identity=Identity(command.fresh, 0))
+                row = replace(row, identity=ProducerIdentity(command.fresh, 0))
                 self.ids.put(row)
-            return packed(row.identity)  # the producer has missed the response, or its transaction timed out
-        is_retry = row is not None and wants_next and row.was == command.identity and row.state is not State.EMPTY
+            return pack_identity(row.identity)  # the producer has missed the response, or its transaction timed out
+        is_retry = row is not None and wants_next and row.was == command.identity and row.state is not TransactionState.EMPTY
         if is_retry and stamps.level >= RESUMES_FROM_LEVEL:
             return -Code.INVALID_TXN_STATE  # the transaction ended the other way; the producer is not fenced
         error = self.error(command.name, command.identity)
         if row is None or error != Code.NONE:
             return -error
-        if self._is_late(row, command.speaker):
-            return OUTDATED
+        if self._is_stale_connection(row, command.speaker):
+            return STALE_CONNECTION
         if not wants_next and row.state in decided:
             return 0
         if row.state.is_decided:
             return -(Code.CONCURRENT_TRANSACTIONS if wants_next else Code.INVALID_TXN_STATE)
-        if row.state is not State.ONGOING and (command.is_commit or not wants_next):
+        if row.state is not TransactionState.ONGOING and (command.is_commit or not wants_next):
             return -Code.INVALID_TXN_STATE
         if wants_next:
-            marker = Identity(row.identity.producer, row.identity.epoch + 1)
-            row = replace(row, identity=_next(row.identity, command.fresh), was=row.identity, marker=marker)
+            marker = ProducerIdentity(row.identity.producer, row.identity.epoch + 1)
+            row = replace(row, identity=_next_identity(row.identity, command.fresh), was=row.identity, marker=marker)
         self._decide(replace(row, speaker=command.speaker or row.speaker), decided[0], stamps)
-        return packed(row.identity) if wants_next else 0
+        return pack_identity(row.identity) if wants_next else 0
 
-    def _decide(self, row: Transactional, state: State, stamps: Stamps) -> None:
+    def _decide(self, row: TransactionRow, state: TransactionState, stamps: Stamps) -> None:
         """Its groups have their offsets, or never get them."""
         marker = row.marker or row.identity
-        by_group: dict[str, list[Position]] = {}
+        by_group: dict[str, list[PartitionOffset]] = {}
         for key in self.offsets_of.of(marker.producer):
             each = self.pending.drop(key)
-            position = Position(each.topic, each.partition, each.offset, each.leader_epoch, each.metadata)
+            position = PartitionOffset(each.topic, each.partition, each.offset, each.leader_epoch, each.metadata)
             by_group.setdefault(each.group, []).append(position)
-        for group, positions in by_group.items() if state is State.COMMITTING else ():
+        for group, positions in by_group.items() if state is TransactionState.COMMITTING else ():
             self._groups.put_offsets(group, tuple(positions), stamps)
-        self.ids.put(replace(row, state=state, marker=marker, changed_ms=stamps.cell_ms))
-        self._look_whether_complete(row.name, stamps)
+        self.ids.put(replace(row, state=state, marker=marker, changed_ms=stamps.cluster_ms))
+        self._complete_if_marked(row.name, stamps)
 
-    def _look_whether_complete(self, name: str, stamps: Stamps) -> None:
+    def _complete_if_marked(self, name: str, stamps: Stamps) -> None:
         row = self.ids[name]
         if row.state.is_decided and not self.partitions_of.count(name):
-            state = State.COMMITTED if row.state is State.COMMITTING else State.ABORTED
-            self.ids.put(replace(row, state=state, groups=(), changed_ms=stamps.cell_ms))
+            state = TransactionState.COMMITTED if row.state is TransactionState.COMMITTING else TransactionState.ABORTED
+            self.ids.put(replace(row, state=state, groups=(), changed_ms=stamps.cluster_ms))
 
-    def _overrun(self, command: Overrun, index: Index, stamps: Stamps) -> int:
+    def _abort_timed_out(self, command: AbortTimedOut, index: Index, stamps: Stamps) -> int:
         ended = 0
         for name, number in command.transactions:
             row = self.ids.get(name)
-            if row is not None and row.state is State.ONGOING and row.number == number:
+            if row is not None and row.state is TransactionState.ONGOING and row.number == number:
                 # No other producer has taken over, so this one may learn its new epoch and continue (KIP-890).
                 resumer = row.identity if stamps.level >= RESUMES_FROM_LEVEL else None
-                self._decide(_fenced(row, resumer), State.ABORTING, stamps)
+                self._decide(_fenced(row, resumer), TransactionState.ABORTING, stamps)
                 ended += 1
         return ended
 
-    def _marked(self, command: Marked, index: Index, stamps: Stamps) -> int:
+    def _markers_written(self, command: MarkersWritten, index: Index, stamps: Stamps) -> int:
         names: dict[str, None] = {}
         for topic, partition, producer, number in command.partitions:
             joined = self.joined.get((topic, partition, producer))
@@ -333,14 +333,14 @@ class Transactions:
                 self.joined.drop((topic, partition, producer))
                 names[row.name] = None
         for name in names:
-            self._look_whether_complete(name, stamps)
+            self._complete_if_marked(name, stamps)
         return len(names)
 
-    def _forget(self, command: Forget, index: Index, stamps: Stamps) -> int:
+    def _expire_ids(self, command: ExpireTransactionalIds, index: Index, stamps: Stamps) -> int:
         forgotten = 0
         for name, changed_ms in command.names:
             row = self.ids.get(name)
-            if row is not None and row.changed_ms == changed_ms and row.state is not State.ONGOING and not row.state.is_decided:
+            if row is not None and row.changed_ms == changed_ms and row.state is not TransactionState.ONGOING and not row.state.is_decided:
                 self.ids.drop(name)
                 forgotten += 1
         return forgotten
@@ -351,28 +351,28 @@ class Transactions:
         """Nobody waits for its markers."""
         keys = self.joined_with.of(topic)
         for name in dict.fromkeys([self.joined.drop(key).name for key in keys]):
-            self._look_whether_complete(name, stamps)
+            self._complete_if_marked(name, stamps)
 
     def hear(self, event: Event, stamps: Stamps) -> bool:
-        if isinstance(event, LockBound) and event.holder == HOLDER:
-            self.bound.put(Bound(event.czxid, event.path.decode()))
+        if isinstance(event, LockBound) and event.holder == LOCK_HOLDER:
+            self.bound.put(BoundLock(event.czxid, event.path.decode()))
             return True
-        if not isinstance(event, LockGone) or event.czxid not in self.bound:
+        if not isinstance(event, LockReleased) or event.czxid not in self.bound:
             return False
-        row = self.ids.get(LOCK + self.bound.drop(event.czxid).path)
+        row = self.ids.get(LOCK_PREFIX + self.bound.drop(event.czxid).path)
         if row is not None and row.token == event.czxid:
-            if row.state is State.ONGOING:
-                self._decide(_fenced(row), State.ABORTING, stamps)
+            if row.state is TransactionState.ONGOING:
+                self._decide(_fenced(row), TransactionState.ABORTING, stamps)
             else:
                 self.ids.put(_fenced(row))
         return True
 
 
-def _next(identity: Identity, fresh: int) -> Identity:
-    return Identity(identity.producer, identity.epoch + 1) if identity.epoch < EPOCH_LAST else Identity(fresh, 0)
+def _next_identity(identity: ProducerIdentity, fresh: int) -> ProducerIdentity:
+    return ProducerIdentity(identity.producer, identity.epoch + 1) if identity.epoch < EPOCH_LAST else ProducerIdentity(fresh, 0)
 
 
-def _fenced(row: Transactional, by: Identity | None = None) -> Transactional:
+def _fenced(row: TransactionRow, by: ProducerIdentity | None = None) -> TransactionRow:
     """Nobody has its identity any more. `by`: who wants it himself, and asks again."""
-    fenced = Identity(row.identity.producer, min(row.identity.epoch + 1, EPOCH_LAST + 1))
-    return replace(row, identity=fenced, was=by, marker=None if row.state is State.ONGOING else row.marker)
+    fenced = ProducerIdentity(row.identity.producer, min(row.identity.epoch + 1, EPOCH_LAST + 1))
+    return replace(row, identity=fenced, was=by, marker=None if row.state is TransactionState.ONGOING else row.marker)

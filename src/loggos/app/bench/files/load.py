@@ -8,19 +8,19 @@ import re
 from typing import Final
 
 from loggos.app.clusters import ClusterError
-from loggos.base.users import own_user
+from loggos.base.users import process_user
 
 MB: Final = 1_000_000
 _BYTES: Final = random.Random(1).randbytes(MB)
 _LOCATION: Final = re.compile(r"(?i)\nlocation: http://[^/]*:(\d+)(\S+)")
-Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+StreamPair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-async def _connected(port: int) -> Streams:
+async def _connect(port: int) -> StreamPair:
     return await asyncio.open_connection("127.0.0.1", port, limit=MB)
 
 
-async def _asked(streams: Streams, port: int, method: str, target: str, size: int, status: int) -> str:
+async def _request(streams: StreamPair, port: int, method: str, target: str, size: int, status: int) -> str:
     """Sends so many bytes, and gives the head of the reply."""
     reader, writer = streams
     head = f"{method} {target} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nContent-Length: {size}\r\n\r\n".encode()
@@ -36,20 +36,20 @@ async def _asked(streams: Streams, port: int, method: str, target: str, size: in
 
 
 def _target(path: str, op: str) -> str:
-    return f"/webhdfs/v1{path}?op={op}&user.name={own_user()}"
+    return f"/webhdfs/v1{path}?op={op}&user.name={process_user()}"
 
 
-async def transfer(port: int, op: str, paths: list[str], size: int, clients: int, keeps: bool = False) -> None:
+async def transfer(port: int, op: str, paths: list[str], size: int, clients: int, reuse_connection: bool = False) -> None:
     """CREATE or OPEN; every byte that is read is compared. `keeps`: a redirect to the same port is followed on the same
     connection, as the `hdfs` package and fsspec do."""
     left, method = iter(paths), "PUT" if op == "CREATE" else "GET"
 
     async def client() -> None:
-        kept = await _connected(port)
+        kept = await _connect(port)
         for path in left:
-            there, target = _LOCATION.findall(await _asked(kept, port, method, _target(path, op), 0, 307))[0]
-            reader, writer = second = kept if keeps and int(there) == port else await _connected(int(there))
-            await _asked(second, int(there), method, target, *((size, 201) if op == "CREATE" else (0, 200)))
+            redirect_port, target = _LOCATION.findall(await _request(kept, port, method, _target(path, op), 0, 307))[0]
+            reader, writer = second = kept if reuse_connection and int(redirect_port) == port else await _connect(int(redirect_port))
+            await _request(second, int(redirect_port), method, target, *((size, 201) if op == "CREATE" else (0, 200)))
             for at in range(0, size if op == "OPEN" else 0, MB):
                 if await reader.readexactly(min(MB, size - at)) != _BYTES[: size - at]:
                     raise ClusterError(f"{path} does not hold what was written")
@@ -61,6 +61,6 @@ async def transfer(port: int, op: str, paths: list[str], size: int, clients: int
 
 
 async def delete(port: int, path: str) -> None:
-    streams = await _connected(port)
-    await _asked(streams, port, "DELETE", _target(path, "DELETE&recursive=true"), 0, 200)
+    streams = await _connect(port)
+    await _request(streams, port, "DELETE", _target(path, "DELETE&recursive=true"), 0, 200)
     streams[1].close()

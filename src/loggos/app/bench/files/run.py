@@ -27,27 +27,27 @@ WARM_UPS: Final = 2
 DELETING_S: Final = 5  # that both take to let go of a large file
 
 
-class Row(NamedTuple):
+class Operation(NamedTuple):
     """`floor`: the times that Hadoop must take, if there is one."""
 
     op: str
     floor: int = 0
-    keeps: bool = False
+    reuse_connection: bool = False
 
-    def name(self, kind: Kind) -> str:
-        return f"{self.op} {kind.name}{', connections kept' * self.keeps}"
+    def name(self, kind: FileWorkload) -> str:
+        return f"{self.op} {kind.name}{', connections kept' * self.reuse_connection}"
 
 
-class Kind(NamedTuple):
+class FileWorkload(NamedTuple):
     name: str
     size: int
     files: int
     clients: int
-    rows: tuple[Row, ...]
+    rows: tuple[Operation, ...]
 
 
 @dataclass
-class System:
+class MeasuredSystem:
     """`one_node`: the processes that a machine of it needs. `rounds`: by row, CPU and wall seconds for each file."""
 
     label: str
@@ -63,57 +63,57 @@ class System:
         return statistics.median([each[which] for each in self.rounds[row][WARM_UPS:]])
 
 
-def run(asked: workspace.Asked) -> Report:
-    report, size = Report("files: three nodes, three replicas, WebHDFS in two steps"), int(1_000 * asked.share)
-    small = Row("CREATE", 20), Row("OPEN", 20), Row("OPEN", keeps=True)
+def run(options: workspace.SuiteOptions) -> Report:
+    report, size = Report("files: three nodes, three replicas, WebHDFS in two steps"), int(1_000 * options.share)
+    small = Operation("CREATE", 20), Operation("OPEN", 20), Operation("OPEN", reuse_connection=True)
     both = {
-        "small": Kind("10 KB, 32 clients", 10_000, int(1_500 * asked.share), 32, small),
-        "large": Kind(f"{size:,} MB", size * load.MB, 1, 1, (Row("CREATE", 2), Row("OPEN", 5))),
+        "small": FileWorkload("10 KB, 32 clients", 10_000, int(1_500 * options.share), 32, small),
+        "large": FileWorkload(f"{size:,} MB", size * load.MB, 1, 1, (Operation("CREATE", 2), Operation("OPEN", 5))),
     }
-    loop.keep_buffers()  # or this client is slower than either server
-    kinds = [kind for name, kind in both.items() if asked.only in (None, name)]
-    with workspace.directory(workspace.Systems(data=asked.data)) as home, ExitStack() as stack:
-        hadoop = Hadoop(os.environ.get("HADOOP_HOME"), home / "hadoop") if asked.has_peers else None
+    loop.tune_malloc()  # or this client is slower than either server
+    kinds = [kind for name, kind in both.items() if options.only in (None, name)]
+    with workspace.directory(workspace.Systems(data=options.data)) as home, ExitStack() as stack:
+        hadoop = Hadoop(os.environ.get("HADOOP_HOME"), home / "hadoop") if options.has_peers else None
         report.facts |= probe.machine_facts(home)
         report.facts["systems"] = f"Loggos {__version__}: synced before it is acknowledged"
-        report.facts["method"] = f"CPU of all server processes; medians of {asked.repeats} rounds after {WARM_UPS} warm-ups"
+        report.facts["method"] = f"CPU of all server processes; medians of {options.repeats} rounds after {WARM_UPS} warm-ups"
         report.notes += probe.warnings()
         stack.callback((ours := LoggosBrokers(home / "loggos", free_base_port())).stop)
         ours.start()
-        systems = [System("Loggos", ours.base_port + WEBHDFS, ours.pids(), ours.pids()[:1])]
+        systems = [MeasuredSystem("Loggos", ours.base_port + WEBHDFS, ours.pids(), ours.pids()[:1])]
         if hadoop is not None:
             stack.callback((peer := Hdfs(hadoop, free_base_port([ours.base_port]))).stop)
             peer.start()
-            systems.append(System(peer.label, peer.base_port, peer.pids(), peer.pids()[:2]))
+            systems.append(MeasuredSystem(peer.label, peer.base_port, peer.pids(), peer.pids()[:2]))
             report.facts["systems"] += f"; Apache Hadoop {hadoop.version}, its defaults, without its native library: not synced"
         try:
             for kind in kinds:
-                for number in range(WARM_UPS + asked.repeats):
+                for number in range(WARM_UPS + options.repeats):
                     for system in systems[:: 1 if number % 2 else -1]:
-                        _round(system, kind, asked.say)
-            _present(report, systems, kinds)
+                        _run_round(system, kind, options.progress)
+            _fill_report(report, systems, kinds)
         except (ClusterError, OSError, EOFError) as error:
             report.problems.append(str(error))
     return report
 
 
-def _round(system: System, kind: Kind, say: Callable[[str], None]) -> None:
+def _run_round(system: MeasuredSystem, kind: FileWorkload, progress: Callable[[str], None]) -> None:
     paths = [f"/bench/{number}" for number in range(kind.files)]
     for row in kind.rows:
         cpu_s, began_s = system.cpu_s(), time.monotonic()
-        loop.run(partial(load.transfer, system.port, row.op, paths, kind.size, kind.clients, row.keeps))
+        loop.run(partial(load.transfer, system.port, row.op, paths, kind.size, kind.clients, row.reuse_connection))
         took = (system.cpu_s() - cpu_s) / kind.files, (time.monotonic() - began_s) / kind.files
         system.rounds[row.name(kind)].append(took)
-        say(f"{system.label}, {row.name(kind)}: {took[0] * 1e3:,.2f} ms of CPU")
+        progress(f"{system.label}, {row.name(kind)}: {took[0] * 1e3:,.2f} ms of CPU")
     loop.run(partial(load.delete, system.port, "/bench"))
     time.sleep(DELETING_S if kind.size > 100 * load.MB else 0)
     probe.wait_until_idle(system.cpu_s)
 
 
-def _present(report: Report, systems: list[System], kinds: list[Kind]) -> None:
-    def row(name: str, figures: list[float], floor: int, rates: str = "") -> tuple[str, ...]:
-        ratio = f"1/{figures[1] / figures[0]:.1f}" if len(figures) > 1 and figures[0] else ""
-        return name, *[f"{each:,.{2 if each < 100 else 0}f}" for each in figures], ratio, f"1/{floor}" * bool(floor), rates
+def _fill_report(report: Report, systems: list[MeasuredSystem], kinds: list[FileWorkload]) -> None:
+    def row(name: str, metrics: list[float], floor: int, rates: str = "") -> tuple[str, ...]:
+        ratio = f"1/{metrics[1] / metrics[0]:.1f}" if len(metrics) > 1 and metrics[0] else ""
+        return name, *[f"{each:,.{2 if each < 100 else 0}f}" for each in metrics], ratio, f"1/{floor}" * bool(floor), rates
 
     rows = []
     for kind in kinds:

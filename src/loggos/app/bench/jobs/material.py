@@ -24,7 +24,7 @@ def _sources() -> Iterator[bytes]:
             yield from (archive.read(name) for name in archive.namelist() if name.endswith(".java"))
 
 
-def text(path: Path, size: int) -> Path:
+def write_text_corpus(path: Path, size: int) -> Path:
     """Python's library, then that of a JDK if it is here, and again if that is too little."""
     with path.open("wb") as file:
         for source in itertools.cycle(_sources()):
@@ -33,24 +33,24 @@ def text(path: Path, size: int) -> Path:
     return path
 
 
-def records(path: Path, size: int) -> Path:
+def write_sort_records(path: Path, size: int) -> Path:
     """Lines of 100 bytes that begin with 10 random ones, as in the sort benchmark."""
-    chance = random.Random(1)
+    rng = random.Random(1)
     with path.open("wb") as file:
-        file.writelines(b"%b  %032X  %b\n" % (chance.randbytes(10).translate(_KEYS), at, b"." * 53) for at in range(size // 100))
+        file.writelines(b"%b  %032X  %b\n" % (rng.randbytes(10).translate(_KEYS), at, b"." * 53) for at in range(size // 100))
     return path
 
 
-def counted(folder: Path) -> tuple[int, int]:
+def count_words(directory: Path) -> tuple[int, int]:
     """Different words, and all."""
-    counts = [int(line.rpartition(b"\t")[2]) for part in folder.glob("part-*") for line in part.read_bytes().splitlines()]
+    counts = [int(line.rpartition(b"\t")[2]) for part in directory.glob("part-*") for line in part.read_bytes().splitlines()]
     return len(counts), sum(counts)
 
 
-def summed(folder: Path) -> tuple[int, int]:
+def checksum_parts(directory: Path) -> tuple[int, int]:
     """Size and checksum of the parts in order."""
     size = crc = 0
-    for part in sorted(folder.glob("part-*")):
+    for part in sorted(directory.glob("part-*")):
         with part.open("rb") as file:
             while block := file.read(1 << 20):
                 size, crc = size + len(block), crc32c(block, crc)

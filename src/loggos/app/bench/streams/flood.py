@@ -24,7 +24,7 @@ from loggos.app.bench.streams.peers import BROKERS
 from loggos.app.processes import child_environment
 
 RECORD_BYTES: Final = 1_024
-KEPT: Final = {"retention.bytes": str(32 << 20), "segment.bytes": str(16 << 20)}  # of each partition
+RETENTION: Final = {"retention.bytes": str(32 << 20), "segment.bytes": str(16 << 20)}  # of each partition
 
 
 @contextmanager
@@ -32,16 +32,16 @@ def flooded(servers: str) -> Iterator[dict[str, float]]:
     """One at work until the end of the block; gives, after that, what it says of itself. LoadError: it could not go on."""
     command = [sys.executable, "-m", "loggos.app.bench.streams.flood", servers]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
-    told: dict[str, float] = {}
+    result: dict[str, float] = {}
     try:
         assert process.stdout is not None
         process.stdout.readline()  # it has begun
-        yield told
+        yield result
     finally:
         out, _ = process.communicate()
     if process.returncode:
         raise LoadError("the producer beside the load failed: its error is above")
-    told |= json.loads(out)
+    result |= json.loads(out)
 
 
 def _make_topic(servers: str) -> str:
@@ -49,16 +49,16 @@ def _make_topic(servers: str) -> str:
     deadline = time.monotonic() + TIMEOUT_S
     while len(admin.list_topics(timeout=TIMEOUT_S).brokers) < BROKERS and time.monotonic() < deadline:
         time.sleep(0.05)
-    admin.create_topics([NewTopic(name, len(PARTITIONS), BROKERS, config=KEPT)])[name].result(TIMEOUT_S)
+    admin.create_topics([NewTopic(name, len(PARTITIONS), BROKERS, config=RETENTION)])[name].result(TIMEOUT_S)
     return name
 
 
 def flood(servers: str) -> dict[str, float]:
     """Until stdin has ended."""
     name, value, failed = _make_topic(servers), os.urandom(RECORD_BYTES), list[object]()
-    told = {"delivery.report.only.error": True, "on_delivery": lambda error, _: failed.append(error)}
+    callbacks = {"delivery.report.only.error": True, "on_delivery": lambda error, _: failed.append(error)}
     settings = {"bootstrap.servers": servers, "log_level": 2, "acks": "all", "enable.idempotence": True, "linger.ms": 5}
-    producer = Producer({**settings, **told, **QUEUE})
+    producer = Producer({**settings, **callbacks, **QUEUE})
     print("begun", flush=True)
     began, sent = time.monotonic(), 0
     while not select.select([sys.stdin], [], [], 0)[0]:

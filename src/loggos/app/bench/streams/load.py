@@ -23,7 +23,7 @@ PARTITIONS: Final = range(6)
 ROUND_BYTES_MAX: Final = 512 << 20  # a round ends here at the latest, so that a fast server cannot fill the disk
 CONNECTIONS: Final = 50
 TIMEOUT_S: Final = 60.0
-EVERY_S: Final = 0.01  # between two records to each partition, while a broker is killed
+SEND_INTERVAL_S: Final = 0.01  # between two records to each partition, while a broker is killed
 QUEUE: Final = {"queue.buffering.max.messages": 100_000, "queue.buffering.max.kbytes": 65_536}
 CLIENT: Final = f"confluent-kafka with librdkafka {libversion()[0]}, fetch.queue.backoff.ms=10"
 
@@ -32,7 +32,7 @@ class LoadError(LoggosError):
     """An answer that was wrong or did not come."""
 
 
-class Done(NamedTuple):
+class RoundResult(NamedTuple):
     """What a round did: `records` in `seconds`, for so much time of the servers' processors."""
 
     records: int
@@ -40,7 +40,7 @@ class Done(NamedTuple):
     cpu_s: float
 
 
-class Load:
+class KafkaLoad:
     """On one set of brokers. `cpu_s()`: the time of their processors so far."""
 
     def __init__(self, servers: str, seconds: float, cpu_s: Callable[[], float]) -> None:
@@ -49,7 +49,7 @@ class Load:
         self._admin = AdminClient(self._client)
         self._failed: list[object] = []
 
-    def topic(self) -> str:
+    def create_topic(self) -> str:
         """A new one, whose partitions all have a leader."""
         name = f"load-{os.getpid()}-{time.monotonic_ns()}"
         self._admin.create_topics([NewTopic(name, len(PARTITIONS), 3)])[name].result(TIMEOUT_S)
@@ -64,18 +64,18 @@ class Load:
         found = self._admin.list_topics(topic, timeout=TIMEOUT_S).topics[topic].partitions
         return [found[number].leader if number in found else -1 for number in PARTITIONS]
 
-    def place_of(self, broker: int) -> int:
+    def address_index(self, broker: int) -> int:
         """Its place among the addresses that were given."""
         found = self._admin.list_topics(timeout=TIMEOUT_S).brokers[broker]
         return str(self._client["bootstrap.servers"]).split(",").index(f"{found.host}:{found.port}")
 
-    def forget(self, topic: str) -> None:
+    def delete_topic(self, topic: str) -> None:
         self._admin.delete_topics([topic])[topic].result(TIMEOUT_S)
 
     def _producer(self, topic: str, value: bytes, settings: Mapping[str, int], partitions: range = PARTITIONS) -> Producer:
         """One that is connected: it has had a record acknowledged in each of these partitions."""
-        told = {"delivery.report.only.error": True, "on_delivery": lambda error, _: self._failed.append(error)}
-        producer = Producer({**self._client, "acks": "all", "enable.idempotence": True, **told, **settings})
+        callbacks = {"delivery.report.only.error": True, "on_delivery": lambda error, _: self._failed.append(error)}
+        producer = Producer({**self._client, "acks": "all", "enable.idempotence": True, **callbacks, **settings})
         for partition in partitions:
             producer.produce(topic, value, partition=partition)
         self._flush(producer)
@@ -95,7 +95,7 @@ class Load:
 
     # --- rounds --------------------------------------------------------------------------------------------------------------
 
-    def produce(self, topic: str, size: int) -> Done:
+    def produce(self, topic: str, size: int) -> RoundResult:
         """One producer, as fast as it can."""
         value, most, sent = os.urandom(size), ROUND_BYTES_MAX // size, 0
         producer = self._producer(topic, value, {"linger.ms": 5, "batch.size": 1_000_000, **QUEUE})
@@ -108,9 +108,9 @@ class Load:
             except BufferError:
                 producer.poll(0.01)
         self._flush(producer)
-        return Done(sent, time.monotonic() - began, self._cpu_s() - before_s)
+        return RoundResult(sent, time.monotonic() - began, self._cpu_s() - before_s)
 
-    def consume(self, topic: str, size: int) -> Done:
+    def consume(self, topic: str, size: int) -> RoundResult:
         """One consumer, from the moment that it has the first record until time is up or all were read."""
         consumer = self._consumer(topic)
         ends = [consumer.get_watermark_offsets(TopicPartition(topic, number), TIMEOUT_S)[1] for number in PARTITIONS]
@@ -120,9 +120,9 @@ class Load:
             done += len(_read(consumer, min(1_000, left - done), size))
         spent, cpu_s = time.monotonic() - began, self._cpu_s() - before_s
         consumer.close()
-        return Done(done, spent, cpu_s)
+        return RoundResult(done, spent, cpu_s)
 
-    def single(self, topic: str, size: int) -> Done:
+    def produce_unbatched(self, topic: str, size: int) -> RoundResult:
         """Many connections, each with one record on its way."""
         value, counts = os.urandom(size), [0] * CONNECTIONS
         homes = [range(number % len(PARTITIONS), number % len(PARTITIONS) + 1) for number in range(CONNECTIONS)]
@@ -140,12 +140,12 @@ class Load:
         spent, cpu_s = time.monotonic() - began, self._cpu_s() - before_s
         for producer in producers:
             self._flush(producer)
-        return Done(sum(counts), spent, cpu_s)
+        return RoundResult(sum(counts), spent, cpu_s)
 
-    def latencies(self, rate: int) -> list[float]:
+    def measure_latencies(self, rate: int) -> list[float]:
         """Seconds from the time at which each record was due to be sent until the consumer had it, sorted. A server that falls
         behind makes all later records late, so no pause is hidden."""
-        topic, padding = self.topic(), bytes(1_024 - 8)
+        topic, padding = self.create_topic(), bytes(1_024 - 8)
         producer, consumer = self._producer(topic, bytes(1_024), {"linger.ms": 0}), self._consumer(topic)
         _read(consumer, len(PARTITIONS), 1_024)  # both are connected before the clock starts
         wanted, taken = int(rate * self._seconds), list[float]()
@@ -167,15 +167,15 @@ class Load:
         self._flush(producer)
         receiver.join()
         consumer.close()
-        self.forget(topic)
+        self.delete_topic(topic)
         if len(taken) < wanted:
             raise LoadError(f"{wanted - len(taken)} of {wanted} records were not read")
         return sorted(taken)
 
-    def gap(self, kill: Callable[[int], None]) -> float:
+    def measure_failover_gap(self, kill: Callable[[int], None]) -> float:
         """The longest time without an acknowledgement in a partition whose leader was killed: `kill(place)`. LoadError: something
         that was acknowledged is lost."""
-        topic, kept = self.topic(), dict[bytes, None]()
+        topic, kept = self.create_topic(), dict[bytes, None]()
         times: dict[int, list[float]] = {number: [] for number in PARTITIONS}
 
         def delivered(error: object, message: Any) -> None:
@@ -191,11 +191,11 @@ class Load:
                 for number in PARTITIONS:
                     producer.produce(topic, b"%d" % time.monotonic_ns(), partition=number, on_delivery=delivered)
                 producer.poll(0)
-                time.sleep(EVERY_S)
+                time.sleep(SEND_INTERVAL_S)
 
         send(self._seconds)
         leaders = self.leaders(topic)
-        kill(self.place_of(leaders[0]))
+        kill(self.address_index(leaders[0]))
         killed = time.monotonic()
         send(3 * self._seconds)
         producer.flush(TIMEOUT_S)

@@ -76,10 +76,10 @@ class Brokers(ABC):
         began = time.perf_counter()
         self.spawn()
         for port in self.ports():
-            self._wait_until(port, began)
+            self._wait_until_ready(port, began)
         return time.perf_counter() - began
 
-    def _wait_until(self, port: int, began: float) -> None:
+    def _wait_until_ready(self, port: int, began: float) -> None:
         while time.perf_counter() - began < BENCH_START_DEADLINE_S:
             try:
                 with Kafka(f"{HOST}:{port}", 5.0) as kafka:
@@ -98,9 +98,9 @@ class Brokers(ABC):
         """Resident, of one broker: the largest."""
         return max(map(tree_bytes, self.pids())) / 1e6
 
-    def kill(self, place: int) -> None:
+    def kill(self, index: int) -> None:
         """SIGKILL to one broker, as a loss of its machine."""
-        os.kill(self.pids()[place], signal.SIGKILL)
+        os.kill(self.pids()[index], signal.SIGKILL)
 
 
 class LoggosBrokers(Brokers):
@@ -111,8 +111,8 @@ class LoggosBrokers(Brokers):
 
     def command(self) -> list[str]:
         """The command line that starts the cluster."""
-        words = ["up", "--nodes", str(BROKERS), "--data", str(self.directory / "data"), "--base-port", str(self.base_port)]
-        return [sys.executable, "-m", "loggos.cli.main", *words, "--json"]
+        arguments = ["up", "--nodes", str(BROKERS), "--data", str(self.directory / "data"), "--base-port", str(self.base_port)]
+        return [sys.executable, "-m", "loggos.cli.main", *arguments, "--json"]
 
     def spawn(self) -> None:
         self._process = subprocess.Popen(
@@ -123,10 +123,10 @@ class LoggosBrokers(Brokers):
             process_group=0,
         )
         assert self._process.stdout is not None
-        told = self._process.stdout.readline()
-        if not told:
+        line = self._process.stdout.readline()
+        if not line:
             raise BrokersError("Loggos did not start: run `loggos up` to see why")
-        self._nodes: list[dict[str, Any]] = json.loads(told)["nodes"]
+        self._nodes: list[dict[str, Any]] = json.loads(line)["nodes"]
 
     def pids(self) -> list[int]:
         return [node["pid"] for node in self._nodes]
@@ -146,7 +146,7 @@ class ApacheKafka(Brokers):
         super().__init__(directory, base_port)
         self.label = "Apache Kafka, synced" if synced else "Apache Kafka"
         self._settings = SYNCED if synced else {}
-        self._jars = jars(home)
+        self._jars = find_jars(home)
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def ports(self) -> list[int]:
@@ -154,13 +154,13 @@ class ApacheKafka(Brokers):
 
     def spawn(self) -> None:
         cluster = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
-        folders = [self._folder(number) for number in range(BROKERS)]
-        tools = [self._java("kafka.tools.StorageTool", "format", "-t", cluster, "-c", str(folder)) for folder in folders]
+        directories = [self._write_config(number) for number in range(BROKERS)]
+        tools = [self._java("kafka.tools.StorageTool", "format", "-t", cluster, "-c", str(directory)) for directory in directories]
         if max([tool.wait() for tool in tools]):
             raise BrokersError(f"Kafka's storage could not be formatted: see {self.directory}/output.log")
-        self._processes = [self._java("kafka.Kafka", str(folder)) for folder in folders]
+        self._processes = [self._java("kafka.Kafka", str(directory)) for directory in directories]
 
-    def _folder(self, number: int) -> Path:
+    def _write_config(self, number: int) -> Path:
         """Makes a broker's directory. Gives its configuration."""
         home = self.directory / f"node-{number}"
         home.mkdir()
@@ -179,8 +179,8 @@ class ApacheKafka(Brokers):
         path.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
         return path
 
-    def _java(self, *words: str) -> subprocess.Popen[bytes]:
-        command = ["java", f"-Xms{HEAP}", f"-Xmx{HEAP}", *JVM_FLAGS, "-cp", f"{self._jars}/*", *words]
+    def _java(self, *arguments: str) -> subprocess.Popen[bytes]:
+        command = ["java", f"-Xms{HEAP}", f"-Xmx{HEAP}", *JVM_FLAGS, "-cp", f"{self._jars}/*", *arguments]
         with (self.directory / "output.log").open("ab") as output:
             return subprocess.Popen(command, cwd=self.directory, stdout=output, stderr=output, process_group=0)
 
@@ -205,15 +205,15 @@ class ApacheKafka(Brokers):
                 process.wait()
 
 
-def jars(home: str | None) -> Path:
+def find_jars(home: str | None) -> Path:
     """ConfigError: there are none, or no Java."""
     if shutil.which("java") is None:
         raise ConfigError("Apache Kafka needs a `java`, and there is none: install one, or use --peer none")
     if home is None:
         raise ConfigError("there is no Apache Kafka: unpack one and set KAFKA_HOME to its folder, or use --peer none")
-    folder = next((folder for folder in (Path(home, "libs"), Path(home)) if any(folder.glob("kafka_2*.jar"))), None)
-    if folder is None:
+    directory = next((directory for directory in (Path(home, "libs"), Path(home)) if any(directory.glob("kafka_2*.jar"))), None)
+    if directory is None:
         raise ConfigError(f"KAFKA_HOME is {home}, and neither that nor its libs/ holds Kafka's jars: correct or unset it")
-    return folder
+    return directory
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from loggos.app.bench import probe, workspace
 from loggos.app.bench.report import Report, Table
-from loggos.app.bench.streams.load import CLIENT, Done, Load, LoadError
+from loggos.app.bench.streams.load import CLIENT, RoundResult, KafkaLoad, LoadError
 from loggos.app.bench.streams.peers import ApacheKafka, Brokers, BrokersError, LoggosBrokers
 from loggos.app.clusters import free_base_port
 
@@ -26,7 +26,7 @@ FLOORS: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class StreamsOptions:
     """`synced`: the peer syncs before it acknowledges, too."""
 
     peer: bool = True
@@ -35,24 +35,24 @@ class Options:
     seconds: float = 3.0
     repeats: int = 3
     data: Path | None = None
-    say: Callable[[str], None] = lambda line: None
+    progress: Callable[[str], None] = lambda line: None
 
 
 @dataclass(slots=True)
-class Measured:
+class StreamsResult:
     """One kind of brokers. `rates` and `cpu_us`: by row, a figure for each round that counts."""
 
     brokers: Brokers
-    load: Load
+    load: KafkaLoad
     cold_s: float = 0.0
     rates: dict[str, list[float]] = field(default_factory=dict)
     cpu_us: dict[str, list[float]] = field(default_factory=dict)
-    late_ms: dict[str, float] = field(default_factory=dict)
+    latency_ms: dict[str, float] = field(default_factory=dict)
     memory_mb: float = 0.0
     gap_s: float = 0.0
 
 
-def run(options: Options) -> Report:
+def run(options: StreamsOptions) -> Report:
     """ConfigError when it cannot start at all; what fails later is a problem in the report."""
     report = Report("streams: three brokers, three replicas, acks=all, idempotent" + (", both synced" if options.synced else ""))
     with workspace.directory(workspace.Systems(data=options.data)) as home, ExitStack() as stack:
@@ -67,37 +67,37 @@ def run(options: Options) -> Report:
             for brokers in kinds:
                 stack.callback(brokers.stop)
                 cold_s = brokers.start()
-                options.say(f"{brokers.label}: ready after {cold_s:.2f} s")
-                measured.append(Measured(brokers, Load(brokers.servers, options.seconds, brokers.cpu_s), cold_s))
+                options.progress(f"{brokers.label}: ready after {cold_s:.2f} s")
+                measured.append(StreamsResult(brokers, KafkaLoad(brokers.servers, options.seconds, brokers.cpu_s), cold_s))
             _measure(measured, options)
         except (BrokersError, LoadError) as error:
             report.problems.append(str(error))
         report.facts["systems"] = "; ".join(brokers.version() for brokers in kinds)
         report.facts["client"] = f"{CLIENT}; {options.repeats} rounds of {options.seconds:g} s after a warm-up, medians"
-        _present(report, measured)
+        _fill_report(report, measured)
     return report
 
 
-def _measure(measured: list[Measured], options: Options) -> None:
+def _measure(measured: list[StreamsResult], options: StreamsOptions) -> None:
     """Little first: a broker that has just got or lost gigabytes is busy with their files, and the others share its disk."""
-    topics = {id(item): item.load.topic() for item in measured}
-    _rounds(measured, options, "one-record batches", lambda item: item.load.single(topics[id(item)], 100))
-    _latencies(measured, options)
+    topics = {id(item): item.load.create_topic() for item in measured}
+    _run_rounds(measured, options, "one-record batches", lambda item: item.load.produce_unbatched(topics[id(item)], 100))
+    _measure_latencies(measured, options)
     for size in SIZES:
-        topics = {id(item): item.load.topic() for item in measured}
+        topics = {id(item): item.load.create_topic() for item in measured}
         name = f"{size} B" if size < 1_024 else f"{size // 1_024} KB"
-        for word, work in (("produce", Load.produce), ("consume", Load.consume)):
+        for word, work in (("produce", KafkaLoad.produce), ("consume", KafkaLoad.consume)):
             once = lambda item, work=work: work(item.load, topics[id(item)], size)  # noqa: B023
-            _rounds(measured, options, f"{word} {name}", once)
+            _run_rounds(measured, options, f"{word} {name}", once)
         for item in measured:
-            item.load.forget(topics[id(item)])
+            item.load.delete_topic(topics[id(item)])
     for item in measured:
         item.memory_mb = item.brokers.memory_mb()
-        item.gap_s = item.load.gap(item.brokers.kill)
-        options.say(f"{item.brokers.label}: {item.memory_mb:.0f} MB; {item.gap_s:.2f} s without an acknowledgement after SIGKILL")
+        item.gap_s = item.load.measure_failover_gap(item.brokers.kill)
+        options.progress(f"{item.brokers.label}: {item.memory_mb:.0f} MB; {item.gap_s:.2f} s without an acknowledgement after SIGKILL")
 
 
-def _turns(measured: list[Measured], options: Options) -> Iterator[tuple[Measured, bool]]:
+def _alternate(measured: list[StreamsResult], options: StreamsOptions) -> Iterator[tuple[StreamsResult, bool]]:
     """Whose turn it is, and whether it counts."""
     for number in range(1 + options.repeats):
         for item in measured if number % 2 else reversed(measured):
@@ -105,25 +105,25 @@ def _turns(measured: list[Measured], options: Options) -> Iterator[tuple[Measure
             yield item, number > 0
 
 
-def _latencies(measured: list[Measured], options: Options) -> None:
-    rounds = [(item, counts, item.load.latencies(RATE)) for item, counts in _turns(measured, options)]
+def _measure_latencies(measured: list[StreamsResult], options: StreamsOptions) -> None:
+    rounds = [(item, counts, item.load.measure_latencies(RATE)) for item, counts in _alternate(measured, options)]
     for item in measured:
         own = [late for whose, counts, late in rounds if whose is item and counts]
-        item.late_ms = {f"p{mark}": statistics.median([late[len(late) * mark // 100] for late in own]) * 1e3 for mark in (50, 99)}
-        options.say(f"{item.brokers.label}: p99 {item.late_ms['p99']:.1f} ms at {RATE} records/s")
+        item.latency_ms = {f"p{mark}": statistics.median([late[len(late) * mark // 100] for late in own]) * 1e3 for mark in (50, 99)}
+        options.progress(f"{item.brokers.label}: p99 {item.latency_ms['p99']:.1f} ms at {RATE} records/s")
 
 
-def _rounds(measured: list[Measured], options: Options, name: str, once: Callable[[Measured], Done]) -> None:
-    for item, counts in _turns(measured, options):
+def _run_rounds(measured: list[StreamsResult], options: StreamsOptions, name: str, once: Callable[[StreamsResult], RoundResult]) -> None:
+    for item, counts in _alternate(measured, options):
         done = once(item)
         if counts:
             item.rates.setdefault(name, []).append(done.records / done.seconds)
             item.cpu_us.setdefault(name, []).append(done.cpu_s / max(done.records, 1) * 1e6)
     for item in measured:
-        options.say(f"{item.brokers.label}, {name}: {statistics.median(item.rates[name]):,.0f}/s")
+        options.progress(f"{item.brokers.label}, {name}: {statistics.median(item.rates[name]):,.0f}/s")
 
 
-def _present(report: Report, measured: list[Measured]) -> None:
+def _fill_report(report: Report, measured: list[StreamsResult]) -> None:
     rows: list[tuple[str, ...]] = []
     for name in measured[0].rates if measured else ():
         rates = [statistics.median(item.rates.get(name, [0.0])) for item in measured]
@@ -134,12 +134,12 @@ def _present(report: Report, measured: list[Measured]) -> None:
             rows.append((name, item.brokers.label, f"{rate:,.0f}", f"{cpu:.1f}", ratio, floor))
     report.tables.append(Table("Rates", ("what", "system", "records/s", "server CPU µs/record", "ratio", "floor"), rows))
     rest: list[tuple[str, ...]] = [
-        (item.brokers.label, f"{item.cold_s:.2f}", *[f"{late:.1f}" for late in item.late_ms.values()],
+        (item.brokers.label, f"{item.cold_s:.2f}", *[f"{late:.1f}" for late in item.latency_ms.values()],
          f"{item.memory_mb:.0f}", f"{item.gap_s:.2f}")
-        for item in measured if item.late_ms
+        for item in measured if item.latency_ms
     ]  # fmt: skip
     columns = ("system", "ready s", f"p50 ms at {RATE:,}/s", "p99 ms", "memory of a broker MB", "gap after SIGKILL s")
     report.tables.append(Table("The rest", columns, rest))
     report.data["streams"] = {
-        item.brokers.label: {"rates": item.rates, "cpu_us": item.cpu_us, "late_ms": item.late_ms} for item in measured
+        item.brokers.label: {"rates": item.rates, "cpu_us": item.cpu_us, "late_ms": item.latency_ms} for item in measured
     }

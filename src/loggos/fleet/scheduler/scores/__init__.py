@@ -17,18 +17,18 @@ from loggos.fleet.scheduler.scores.packing import GpuPacking
 from loggos.fleet.scheduler.scores.score import Potential, Score
 
 KINDS: Final = (FirstFit, BestFit, WorstFit, Spread, DotProduct, GpuPacking)
-BLIND: Final[dict[str, type[Score]]] = {score.name: score for score in KINDS}
-KNOWING: Final[dict[str, type[Fragmentation]]] = {score.name: score for score in (FragmentationGradient, Fill, FragmentationFill)}
-NAMES: Final = (*BLIND, *KNOWING)
+STATIC_SCORES: Final[dict[str, type[Score]]] = {score.name: score for score in KINDS}
+WORKLOAD_SCORES: Final[dict[str, type[Fragmentation]]] = {score.name: score for score in (FragmentationGradient, Fill, FragmentationFill)}
+NAMES: Final = (*STATIC_SCORES, *WORKLOAD_SCORES)
 
 
 def make(name: str, workload: Sequence[Class]) -> Score:
     """A score. `workload`: the classes that tasks usually come from; only the knowing ones look at it. ConfigError: no such
     score."""
-    if name in BLIND:
-        return BLIND[name]()
-    if name in KNOWING:
-        return KNOWING[name](workload)
+    if name in STATIC_SCORES:
+        return STATIC_SCORES[name]()
+    if name in WORKLOAD_SCORES:
+        return WORKLOAD_SCORES[name](workload)
     raise ConfigError(f"no score {name}: there are {', '.join(NAMES)}")
 
 

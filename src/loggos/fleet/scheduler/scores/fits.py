@@ -5,9 +5,9 @@ Source: Panigrahy et al., "Heuristics for Vector Bin Packing", 2011 (dot product
 
 from __future__ import annotations
 
-from loggos.fleet.scheduler.bins import Bin, Devices, Free
+from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
 from loggos.fleet.scheduler.scores.score import Potential, Score
-from loggos.fleet.scheduler.shapes import Shape
+from loggos.fleet.scheduler.shapes import TaskShape
 from loggos.fleet.scheduler.values import DEVICE_MILLI
 
 
@@ -16,7 +16,7 @@ class FirstFit(Score):
 
     name = "first_fit"
 
-    def cost(self, bin_: Bin, shape: Shape, devices: Devices) -> float:
+    def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
         return 0.0
 
 
@@ -25,8 +25,8 @@ class BestFit(Score):
 
     name = "best_fit"
 
-    def cost(self, bin_: Bin, shape: Shape, devices: Devices) -> float:
-        amounts, gpus = bin_.free.less(shape, devices)
+    def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
+        amounts, gpus = bin_.free.minus(shape, devices)
         left = sum([free / whole for free, whole in zip(amounts, self.scale, strict=False)])
         return round(left + sum(gpus) / self.device_scale, 12)
 
@@ -36,7 +36,7 @@ class WorstFit(BestFit):
 
     name = "worst_fit"
 
-    def cost(self, bin_: Bin, shape: Shape, devices: Devices) -> float:
+    def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
         return -super().cost(bin_, shape, devices)
 
 
@@ -46,7 +46,7 @@ class Spread(Potential):
 
     name = "spread"
 
-    def potential(self, bin_: Bin, free: Free) -> float:
+    def potential(self, bin_: NodeState, free: FreeResources) -> float:
         used = sum(
             ((whole - left) / whole) ** 2 for whole, left in zip(bin_.capacity.amounts, free.amounts, strict=True) if whole
         )
@@ -59,7 +59,7 @@ class DotProduct(Score):
 
     name = "dot_product"
 
-    def cost(self, bin_: Bin, shape: Shape, devices: Devices) -> float:
+    def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
         amounts, gpus = bin_.free
         product = sum(amounts[index] * amount / self.scale[index] ** 2 for index, amount in shape.needs)
         taken = len(devices) * shape.gpu_milli

@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from loggos.base.limits import FLEET_MEMO_MAX, FLEET_MIX_CLASSES_MAX
-from loggos.fleet.scheduler.bins import Amounts, Bin, Devices, Free
+from loggos.fleet.scheduler.bins import Amounts, NodeState, Devices, FreeResources
 from loggos.fleet.scheduler.scores.score import Potential
-from loggos.fleet.scheduler.shapes import Shape
+from loggos.fleet.scheduler.shapes import TaskShape
 from loggos.fleet.scheduler.values import DEVICE_MILLI, Node
 
 Demand = tuple[int, int]  # devices, and milli of each
@@ -28,7 +28,7 @@ Demand = tuple[int, int]  # devices, and milli of each
 class Class(NamedTuple):
     """A part of the workload."""
 
-    shape: Shape
+    shape: TaskShape
     weight: float
 
 
@@ -47,14 +47,14 @@ class Fragmentation(Potential):
 
     def __init__(self, workload: Sequence[Class]) -> None:
         super().__init__()
-        total = sum(part.weight for part in workload) or 1.0
-        most = sorted(workload, key=lambda part: (-part.weight, part.shape.number))[:FLEET_MIX_CLASSES_MAX]
+        total = sum(task_class.weight for task_class in workload) or 1.0
+        most = sorted(workload, key=lambda task_class: (-task_class.weight, task_class.shape.number))[:FLEET_MIX_CLASSES_MAX]
         self._classes = [Class(shape, weight / total) for shape, weight in most if shape.gpus]
         self._by_kind: dict[int, list[tuple[Demand, list[Class]]]] = {}
         self._memo: dict[tuple[int, Amounts, Devices], float] = {}
         self._slots: dict[tuple[Demand, Devices], Slots] = {}
 
-    def potential(self, bin_: Bin, free: Free) -> float:
+    def potential(self, bin_: NodeState, free: FreeResources) -> float:
         if not free.devices:
             return 0.0
         key = (bin_.kind, free.amounts, tuple(sorted(free.devices)))
@@ -68,15 +68,15 @@ class Fragmentation(Potential):
             )
         return value
 
-    def _of(self, bin_: Bin) -> list[tuple[Demand, list[Class]]]:
+    def _of(self, bin_: NodeState) -> list[tuple[Demand, list[Class]]]:
         """The classes that nodes of this kind let in, by what they ask of devices."""
         groups = self._by_kind.get(bin_.kind)
         if groups is None:
             by_demand: dict[Demand, list[Class]] = {}
             opened = Node(bin_.node.name, {}, 0, bin_.node.labels, bin_.node.taints)
-            for part in self._classes:
-                if part.shape.may_use(opened):
-                    by_demand.setdefault((part.shape.gpus, part.shape.gpu_milli), []).append(part)
+            for task_class in self._classes:
+                if task_class.shape.may_use(opened):
+                    by_demand.setdefault((task_class.shape.gpus, task_class.shape.gpu_milli), []).append(task_class)
             groups = self._by_kind[bin_.kind] = list(by_demand.items())
         return groups
 
@@ -111,7 +111,7 @@ class FragmentationGradient(Fragmentation):
     name = "fgd"
     usable_weight = 1.0
 
-    def fragments_milli(self, bin_: Bin) -> float:
+    def fragments_milli(self, bin_: NodeState) -> float:
         """The measure itself: GPU share that is free on the node and, on average over the workload, of no use."""
         return sum(bin_.free.devices) + self.potential(bin_, bin_.free)
 

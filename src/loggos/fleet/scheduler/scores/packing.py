@@ -6,9 +6,9 @@ to where it takes CPU from no GPU, or from the fewest.
 
 from __future__ import annotations
 
-from loggos.fleet.scheduler.bins import Bin, Devices
+from loggos.fleet.scheduler.bins import NodeState, Devices
 from loggos.fleet.scheduler.scores.score import Score
-from loggos.fleet.scheduler.shapes import Shape
+from loggos.fleet.scheduler.shapes import TaskShape
 
 
 class GpuPacking(Score):
@@ -16,7 +16,7 @@ class GpuPacking(Score):
 
     name = "gpu_packing"
 
-    def cost(self, bin_: Bin, shape: Shape, devices: Devices) -> float:
+    def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
         amounts, gpus = bin_.free
         cpu_left = sum(free / whole for free, whole in zip(amounts, self.scale, strict=False)) * 1e-3
         if not shape.gpus:

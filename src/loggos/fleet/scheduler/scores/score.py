@@ -13,8 +13,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar
 
-from loggos.fleet.scheduler.bins import Bin, Devices, Free
-from loggos.fleet.scheduler.shapes import Shape
+from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
+from loggos.fleet.scheduler.shapes import TaskShape
 from loggos.fleet.scheduler.values import DEVICE_MILLI
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class Score(ABC):
         self.device_scale = fleet.devices_max * DEVICE_MILLI
 
     @abstractmethod
-    def cost(self, bin_: Bin, shape: Shape, devices: Devices) -> float:
+    def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
         """Of a task of this shape on these devices, where it fits."""
 
 
@@ -44,8 +44,8 @@ class Potential(Score):
     """A score that is a property of a node."""
 
     @abstractmethod
-    def potential(self, bin_: Bin, free: Free) -> float:
+    def potential(self, bin_: NodeState, free: FreeResources) -> float:
         """Of the node if this were free on it."""
 
-    def cost(self, bin_: Bin, shape: Shape, devices: Devices) -> float:
-        return round(self.potential(bin_, bin_.free.less(shape, devices)) - self.potential(bin_, bin_.free), 9)
+    def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
+        return round(self.potential(bin_, bin_.free.minus(shape, devices)) - self.potential(bin_, bin_.free), 9)

@@ -17,20 +17,20 @@ from loggos.base.limits import COMMAND_BYTES_MAX, CONSUMER_SESSION_MS, GROUP_LAT
 from loggos.base.machine import Command
 from loggos.streams.errors import Code
 from loggos.streams.groups.consumers.assignors import ASSIGNORS
-from loggos.streams.groups.consumers.patterns import Patterns
-from loggos.streams.groups.consumers.records import Consumer, Share, keys, shares
-from loggos.streams.groups.consumers.rules import Inherit, Reshape, Settle, StepOut
+from loggos.streams.groups.consumers.patterns import PatternCache
+from loggos.streams.groups.consumers.records import ConsumerMember, TopicPartitions, partition_keys, group_by_topic
+from loggos.streams.groups.consumers.rules import ResumeStaticMember, BumpGroupEpoch, ReconcileMember, SuspendStaticMember
 from loggos.streams.groups.rules import Groups
-from loggos.streams.groups.turns import NEVER_MS, Turns
+from loggos.streams.groups.turns import NEVER_MS, BaseGroup
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.topics.rules import Topics
 
-JOINS: Final = 0  # instead of an epoch
-LEAVES: Final = -1
-STEPS_OUT: Final = -2
+JOIN_EPOCH: Final = 0  # instead of an epoch
+LEAVE_EPOCH: Final = -1
+STATIC_LEAVE_EPOCH: Final = -2
 
 
-class Beat(NamedTuple):
+class ConsumerHeartbeat(NamedTuple):
     """None, and -1 for `rebalance_ms`: as before. `topics`: by name. `owned`: what it reads. `pattern`: of names of more topics;
     "": of none."""
 
@@ -43,50 +43,50 @@ class Beat(NamedTuple):
     rebalance_ms: int = -1
     topics: tuple[str, ...] | None = None
     assignor: str | None = None
-    owned: tuple[Share, ...] | None = None
+    owned: tuple[TopicPartitions, ...] | None = None
     pattern: str | None = None
 
     @property
     def is_full(self) -> bool:
         """It says everything, and wants to hear everything."""
         has_topics = self.topics is not None or self.pattern is not None
-        return self.epoch == JOINS or (self.rebalance_ms != -1 and has_topics and self.owned is not None)
+        return self.epoch == JOIN_EPOCH or (self.rebalance_ms != -1 and has_topics and self.owned is not None)
 
 
-class Beaten(NamedTuple):
+class HeartbeatResult(NamedTuple):
     """`assignment`: all that it should read; None: as before."""
 
     error: Code
-    why: str = ""
+    reason: str = ""
     member: str = ""
     epoch: int = 0
-    assignment: tuple[Share, ...] | None = None
+    assignment: tuple[TopicPartitions, ...] | None = None
 
 
-class ConsumerGroup(Turns):
+class ConsumerGroup(BaseGroup):
     def __init__(
-        self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: Patterns
+        self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: PatternCache
     ) -> None:
         super().__init__(name, log, propose, now_ms)
         self._topics, self._patterns, self._rows = topics, patterns, log.consumers
-        self._until: dict[str, int] = {}  # when sessions end
-        self._gives_until: dict[str, int] = {}  # when who should give something away must have done it
-        self._answer: Callable[[Beaten], None] | None = None  # to the event that waits for the log
-        self._take_from_log()
+        self._session_deadlines: dict[str, int] = {}  # when sessions end
+        self._revoke_deadlines: dict[str, int] = {}  # when who should give something away must have done it
+        self._answer: Callable[[HeartbeatResult], None] | None = None  # to the event that waits for the log
+        self._load_members()
 
     # --- what happens --------------------------------------------------------------------------------------------------------
 
-    def beat(self, now_ms: int, beat: Beat, answer: Callable[[Beaten], None]) -> None:
-        self._do(now_ms, lambda: self._beat(beat, answer), lambda error: answer(Beaten(error)))
+    def heartbeat(self, now_ms: int, heartbeat: ConsumerHeartbeat, answer: Callable[[HeartbeatResult], None]) -> None:
+        self._enqueue(now_ms, lambda: self._heartbeat(heartbeat, answer), lambda error: answer(HeartbeatResult(error)))
 
-    def heard(self, now_ms: int, member: str) -> None:
+    def record_activity(self, now_ms: int, member: str) -> None:
         """It said something else, such as how far it has read."""
         self._now_ms = max(self._now_ms, now_ms)
-        if member in self._until:
-            self._refresh(member)
+        if member in self._session_deadlines:
+            self._renew_session(member)
 
     def topics_changed(self, now_ms: int) -> None:
-        self._do(now_ms, self._look_at_topics, lambda error: None)
+        self._enqueue(now_ms, self._check_topics, lambda error: None)
 
     @property
     def patterns(self) -> set[str]:
@@ -99,108 +99,108 @@ class ConsumerGroup(Turns):
 
     # --- the log -------------------------------------------------------------------------------------------------------------
 
-    def _take_from_log(self) -> None:
-        self._until, self._gives_until = {}, {}
+    def _load_members(self) -> None:
+        self._session_deadlines, self._revoke_deadlines = {}, {}
         for member in self._rows.members_in(self.name):
-            self._refresh(member.id)
+            self._renew_session(member.id)
 
-    def _start_anew(self) -> None:
+    def _reload(self) -> None:
         """Members ask again for what came to nothing; nobody tells twice of a topic."""
-        super()._start_anew()
+        super()._reload()
         self.topics_changed(self._now_ms)
 
-    def _refuse_all(self) -> None:
-        self._tell(Beaten(Code.NOT_COORDINATOR))
+    def _reject_waiters(self) -> None:
+        self._respond(HeartbeatResult(Code.NOT_COORDINATOR))
 
-    def _tell(self, beaten: Beaten) -> None:
+    def _respond(self, result: HeartbeatResult) -> None:
         answer, self._answer = self._answer, None
         if answer is not None:
-            answer(beaten)
+            answer(result)
 
     # --- heartbeats ----------------------------------------------------------------------------------------------------------
 
-    def _beat(self, beat: Beat, answer: Callable[[Beaten], None]) -> None:
+    def _heartbeat(self, heartbeat: ConsumerHeartbeat, answer: Callable[[HeartbeatResult], None]) -> None:
         self._answer = answer
-        row = self._rows.members.get((self.name, beat.member))
-        named = [each for each in self._rows.members_in(self.name) if each.instance == beat.instance] if beat.instance else []
-        if beat.epoch == JOINS:
+        row = self._rows.members.get((self.name, heartbeat.member))
+        named = [each for each in self._rows.members_in(self.name) if each.instance == heartbeat.instance] if heartbeat.instance else []
+        if heartbeat.epoch == JOIN_EPOCH:
             if row is None and named and not named[0].is_away:
-                self._tell(Beaten(Code.UNRELEASED_INSTANCE_ID, f"{beat.instance} is still a member, as {named[0].id}"))
+                self._respond(HeartbeatResult(Code.UNRELEASED_INSTANCE_ID, f"{heartbeat.instance} is still a member, as {named[0].id}"))
             elif row is None and named:
-                self._stop_clocks(named[0].id)
-                self._ask_log(Inherit(self.name, named[0].id, beat.member), lambda: self._update(beat))
+                self._clear_deadlines(named[0].id)
+                self._submit(ResumeStaticMember(self.name, named[0].id, heartbeat.member), lambda: self._update(heartbeat))
             else:
-                self._update(beat)
+                self._update(heartbeat)
         elif row is None:
-            fenced = Beaten(Code.FENCED_INSTANCE_ID, f"{beat.instance} is somebody else by now")
-            self._tell(fenced if named else Beaten(Code.UNKNOWN_MEMBER_ID, f"there is no member {beat.member}: join again"))
-        elif beat.epoch == LEAVES:
-            self._reshape(f"{_name(row)} left", (), (row.id,), lambda: self._tell(Beaten(Code.NONE, "", row.id, LEAVES)))
-        elif beat.epoch == STEPS_OUT:
-            self._ask_log(StepOut(self.name, row.id), lambda: self._tell(Beaten(Code.NONE, "", row.id, STEPS_OUT)))
-        elif beat.epoch != row.epoch and not self._missed_answer(row, beat):
-            why = f"member {row.id} is in epoch {row.epoch}, not {beat.epoch}: join again"
-            self._tell(Beaten(Code.FENCED_MEMBER_EPOCH, why))
+            fenced = HeartbeatResult(Code.FENCED_INSTANCE_ID, f"{heartbeat.instance} is somebody else by now")
+            self._respond(fenced if named else HeartbeatResult(Code.UNKNOWN_MEMBER_ID, f"there is no member {heartbeat.member}: join again"))
+        elif heartbeat.epoch == LEAVE_EPOCH:
+            self._bump_epoch(f"{_describe_member(row)} left", (), (row.id,), lambda: self._respond(HeartbeatResult(Code.NONE, "", row.id, LEAVE_EPOCH)))
+        elif heartbeat.epoch == STATIC_LEAVE_EPOCH:
+            self._submit(SuspendStaticMember(self.name, row.id), lambda: self._respond(HeartbeatResult(Code.NONE, "", row.id, STATIC_LEAVE_EPOCH)))
+        elif heartbeat.epoch != row.epoch and not self._missed_response(row, heartbeat):
+            reason = f"member {row.id} is in epoch {row.epoch}, not {heartbeat.epoch}: join again"
+            self._respond(HeartbeatResult(Code.FENCED_MEMBER_EPOCH, reason))
         else:
-            self._update(beat)
+            self._update(heartbeat)
 
-    def _missed_answer(self, row: Consumer, beat: Beat) -> bool:
-        return beat.epoch == row.was_epoch and beat.owned is not None and keys(beat.owned).keys() <= set(self._rows.reads(row))
+    def _missed_response(self, row: ConsumerMember, heartbeat: ConsumerHeartbeat) -> bool:
+        return heartbeat.epoch == row.was_epoch and heartbeat.owned is not None and partition_keys(heartbeat.owned).keys() <= set(self._rows.assigned_partitions(row))
 
-    def _update(self, beat: Beat) -> None:
+    def _update(self, heartbeat: ConsumerHeartbeat) -> None:
         """What it wants, then what it gets."""
-        self._refresh(beat.member)
-        new = Consumer(self.name, beat.member, beat.instance, beat.client, beat.host, beat.rack, beat.rebalance_ms)
-        row = self._rows.members.get((self.name, beat.member))
-        topics = tuple(sorted(beat.topics)) if beat.topics is not None else (row or new).topics
-        pattern = beat.pattern if beat.pattern is not None else (row or new).pattern
-        wanted = replace(row or new, topics=topics, pattern=pattern, assignor=beat.assignor or (row or new).assignor)
-        if beat.epoch == JOINS:
+        self._renew_session(heartbeat.member)
+        new = ConsumerMember(self.name, heartbeat.member, heartbeat.instance, heartbeat.client, heartbeat.host, heartbeat.rack, heartbeat.rebalance_ms)
+        row = self._rows.members.get((self.name, heartbeat.member))
+        topics = tuple(sorted(heartbeat.topics)) if heartbeat.topics is not None else (row or new).topics
+        pattern = heartbeat.pattern if heartbeat.pattern is not None else (row or new).pattern
+        wanted = replace(row or new, topics=topics, pattern=pattern, assignor=heartbeat.assignor or (row or new).assignor)
+        if heartbeat.epoch == JOIN_EPOCH:
             wanted = replace(wanted, is_away=False)
         if wanted == row:
-            self._settle(beat)
+            self._reconcile(heartbeat)
         else:
-            why = f"{_name(wanted)} {'joined' if row is None or row.is_away else 'wants other topics'}"
-            self._reshape(why, (wanted,), (), lambda: self._settle(beat))
+            reason = f"{_describe_member(wanted)} {'joined' if row is None or row.is_away else 'wants other topics'}"
+            self._bump_epoch(reason, (wanted,), (), lambda: self._reconcile(heartbeat))
 
-    def _settle(self, beat: Beat) -> None:
+    def _reconcile(self, heartbeat: ConsumerHeartbeat) -> None:
         """It gives away and takes what it should."""
-        row = self._rows.members[self.name, beat.member]
-        owned = () if beat.epoch == JOINS else beat.owned
-        if self._rows.step(row, None if owned is None else keys(owned)) is None:
-            self._told(beat, beat.is_full)
+        row = self._rows.members[self.name, heartbeat.member]
+        owned = () if heartbeat.epoch == JOIN_EPOCH else heartbeat.owned
+        if self._rows.step(row, None if owned is None else partition_keys(owned)) is None:
+            self._respond_with_assignment(heartbeat, heartbeat.is_full)
         else:
-            self._ask_log(Settle(self.name, row.id, row.epoch, owned), lambda: self._told(beat, True))
+            self._submit(ReconcileMember(self.name, row.id, row.epoch, owned), lambda: self._respond_with_assignment(heartbeat, True))
 
-    def _told(self, beat: Beat, has_news: bool) -> None:
-        row = self._rows.members[self.name, beat.member]
-        if any(self._rows.held[key].is_leaving for key in self._rows.held_by.of(row.key)):
-            self._due(self._gives_until.setdefault(row.id, self._now_ms + row.rebalance_ms))
+    def _respond_with_assignment(self, heartbeat: ConsumerHeartbeat, with_assignment: bool) -> None:
+        row = self._rows.members[self.name, heartbeat.member]
+        if any(self._rows.held[key].is_leaving for key in self._rows.owned_by.of(row.key)):
+            self._schedule(self._revoke_deadlines.setdefault(row.id, self._now_ms + row.rebalance_ms))
         else:
-            self._gives_until.pop(row.id, None)
-        assignment = shares(self._rows.reads(row)) if has_news else None
-        self._tell(Beaten(Code.NONE, "", row.id, row.epoch, assignment))
+            self._revoke_deadlines.pop(row.id, None)
+        assignment = group_by_topic(self._rows.assigned_partitions(row)) if with_assignment else None
+        self._respond(HeartbeatResult(Code.NONE, "", row.id, row.epoch, assignment))
 
     # --- the next epoch ------------------------------------------------------------------------------------------------------
 
-    def _reshape(self, why: str, members: tuple[Consumer, ...], gone: Collection[str], then: Callable[[], None]) -> None:
+    def _bump_epoch(self, reason: str, members: tuple[ConsumerMember, ...], gone: Collection[str], then: Callable[[], None]) -> None:
         rows = {each.id: each for each in (*self._rows.members_in(self.name), *members) if each.id not in gone}
         votes = Counter(row.assignor for row in rows.values() if row.assignor)
         assignor = max(votes, key=lambda name: votes[name], default="uniform")
-        wants = {name: self._wanted(row) for name, row in sorted(rows.items())}
+        wants = {name: self._subscribed_topics(row) for name, row in sorted(rows.items())}
         partitions = {topic: self._topics.topics[topic].partitions for topics in wants.values() for topic in topics}
-        has = {key: name for name, row in rows.items() for key in keys(row.target)}
+        has = {key: name for name, row in rows.items() for key in partition_keys(row.target)}
         given = ASSIGNORS[assignor or ""](wants, partitions, has)
-        targets = tuple([(name, shares(given[name])) for name in rows])
-        command = Reshape(self.name, self._known.generation, why, assignor or "", members, tuple(gone), targets)
+        targets = tuple([(name, group_by_topic(given[name])) for name in rows])
+        command = BumpGroupEpoch(self.name, self._stored.generation, reason, assignor or "", members, tuple(gone), targets)
         if len(command.encoded()) > COMMAND_BYTES_MAX:
-            self._tell(Beaten(Code.GROUP_MAX_SIZE_REACHED, f"group {self.name} has too many members and partitions"))
+            self._respond(HeartbeatResult(Code.GROUP_MAX_SIZE_REACHED, f"group {self.name} has too many members and partitions"))
             return
         for name in gone:
-            self._stop_clocks(name)
-        self._ask_log(command, then)
+            self._clear_deadlines(name)
+        self._submit(command, then)
 
-    def _wanted(self, row: Consumer) -> set[bytes]:
+    def _subscribed_topics(self, row: ConsumerMember) -> set[bytes]:
         found = [self._topics.named(name) for name in row.topics]
         named = {topic.id for topic in found if topic is not None}
         if not row.pattern:
@@ -210,44 +210,44 @@ class ConsumerGroup(Turns):
             matching = {share.topic for share in row.target if share.topic in self._topics.topics}
         return named | matching
 
-    def _look_at_topics(self) -> None:
+    def _check_topics(self) -> None:
         """Topics came, went or grew: who wants them has to hear of it."""
         rows = self._rows.members_in(self.name)
-        wanted = {topic for row in rows for topic in self._wanted(row)}
+        wanted = {topic for row in rows for topic in self._subscribed_topics(row)}
         counts = {topic: self._topics.topics[topic].partitions for topic in wanted}
         there: set[PartitionKey] = {(topic, number) for topic, count in counts.items() for number in range(count)}
-        if there != {key for row in rows for key in keys(row.target)}:
-            self._reshape("the topics that it reads have changed", (), (), lambda: None)
+        if there != {key for row in rows for key in partition_keys(row.target)}:
+            self._bump_epoch("the topics that it reads have changed", (), (), lambda: None)
 
     # --- time ----------------------------------------------------------------------------------------------------------------
 
-    def _refresh(self, member: str) -> None:
-        self._until[member] = self._now_ms + CONSUMER_SESSION_MS
-        self._due(self._until[member])
+    def _renew_session(self, member: str) -> None:
+        self._session_deadlines[member] = self._now_ms + CONSUMER_SESSION_MS
+        self._schedule(self._session_deadlines[member])
 
-    def _stop_clocks(self, member: str) -> None:
-        self._until.pop(member, None)
-        self._gives_until.pop(member, None)
+    def _clear_deadlines(self, member: str) -> None:
+        self._session_deadlines.pop(member, None)
+        self._revoke_deadlines.pop(member, None)
 
-    def _look_at_clock(self) -> None:
+    def _expire_deadlines(self) -> None:
         if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was held up, not its members
-            self._take_from_log()
-        silent = [name for name, until_ms in self._until.items() if until_ms <= self._now_ms]
-        holding = [name for name, until_ms in self._gives_until.items() if until_ms <= self._now_ms and name not in silent]
+            self._load_members()
+        silent = [name for name, until_ms in self._session_deadlines.items() if until_ms <= self._now_ms]
+        holding = [name for name, until_ms in self._revoke_deadlines.items() if until_ms <= self._now_ms and name not in silent]
         self.due_ms = NEVER_MS
         if silent or holding:
-            whys = [f"{name} was not heard for {CONSUMER_SESSION_MS} ms" for name in silent]
-            whys += [f"{name} did not give away in time what others should read" for name in holding]
-            self._reshape("; ".join(whys), (), (*silent, *holding), lambda: None)
-        self.due_ms = min([NEVER_MS, *self._until.values(), *self._gives_until.values()])
+            reasons = [f"{name} was not heard for {CONSUMER_SESSION_MS} ms" for name in silent]
+            reasons += [f"{name} did not give away in time what others should read" for name in holding]
+            self._bump_epoch("; ".join(reasons), (), (*silent, *holding), lambda: None)
+        self.due_ms = min([NEVER_MS, *self._session_deadlines.values(), *self._revoke_deadlines.values()])
 
     @property
     def state(self) -> str:
         """As Apache Kafka names it to its users."""
         if not self.has_members:
             return "Empty"
-        return "Stable" if self._rows.is_settled(self._known) else "Reconciling"
+        return "Stable" if self._rows.is_stable(self._stored) else "Reconciling"
 
 
-def _name(row: Consumer) -> str:
+def _describe_member(row: ConsumerMember) -> str:
     return f"{row.instance or row.id} ({row.client} at {row.host})"

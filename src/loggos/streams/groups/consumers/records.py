@@ -6,17 +6,17 @@ from loggos.base.table import Record
 from loggos.streams.groups.records import MemberKey
 from loggos.streams.topics.records import PartitionKey, TopicId
 
-HeldKey = tuple[str, TopicId, int]  # group, topic, partition
+OwnedKey = tuple[str, TopicId, int]  # group, topic, partition
 
 
-class Share(Record, frozen=True):
+class TopicPartitions(Record, frozen=True):
     """Partitions of one topic."""
 
     topic: TopicId
     partitions: tuple[int, ...]
 
 
-class Consumer(Record, frozen=True):
+class ConsumerMember(Record, frozen=True):
     """`epoch`: of the group, when this member last had nothing more to give away. `was_epoch`: the one before, which it names if
     an answer was lost. `target`: what it should have. `is_away`: a static member that will be back. `topics`, `pattern`: it wants
     those with these names, and those whose name matches."""
@@ -33,7 +33,7 @@ class Consumer(Record, frozen=True):
     epoch: int = 0
     was_epoch: int = 0
     is_away: bool = False
-    target: tuple[Share, ...] = ()
+    target: tuple[TopicPartitions, ...] = ()
     pattern: str = ""
 
     @property
@@ -41,7 +41,7 @@ class Consumer(Record, frozen=True):
         return self.group, self.id
 
 
-class Held(Record, frozen=True):
+class OwnedPartition(Record, frozen=True):
     """A partition that a member may read; nobody else gets it before this row is gone. `since`: in which epoch it got it.
     `is_leaving`: it has been told to stop."""
 
@@ -53,18 +53,18 @@ class Held(Record, frozen=True):
     is_leaving: bool = False
 
     @property
-    def key(self) -> HeldKey:
+    def key(self) -> OwnedKey:
         return self.group, self.topic, self.partition
 
 
-def keys(shares: tuple[Share, ...]) -> dict[PartitionKey, None]:
+def partition_keys(shares: tuple[TopicPartitions, ...]) -> dict[PartitionKey, None]:
     """One by one, in their order."""
     return {(share.topic, partition): None for share in shares for partition in share.partitions}
 
 
-def shares(partitions: list[PartitionKey]) -> tuple[Share, ...]:
+def group_by_topic(partitions: list[PartitionKey]) -> tuple[TopicPartitions, ...]:
     """By topic, sorted."""
     topics: dict[TopicId, list[int]] = {}
     for topic, partition in sorted(partitions):
         topics.setdefault(topic, []).append(partition)
-    return tuple([Share(topic, tuple(numbers)) for topic, numbers in topics.items()])
+    return tuple([TopicPartitions(topic, tuple(numbers)) for topic, numbers in topics.items()])

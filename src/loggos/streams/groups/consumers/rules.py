@@ -14,43 +14,43 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, Refused, Rule
+from loggos.base.machine import Command, CommandRejectedError, CommandHandler
 from loggos.base.table import Table
 from loggos.streams.errors import Code
-from loggos.streams.groups.consumers.records import Consumer, Held, HeldKey, Share, keys
-from loggos.streams.groups.records import Group, Kind, MemberKey, Rebalance, latest
+from loggos.streams.groups.consumers.records import ConsumerMember, OwnedPartition, OwnedKey, TopicPartitions, partition_keys
+from loggos.streams.groups.records import Group, GroupType, MemberKey, Rebalance, with_rebalance
 from loggos.streams.topics.records import PartitionKey
 
 
-class Reshape(Command, frozen=True, tag=30):
+class BumpGroupEpoch(Command, frozen=True, tag=30):
     """The epoch after `was`. `members`: who came or wants something else. `targets`: what everybody should have."""
 
     group: str
     was: int
     why: str
     assignor: str
-    members: tuple[Consumer, ...] = ()
+    members: tuple[ConsumerMember, ...] = ()
     gone: tuple[str, ...] = ()
-    targets: tuple[tuple[str, tuple[Share, ...]], ...] = ()
+    targets: tuple[tuple[str, tuple[TopicPartitions, ...]], ...] = ()
 
 
-class Settle(Command, frozen=True, tag=31):
+class ReconcileMember(Command, frozen=True, tag=31):
     """A member of this epoch gives away and takes what it should. `owned`: what it says it reads; None: as before."""
 
     group: str
     member: str
     epoch: int
-    owned: tuple[Share, ...] | None
+    owned: tuple[TopicPartitions, ...] | None
 
 
-class StepOut(Command, frozen=True, tag=32):
+class SuspendStaticMember(Command, frozen=True, tag=32):
     """A static member stops, and will be back."""
 
     group: str
     member: str
 
 
-class Inherit(Command, frozen=True, tag=33):
+class ResumeStaticMember(Command, frozen=True, tag=33):
     """A static member is back under another id, and has what it had."""
 
     group: str
@@ -58,81 +58,81 @@ class Inherit(Command, frozen=True, tag=33):
     new: str
 
 
-class Step(NamedTuple):
+class ReconcileStep(NamedTuple):
     """What a member gives away and takes. `leaving`: it is to stop reading these."""
 
-    leaving: list[HeldKey]
-    dropped: list[HeldKey]
+    leaving: list[OwnedKey]
+    dropped: list[OwnedKey]
     taken: list[PartitionKey]
     epoch: int
 
 
-class Consumers:
+class ConsumerGroups:
     """Tables with their rules. `groups`: of all kinds."""
 
     def __init__(self, groups: Table[str, Group]) -> None:
         self._groups = groups
-        self.members: Table[MemberKey, Consumer] = Table(Consumer, lambda member: member.key)
-        self.held: Table[HeldKey, Held] = Table(Held, lambda held: held.key)
+        self.members: Table[MemberKey, ConsumerMember] = Table(ConsumerMember, lambda member: member.key)
+        self.held: Table[OwnedKey, OwnedPartition] = Table(OwnedPartition, lambda held: held.key)
         self.members_of = self.members.group(lambda member: member.group)
-        self.held_by = self.held.group(lambda held: (held.group, held.member))
+        self.owned_by = self.held.group(lambda held: (held.group, held.member))
         self.tables = (self.members, self.held)
-        self.rules: Mapping[type[Command], Rule] = {
-            Reshape: self._reshape,
-            Settle: self._settle,
-            StepOut: self._step_out,
-            Inherit: self._inherit,
+        self.rules: Mapping[type[Command], CommandHandler] = {
+            BumpGroupEpoch: self._bump_epoch,
+            ReconcileMember: self._reconcile,
+            SuspendStaticMember: self._suspend,
+            ResumeStaticMember: self._resume,
         }
 
     # --- what the log says ---------------------------------------------------------------------------------------------------
 
-    def members_in(self, group: str) -> list[Consumer]:
+    def members_in(self, group: str) -> list[ConsumerMember]:
         """By their ids."""
         return [self.members[key] for key in self.members_of.of(group)]
 
-    def reads(self, member: Consumer) -> list[PartitionKey]:
+    def assigned_partitions(self, member: ConsumerMember) -> list[PartitionKey]:
         """What it may read from now on."""
-        held = [self.held[key] for key in self.held_by.of(member.key)]
+        held = [self.held[key] for key in self.owned_by.of(member.key)]
         return [(each.topic, each.partition) for each in held if not each.is_leaving]
 
-    def is_settled(self, group: Group) -> bool:
+    def is_stable(self, group: Group) -> bool:
         """Has everybody what it should have?"""
         members = self.members_in(group.name)
-        has_all = [keys(member.target).keys() == set(self.reads(member)) for member in members]
+        has_all = [partition_keys(member.target).keys() == set(self.assigned_partitions(member)) for member in members]
         return all(has_all) and all(member.epoch == group.generation for member in members)
 
-    def member_error(self, group: str, member: str, epoch: int, reads: Collection[PartitionKey] = ()) -> Code:
+    def member_error(self, group: str, member: str, epoch: int, partitions: Collection[PartitionKey] = ()) -> Code:
         """What it says in an earlier epoch still counts for partitions that it has read ever since (KIP-1251)."""
         row = self.members.get((group, member))
         if row is None:
             return Code.UNKNOWN_MEMBER_ID
-        held = [self.held.get((group, *key)) for key in reads]
+        held = [self.held.get((group, *key)) for key in partitions]
         has_all = bool(held) and all(each is not None and each.member == member and each.since <= epoch for each in held)
         return Code.NONE if epoch == row.epoch or (epoch < row.epoch and has_all) else Code.STALE_MEMBER_EPOCH
 
-    def step(self, member: Consumer, owned: Collection[PartitionKey] | None) -> Step | None:
+    def step(self, member: ConsumerMember, owned: Collection[PartitionKey] | None) -> ReconcileStep | None:
         """What it gives away and takes, if it reads `owned`; None: nothing. None for `owned`: it has not said."""
-        target, epoch = keys(member.target), self._groups[member.group].generation
-        held = [self.held[key] for key in self.held_by.of(member.key)]
+        target, epoch = partition_keys(member.target), self._groups[member.group].generation
+        held = [self.held[key] for key in self.owned_by.of(member.key)]
         away = [each for each in held if each.is_leaving or (each.topic, each.partition) not in target]
         if away and (owned is None or any((each.topic, each.partition) in owned for each in away)):
             leaving = [each.key for each in away if not each.is_leaving]
-            return Step(leaving, [], [], member.epoch) if leaving else None
+            return ReconcileStep(leaving, [], [], member.epoch) if leaving else None
         dropped = [each.key for each in away]
         taken = [key for key in target if (member.group, *key) not in self.held or (member.group, *key) in dropped]
-        return Step([], dropped, taken, epoch) if dropped or taken or epoch != member.epoch else None
+        return ReconcileStep([], dropped, taken, epoch) if dropped or taken or epoch != member.epoch else None
 
     # --- commands ------------------------------------------------------------------------------------------------------------
 
-    def _reshape(self, command: Reshape, index: Index, stamps: Stamps) -> int:
+    def _bump_epoch(self, command: BumpGroupEpoch, index: Index, stamps: Stamps) -> int:
         group = self._groups.get(command.group) or Group(command.group)
         if group.generation != command.was:
-            raise Refused(f"group {command.group} is in epoch {group.generation}, not {command.was}")
-        if group.kind is Kind.CLASSIC and group.leader:
-            raise Refused(f"the members of group {command.group} share out partitions among themselves")
+            raise CommandRejectedError(f"group {command.group} is in epoch {group.generation}, not {command.was}")
+        if group.kind is GroupType.CLASSIC and group.leader:
+            raise CommandRejectedError(f"the members of group {command.group} share out partitions among themselves")
         present = {key[1] for key in self.members_of.of(command.group)} - {*command.gone} | {each.id for each in command.members}
         if {name for name, _ in command.targets} != present or any(each.group != command.group for each in command.members):
-            raise Refused("an epoch has a target for each member")
+            raise CommandRejectedError("an epoch has a target for each member")
         for name in command.gone:
             self._drop(command.group, name)
         for member in command.members:
@@ -140,23 +140,23 @@ class Consumers:
         for name, target in command.targets:
             self.members.put(replace(self.members[command.group, name], target=target))
         epoch = group.generation + 1
-        reasons = latest(group, Rebalance(epoch, stamps.wall_ms, command.why))
-        empty_ms = 0 if present else stamps.cell_ms
+        reasons = with_rebalance(group, Rebalance(epoch, stamps.wall_ms, command.why))
+        empty_ms = 0 if present else stamps.cluster_ms
         shaped = Group(command.group, epoch, "consumer", command.assignor, empty_ms=empty_ms, rebalances=reasons)
-        self._groups.put(replace(shaped, kind=Kind.CONSUMER))
+        self._groups.put(replace(shaped, kind=GroupType.CONSUMER))
         return epoch
 
     def _drop(self, group: str, name: str) -> None:
-        for key in self.held_by.of((group, name)):
+        for key in self.owned_by.of((group, name)):
             self.held.drop(key)
         if (group, name) in self.members:
             self.members.drop((group, name))
 
-    def _settle(self, command: Settle, index: Index, stamps: Stamps) -> int:
+    def _reconcile(self, command: ReconcileMember, index: Index, stamps: Stamps) -> int:
         member = self._member(command.group, command.member)
         if member.epoch != command.epoch:
-            raise Refused(f"member {command.member} is in epoch {member.epoch}, not {command.epoch}")
-        step = self.step(member, None if command.owned is None else keys(command.owned))
+            raise CommandRejectedError(f"member {command.member} is in epoch {member.epoch}, not {command.epoch}")
+        step = self.step(member, None if command.owned is None else partition_keys(command.owned))
         if step is None:
             return 0
         for key in step.leaving:
@@ -164,26 +164,26 @@ class Consumers:
         for key in step.dropped:
             self.held.drop(key)
         for topic, partition in step.taken:
-            self.held.put(Held(member.group, topic, partition, member.id, step.epoch))
+            self.held.put(OwnedPartition(member.group, topic, partition, member.id, step.epoch))
         if step.epoch != member.epoch:
             self.members.put(replace(member, epoch=step.epoch, was_epoch=member.epoch))
         return len(step.taken)
 
-    def _member(self, group: str, name: str) -> Consumer:
+    def _member(self, group: str, name: str) -> ConsumerMember:
         member = self.members.get((group, name))
         if member is None:
-            raise Refused(f"group {group} has no member {name}")
+            raise CommandRejectedError(f"group {group} has no member {name}")
         return member
 
-    def _step_out(self, command: StepOut, index: Index, stamps: Stamps) -> int:
+    def _suspend(self, command: SuspendStaticMember, index: Index, stamps: Stamps) -> int:
         self.members.put(replace(self._member(command.group, command.member), is_away=True))
         return 0
 
-    def _inherit(self, command: Inherit, index: Index, stamps: Stamps) -> int:
+    def _resume(self, command: ResumeStaticMember, index: Index, stamps: Stamps) -> int:
         member = self._member(command.group, command.old)
         if not member.is_away or (command.group, command.new) in self.members:
-            raise Refused(f"member {command.old} is not away, or {command.new} is a member")
-        held = [self.held[key] for key in self.held_by.of(member.key)]
+            raise CommandRejectedError(f"member {command.old} is not away, or {command.new} is a member")
+        held = [self.held[key] for key in self.owned_by.of(member.key)]
         self.members.drop(member.key)
         self.members.put(replace(member, id=command.new, is_away=False))
         for each in held:
