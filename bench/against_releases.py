@@ -22,14 +22,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from loggos.app.bench import failover
-from loggos.app.bench.coordination import run_load
-from loggos.app.bench.loadgen import LoadSpec
-from loggos.app.bench.peers import LoggosCluster
-from loggos.app.bench.report import Report
-from loggos.app.bench.streams.load import KafkaLoad
-from loggos.app.bench.streams.peers import LoggosBrokers
-from loggos.app.clusters import free_base_port
+from loggos.bench import failover
+from loggos.bench.clusters import free_base_port
+from loggos.bench.coordination import run_load
+from loggos.bench.loadgen import LoadSpec
+from loggos.bench.peers import LoggosCluster
+from loggos.bench.report import Report
+from loggos.bench.streams.load import KafkaLoad
+from loggos.bench.streams.peers import LoggosBrokers
 
 ROOT = Path(__file__).parents[1]
 SETTLE_S = 3.0  # a cluster registers its data processes and takes a first snapshot after it starts
@@ -91,7 +91,9 @@ def znodes(source: Path, directory: Path, seconds: float) -> Metrics:
     try:
         nodes.start()
         nodes.leader()
-        plan = LoadSpec(addresses=nodes.addresses, operation="setData", clients=50, depth=1, warmup_s=2.0, seconds=seconds, root="/b")
+        plan = LoadSpec(
+            addresses=nodes.addresses, operation="setData", clients=50, depth=1, warmup_s=2.0, seconds=seconds, root="/b"
+        )
         return {"znode writes/s, 50 clients": run_load(nodes, plan)["ops_per_s"]}
     finally:
         nodes.stop()

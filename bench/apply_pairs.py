@@ -119,7 +119,7 @@ def apply(path: Path) -> None:
     """Prints the seconds of CPU time that it took, the best of some passes (noise only adds), the last index and the digest."""
     import loggos
     from loggos.base.ids import Slot
-    from loggos.coordination.machine import CoordinationStateMachine
+    from loggos.coordination.state_machine import CoordinationStateMachine
     from loggos.node.registry import StateMachineRegistry
 
     assert loggos.__file__.startswith(os.environ["PYTHONPATH"]), loggos.__file__

@@ -16,16 +16,16 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 
-from loggos.balance.farm.farm import ChooserFactory, RandomStreams, run
-from loggos.balance.farm.result import FarmResult, LatencySummary, summary
-from loggos.balance.farm.scenario import FarmScenario, equal_servers, unequal_servers
-from loggos.balance.farm.supermarket import supermarket, theory
 from loggos.balance.policies import make
-from loggos.des.arrivals import schedule_arrivals, poisson
-from loggos.des.kernel import Kernel
-from loggos.des.laws import exponential
-from loggos.des.station import FifoStation, ProcessorSharingStation
-from loggos.des.statistics import mean, replication_estimate
+from loggos.balance.simulation.farm import ChooserFactory, RandomStreams, run
+from loggos.balance.simulation.result import FarmResult, LatencySummary, summary
+from loggos.balance.simulation.scenario import FarmScenario, equal_servers, unequal_servers
+from loggos.balance.simulation.supermarket import supermarket, theory
+from loggos.lib.event_simulation.arrivals import poisson, schedule_arrivals
+from loggos.lib.event_simulation.distributions import exponential
+from loggos.lib.event_simulation.kernel import Kernel
+from loggos.lib.event_simulation.station import FifoStation, ProcessorSharingStation
+from loggos.lib.event_simulation.statistics import mean, replication_estimate
 
 EXPECTED_A = {"random": "9.84", "p2c": "2.63", "least_request": "1.07"}
 # policy, options, expected mean/p50/p99/p99.9 at load 0.70 and 0.90
@@ -79,7 +79,9 @@ def table_b(seeds: int, requests: int) -> Iterator[str]:
             name, options = row[:2]
             told = " ".join(f"{option}={value}" for option, value in options.items())
             servers = unequal_servers(oracle_weights="weighted" in name)
-            yield row_b(f"{name} {told}", FarmScenario(servers, 10, load), policy(name, **options), seeds, requests, str(row[column]))
+            yield row_b(
+                f"{name} {told}", FarmScenario(servers, 10, load), policy(name, **options), seeds, requests, str(row[column])
+            )
         one = FarmScenario(unequal_servers(), 1, load)
         yield row_b("p2c, exact global counts", one, policy("p2c"), seeds, requests, "")
         yield row_b("least_request, exact global counts", one, policy("least_request"), seeds, requests, "JSQ: " + JSQ[load])

@@ -22,7 +22,7 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.planner.forecast.forecast import Forecast, forecast
-from loggos.planner.observe.files import read_file
+from loggos.planner.observe.format_detection import read_file
 from loggos.planner.types import Floats, Series
 
 CUTS = ((0.5, 0.2), (0.65, 0.2), (0.8, 0.2), (0.6, 0.4))  # history and horizon, as shares of the time span

@@ -19,8 +19,8 @@ import psutil
 from tests.chaos.files.stores import Stores
 from tests.interop.cluster import HOST, eventually
 
-from loggos.app.bench import probe, report
 from loggos.app.ports import WEBHDFS
+from loggos.bench import host_probe, report
 from loggos.host.loop import run
 
 CONNECTIONS, BODY, DEADLINE_S = 256, bytes(1_000), 600
@@ -91,7 +91,7 @@ def main() -> None:
     options = parser.parse_args()
     result = report.Report(f"files: {options.files:,} of 1 KB on one node")
     with tempfile.TemporaryDirectory() as folder, Stores.running(Path(folder), nodes=1) as stores:
-        result.facts |= probe.machine_facts(Path(folder))
+        result.facts |= host_probe.machine_facts(Path(folder))
         steps = Steps(stores, options.files)
         result.tables.append(report.Table("Resident memory above that of the empty node", COLUMNS, steps.rows))
         result.notes.append("the node is killed in a lull; one that is killed under load applies up to 8 MB of journal, too")

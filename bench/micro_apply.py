@@ -16,10 +16,10 @@ from collections.abc import Iterator
 
 from loggos.base.ids import NodeId, SessionId, Stamps
 from loggos.coordination.commands import encode_attach, encode_requests
-from loggos.coordination.machine import CoordinationStateMachine
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper import codec
 from loggos.host.loop import freeze_gc
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 
 VALUE = b"v" * 100
 OPEN = codec.encode_acl([codec.Acl(codec.PERM_ALL, b"world", b"anyone")])

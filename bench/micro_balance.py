@@ -19,9 +19,9 @@ from random import Random
 from loggos.balance.balancer import Balancer
 from loggos.balance.filters.breakers import Breakers
 from loggos.balance.filters.outliers import OutlierEjection
-from loggos.balance.guards.budget import RetryBudget
 from loggos.balance.guards.concurrency import GradientLimit
 from loggos.balance.guards.hedging import Hedging
+from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies import POLICIES, make
 from loggos.balance.types import Endpoint, Policy, Report
 

@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from loggos.base.ports import Disk
+from loggos.base.interfaces import Disk
 from loggos.host.disk import HostDisk, SystemCalls
 from loggos.host.loop import run
 

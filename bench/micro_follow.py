@@ -22,10 +22,10 @@ from typing import Any
 from micro_apply import grow
 
 from loggos.base.ids import NodeId
-from loggos.coordination.binding import ResultCodesCodec
-from loggos.coordination.machine import CoordinationStateMachine
-from loggos.host.loop import run, freeze_gc
-from loggos.host.world import HostEnvironment
+from loggos.coordination.lock_binding import ResultCodesCodec
+from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.host.environment import HostEnvironment
+from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
 from loggos.node.member import ClusterMember
 from loggos.node.remote.client import RemoteLog

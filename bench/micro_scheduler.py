@@ -17,8 +17,8 @@ import time
 
 from loggos.fleet.scheduler import scores
 from loggos.fleet.scheduler.events import Event, JobSubmitted, NodeJoined, TaskEnded
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
-from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, Queue, ResourceRequest, TaskId
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
+from loggos.fleet.scheduler.specs import Constraint, Job, Match, Node, Queue, ResourceRequest, TaskId
 
 QUEUES = [Queue("a", 4), Queue("b", 2), Queue("c"), Queue("d")]
 ZONES = ("x", "y", "z")

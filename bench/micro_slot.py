@@ -17,13 +17,13 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any
 
-from loggos.app.bench import wire
 from loggos.app.build import Node, start_node
 from loggos.base.errors import StorageError
-from loggos.base.ports import Buffer, ProtocolFactory
+from loggos.base.interfaces import Buffer, ProtocolFactory
+from loggos.bench import wire
 from loggos.coordination.zookeeper import codec
-from loggos.host.loop import run, freeze_gc
-from loggos.host.world import HostClock, HostEntropy
+from loggos.host.environment import HostClock, HostEntropy
+from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
 
 HOST = "127.0.0.1"

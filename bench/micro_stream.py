@@ -23,19 +23,19 @@ from typing import Any
 from crc32c import crc32c
 from micro_slot import HOST, MemoryNetwork, MemoryWorld, Pipe
 
-from loggos.app.streaming import Section
+from loggos.app.services.streams import Section
 from loggos.base.events import RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, Outcome
-from loggos.host.loop import run, freeze_gc
+from loggos.base.state_machine import Command, Outcome
+from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
-from loggos.node.members.machine import Address, MembersStateMachine, Registration, RegistrationState
+from loggos.node.members.state_machine import Address, MembersStateMachine, Registration, RegistrationState
+from loggos.protocols.kafka.codec import writer
 from loggos.streams.broker import REPLICAS, Broker
-from loggos.streams.kafka.codec import writer
-from loggos.streams.kafka.door import KafkaServer
+from loggos.streams.kafka.server import KafkaServer
 from loggos.streams.log.batch import HEADER
 from loggos.streams.machine import StreamsMachine
-from loggos.streams.topics.planning import TopicSpec
+from loggos.streams.topics.creation import TopicSpec
 
 STAMPS = Stamps(0, 0, 4)
 BROKERS = (1, 2, 3)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, TableStateMachine
+from loggos.base.state_machine import Command, TableStateMachine
 from loggos.base.table import Record, Table
 from loggos.host.loop import freeze_gc
 

@@ -20,8 +20,8 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from tests.chaos.streams.brokers import Brokers
 from tests.interop.cluster import eventually
 
-from loggos.app.bench import probe, report
-from loggos.app.processes import reset_peak, peak_bytes
+from loggos.bench import host_probe, report
+from loggos.host.processes import peak_bytes, reset_peak
 
 TOPIC, RECORD_BYTES, KEYS, SEGMENT_BYTES, DEADLINE_S = "much", 16_384, 4, 2 << 20, 900
 COLUMNS = ("step", "seconds", "peak MB of the data process", "open files", "segments", "GB on disk")
@@ -97,7 +97,7 @@ def main() -> None:
     options = parser.parse_args()
     result = report.Report(f"streams: {options.gigabytes} GB in {options.partitions:,} partitions on one broker")
     with tempfile.TemporaryDirectory() as folder, Brokers.running(Path(folder)) as brokers:
-        result.facts |= probe.machine_facts(Path(folder))
+        result.facts |= host_probe.machine_facts(Path(folder))
         steps = Steps(brokers, options.partitions)
         result.tables.append(report.Table("Node 1", COLUMNS, steps.rows))
         result.notes.append("compacting and expiring include the wait for the broker's next look, up to 30 s")

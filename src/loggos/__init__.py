@@ -6,7 +6,7 @@
         held.check()  # LockLost as soon as the lock is not surely held
 
 `connect()` gives all recipes; `connect_async()` has them for asyncio. `loggos.balance` and `loggos.testing` stand beside it.
-The manuals are docs/CLIENT.md and docs/RECIPES.md; that of `@loggos.job` is docs/JOBS.md.
+The manuals are docs/guides/coordination.md and docs/guides/recipes.md; that of `@loggos.job` is docs/guides/jobs.md.
 """
 
 # All that `loggos.client` names can be had from here. This module must stay cheap to import, so the client is loaded when it is
@@ -22,7 +22,7 @@ from loggos.base.moved_modules import MovedModuleFinder
 __version__ = "0.2.0"
 __released__ = "2026-12-26"  # the day of this version, changed together with it
 
-sys.meta_path.append(MovedModuleFinder())
+sys.meta_path.insert(0, MovedModuleFinder())
 
 TYPE_CHECKING = False  # but for type checkers; `typing` takes longer to import than all that a process needs to hear signals
 if TYPE_CHECKING:

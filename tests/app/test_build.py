@@ -13,16 +13,16 @@ from typing import Any
 from kazoo.client import ENVI_VERSION
 
 import loggos
-from loggos.app.build import Node, Components
-from loggos.app.coordinating import service_options
-from loggos.app.facts import members_text
-from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.recorder import LogRecorder
+from loggos.app.build import Components, Node
+from loggos.app.services.coordination import service_options
+from loggos.app.zookeeper_monitoring import members_text
 from loggos.base.ids import NodeId
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
 from loggos.node.config import NodeConfig
-from loggos.node.levels import NO_LEVEL
-from loggos.sim.world import SimEnvironment
+from loggos.node.feature_levels import NO_LEVEL
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
 from tests.node.kit import until
 
 PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"

@@ -9,12 +9,14 @@ import pytest
 from loggos.app.recovery import recover, rejoin
 from loggos.base.errors import ConfigError
 from loggos.base.ids import NodeId
-from loggos.node.refounding import RECOVERED_INCARNATION
+from loggos.node.disaster_recovery import RECOVERED_INCARNATION
 from loggos.storage import identity as identities
 
 
 def make_directory(data: Path, has_journal: bool) -> None:
-    identity = identities.Identity(cell="c", node=NodeId(1), incarnation=RECOVERED_INCARNATION, voters=[1, 2, 3], has_journal=has_journal)
+    identity = identities.Identity(
+        cell="c", node=NodeId(1), incarnation=RECOVERED_INCARNATION, voters=[1, 2, 3], has_journal=has_journal
+    )
     (data / identities.PATH).write_bytes(identities.encode(identity))
     for name in ("snapshots/1.snap", "data/blocks/7", *(["journal/1.log"] if has_journal else [])):
         (data / name).parent.mkdir(parents=True)

@@ -16,10 +16,10 @@ from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.filters.slow_start import SlowStart
 from loggos.balance.filters.zone import ZoneAware
 from loggos.balance.guards.breaker import Breaker
-from loggos.balance.guards.budget import RetryBudget
 from loggos.balance.guards.concurrency import AimdLimit, GradientLimit
 from loggos.balance.guards.deadline import Deadline
 from loggos.balance.guards.hedging import Hedging
+from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies import POLICIES, make
 from loggos.balance.types import Endpoint, Policy, Report
 from loggos.base.errors import ConfigError

@@ -18,9 +18,9 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InternalError
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Outcome, TableOutcomeCodec, TableStateMachine
+from loggos.base.state_machine import Outcome, TableOutcomeCodec, TableStateMachine
 from loggos.base.steps import run_steps
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 
 Commands = st.SearchStrategy[bytes]
 Check = Callable[[type[TableStateMachine], Commands], None]

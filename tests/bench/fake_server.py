@@ -10,7 +10,7 @@ import struct
 import threading
 from types import TracebackType
 
-from loggos.app.bench import wire
+from loggos.bench import wire
 
 STAT = struct.Struct(">qqqqiiiqiiq")
 

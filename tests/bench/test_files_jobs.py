@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from loggos.app.bench.main import main
+from loggos.bench.main import main
 
 
 @pytest.mark.process

@@ -7,7 +7,7 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.app.bench import histogram
+from loggos.bench import histogram
 
 
 def filled(values: list[int]) -> list[int]:

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from loggos.app.bench import loadgen, wire
-from loggos.app.bench.loadgen import LoadError, LoadSpec, run_load
+from loggos.bench import loadgen, wire
+from loggos.bench.loadgen import LoadError, LoadSpec, run_load
 from tests.bench.fake_server import FakeServer
 
 

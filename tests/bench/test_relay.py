@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from loggos.app.bench import relay, wire
+from loggos.bench import relay, wire
 
 DELAY_S = 0.03
 

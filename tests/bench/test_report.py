@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from loggos.app.bench import coordination, failover, main, metrics, peers, population, report, workspace
-from loggos.app.bench.peers import LoggosCluster
-from loggos.app.clusters import NODES, free_base_port
 from loggos.app.ports import PORTS_PER_NODE
 from loggos.base.errors import ConfigError
+from loggos.bench import coordination, failover, fsync_metrics, main, peers, population, report, workspace
+from loggos.bench.clusters import NODES, free_base_port
+from loggos.bench.peers import LoggosCluster
 
 SAMPLE = report.Report(
     "sample",
@@ -116,8 +116,8 @@ def test_fail_over_is_judged_by_median_and_worst(tmp_path: Path) -> None:
 
 def test_mntr_gives_the_syncs() -> None:
     text = "zk_version\t3.8.0\nzk_avg_fsynctime\t0.25\nzk_max_fsynctime\t52\nzk_cnt_fsynctime\t10\n"
-    assert metrics.parse_mntr(text) == {"mean_ms": 0.25, "max_ms": 52.0, "count": 10.0}
-    assert metrics.parse_mntr("zk_version\t3.8.0\n") is None
+    assert fsync_metrics.parse_mntr(text) == {"mean_ms": 0.25, "max_ms": 52.0, "count": 10.0}
+    assert fsync_metrics.parse_mntr("zk_version\t3.8.0\n") is None
 
 
 def test_openmetrics_gives_percentiles_of_the_fdatasync_histogram() -> None:
@@ -131,8 +131,8 @@ def test_openmetrics_gives_percentiles_of_the_fdatasync_histogram() -> None:
             'loggos_turn_seconds_bucket{le="+Inf"} 7',
         ]
     )
-    assert metrics.parse_openmetrics(text) == {"p50_ms": 1.0, "p99_ms": 100.0, "count": 100.0}
-    assert metrics.parse_openmetrics("") is None
+    assert fsync_metrics.parse_openmetrics(text) == {"p50_ms": 1.0, "p99_ms": 100.0, "count": 100.0}
+    assert fsync_metrics.parse_openmetrics("") is None
 
 
 def test_impossible_orders_are_refused_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from loggos.app.bench import coordination, failover, neighbour, population, wire, writers
-from loggos.app.bench.loadgen import LoadError, LoadSpec
-from loggos.app.bench.population import ZNODES_PER_WAITER
-from loggos.app.bench.report import Report
-from loggos.app.clusters import Cluster
+from loggos.bench import busy_disk, coordination, failover, failover_writers, population, wire
+from loggos.bench.clusters import Cluster
+from loggos.bench.loadgen import LoadError, LoadSpec
+from loggos.bench.population import ZNODES_PER_WAITER
+from loggos.bench.report import Report
 from tests.bench.fake_server import FakeServer
 
 
@@ -99,7 +99,7 @@ def test_a_failed_load_is_a_problem_and_no_figure(tmp_path: Path) -> None:
 
 def test_the_writers_process_tells_its_gaps() -> None:
     with FakeServer() as server:
-        load = failover.WritersProcess(writers.WritersSpec(addresses=(server.address,), silence_s=0.2, gap_ms=100.0))
+        load = failover.WritersProcess(failover_writers.WritersSpec(addresses=(server.address,), silence_s=0.2, gap_ms=100.0))
         load.wait_acknowledged(time.monotonic())
         hit = time.monotonic()
         server.mute = True
@@ -117,7 +117,7 @@ def test_writers_that_find_no_server_say_so() -> None:
     with FakeServer() as server:
         gone = server.address
     with pytest.raises(LoadError, match="did not start"):
-        failover.WritersProcess(writers.WritersSpec(addresses=(gone,)))
+        failover.WritersProcess(failover_writers.WritersSpec(addresses=(gone,)))
 
 
 def test_a_cluster_is_made_as_large_as_asked_though_connections_break(tmp_path: Path) -> None:
@@ -153,7 +153,7 @@ def test_changes_of_the_leader_are_counted_while_znodes_are_made() -> None:
 
 
 def test_a_neighbour_keeps_the_disk_busy_until_the_end(tmp_path: Path) -> None:
-    with neighbour.busy_disk(tmp_path) as told:
+    with busy_disk.busy_disk(tmp_path) as told:
         assert not told
     assert told["syncs"] >= 1
     assert list(tmp_path.iterdir()) == []

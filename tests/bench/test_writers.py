@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from loggos.app.bench import writers
-from loggos.app.bench.writers import WritersSpec, write_until_closed
+from loggos.bench import failover_writers
+from loggos.bench.failover_writers import WritersSpec, write_until_closed
 from tests.bench.fake_server import FakeServer
 
 PATIENT_S = 30.0  # no test machine is this slow
@@ -94,4 +94,4 @@ def test_an_expired_session_is_replaced_by_a_new_one() -> None:
         result = run(server, server.hang_up)[-1]
     assert result["sessions_expired"] == 2
     assert result["acknowledged"] > 2
-    assert writers.SESSION_MS > 1000
+    assert failover_writers.SESSION_MS > 1000

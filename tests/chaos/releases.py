@@ -9,7 +9,7 @@ import tarfile
 from pathlib import Path
 
 import loggos
-from loggos.node.levels import NEWEST_LEVEL, OLDEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.chaos.agreement import wait_voters
 from tests.chaos.load import Writer
 from tests.interop.cluster import Cluster

@@ -129,7 +129,7 @@ def test_a_flipped_byte_anywhere_is_repaired(cluster: Cluster, at: int) -> None:
         cluster.restart(number)
         still_there(cluster[number], root, 500)
         wait_agreed(cluster)
-        wait_voters(cluster)  # a second voter may be lost only once the first is back (docs/GUARANTEES.md)
+        wait_voters(cluster)  # a second voter may be lost only once the first is back (docs/reference/guarantees.md)
 
 
 # --- refusals -------------------------------------------------------------------------------------------------------------------

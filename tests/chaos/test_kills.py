@@ -11,8 +11,8 @@ from kazoo.client import KazooState
 from kazoo.exceptions import KazooException
 from kazoo.handlers.threading import KazooTimeoutError
 
-from loggos.app.bench import wire
 from loggos.base.limits import ELECTION_TIMEOUT_MS
+from loggos.bench import wire
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import check, client, writers
 from tests.interop.cluster import DEADLINE_S, Cluster, eventually

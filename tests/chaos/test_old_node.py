@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 from tests.chaos.agreement import wait_agreed, wait_voters
 from tests.chaos.load import client
 from tests.chaos.releases import levels, released, run

@@ -12,7 +12,7 @@ from kazoo.client import KazooClient
 from kazoo.protocol.states import KazooState
 
 from loggos.app import recovery
-from loggos.app.processes import child_environment
+from loggos.host.processes import child_environment
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import client
 from tests.interop.cluster import Cluster, Node, eventually

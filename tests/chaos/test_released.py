@@ -11,8 +11,8 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 
-from loggos.app.processes import child_environment
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.host.processes import child_environment
+from loggos.node.feature_levels import NEWEST_LEVEL
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import check, client, writers
 from tests.chaos.releases import levels, released, run

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loggos.node.levels import KNOWN_LEVELS, NEWEST_LEVEL, OLDEST_LEVEL, format_levels
+from loggos.node.feature_levels import KNOWN_LEVELS, NEWEST_LEVEL, OLDEST_LEVEL, format_levels
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import check, writers
 from tests.chaos.releases import NEXT, following, levels, run

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from loggos.app.processes import child_environment
+from loggos.host.processes import child_environment
 from tests.skip_ledger import may_make_pid_namespace
 
 pytestmark = pytest.mark.process

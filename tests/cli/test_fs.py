@@ -10,13 +10,13 @@ import time
 import fsspec
 import pytest
 
-from loggos.app.processes import child_environment
 from loggos.base.errors import ClientError
 from loggos.cli.fs.main import main
 from loggos.cli.fs.shell import VERBS, FsShell
 from loggos.cli.fs.transfers import open_transfers
-from loggos.client.files.draft import temporary_path
+from loggos.client.files.atomic_write import temporary_path
 from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.host.processes import child_environment
 from tests.client.files.servers import cell, top, with_trash
 from tests.jobs.kit import tree
 

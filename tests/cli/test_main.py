@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from loggos.app.bench.main import parser
-from loggos.app.processes import child_environment
 from loggos.base.errors import ConfigError
-from loggos.cli.flags import config_overrides
+from loggos.bench.main import parser
+from loggos.cli.node_flags import config_overrides
+from loggos.host.processes import child_environment
 from loggos.node.config import CoordinationConfig, NodeConfig, Ports, load
 from loggos.planner.advise.sample import SAMPLE_INTENT
 

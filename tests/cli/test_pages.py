@@ -1,4 +1,4 @@
-"""README.md and docs/OPERATIONS.md: what they tell people to type works as it stands, but for addresses and directories."""
+"""README.md and docs/operations.md: what they tell people to type works as it stands, but for addresses and directories."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 
-from loggos.app.processes import child_environment
 from loggos.cli.main import app
 from loggos.cli.ports import ports_of
 from loggos.cli.status import cluster_status
+from loggos.host.processes import child_environment
 from loggos.testing import start_cluster
-from loggos.testing.keeper import reserve_ports
+from loggos.testing.supervisor import reserve_ports
 from tests.interop.cluster import eventually
 
 pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text("utf-8")
-OPERATIONS = (ROOT / "docs" / "OPERATIONS.md").read_text("utf-8")
+OPERATIONS = (ROOT / "docs" / "operations.md").read_text("utf-8")
 BENCHMARKS = (ROOT / "bench" / "README.md").read_text("utf-8")
 LOGGOS = [sys.executable, "-m", "loggos"]
 TEST = re.compile(r"^def test_", re.M)
@@ -69,7 +69,7 @@ def test_every_page_is_linked_and_there() -> None:
     assert pages <= linked and [name for name in linked if not (ROOT / name).exists()] == []
 
 
-@pytest.mark.parametrize("page", [README, OPERATIONS, BENCHMARKS], ids=["README.md", "OPERATIONS.md", "bench/README.md"])
+@pytest.mark.parametrize("page", [README, OPERATIONS, BENCHMARKS], ids=["README.md", "operations.md", "bench/README.md"])
 def test_every_command_that_is_named_exists(page: str) -> None:
     """With the options that it is given."""
     known = {command.name or command.callback.__name__ for command in app.registered_commands}  # type: ignore[union-attr]
@@ -95,7 +95,7 @@ def test_what_is_said_of_extras_can_be_pasted() -> None:
     assert len(named) >= 5 and [word for word in named if word[0] not in "'\""] == []
 
 
-# --- docs/OPERATIONS.md: a cell of three machines ------------------------------------------------------------------------------
+# --- docs/operations.md: a cell of three machines ------------------------------------------------------------------------------
 
 Command = Callable[[int, Path, int], list[str]]  # of a node's number, its directory, the first port of the cell
 

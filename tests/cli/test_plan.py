@@ -9,9 +9,9 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from loggos.base.errors import ConfigError, InputError
-from loggos.cli.plan import prompt_for_needs, require_plan_extra, plan_app
+from loggos.cli.plan import plan_app, prompt_for_needs, require_plan_extra
 from loggos.planner.advise.sample import SAMPLE_INTENT, SAMPLE_NEEDS
-from tests.planner.observe.test_prometheus import prometheus, server
+from tests.planner.observe.test_prometheus_client import prometheus, server
 from tests.planner.plan.samples import SMALL
 
 
@@ -231,7 +231,7 @@ def test_observe_tells_the_resets_of_a_counter_as_forecast_does(tmp_path: Path) 
 
 
 def test_the_manual_shows_what_is_printed() -> None:
-    manual = (Path(__file__).parents[2] / "docs" / "PLANNING.md").read_text(encoding="utf-8")
+    manual = (Path(__file__).parents[2] / "docs" / "guides" / "planning.md").read_text(encoding="utf-8")
     intent = manual.split("```toml\n")[1].split("```")[0]
     shown = manual.split("answers\n\n```\n")[1].split("…")[0].splitlines()
     assert run("make", "--intent", "-", stdin=intent).stdout.splitlines()[: len(shown)] == shown

@@ -14,10 +14,18 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.app.ports import is_free
-from loggos.app.served import sections, service_ports
+from loggos.app.services.registry import sections, service_ports
 from loggos.base.errors import ConfigError
-from loggos.cli.ports import STANDARD, avoid_ports_in_use, assign_ports, free_base, ports_of, check_ports_free, with_free_service_ports
-from loggos.cli.process import EXIT_USAGE, run_node
+from loggos.cli.node_process import EXIT_USAGE, run_node
+from loggos.cli.ports import (
+    STANDARD,
+    assign_ports,
+    avoid_ports_in_use,
+    check_ports_free,
+    free_base,
+    ports_of,
+    with_free_service_ports,
+)
 from loggos.cli.up import UpOptions, node_configs
 from loggos.node.config import NodeConfig, Ports, from_dict
 

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from loggos.base.errors import ConfigError
-from loggos.cli.status import cluster_status, exit_code, cluster_addresses, with_port
+from loggos.cli.status import cluster_addresses, cluster_status, exit_code, with_port
 from loggos.cli.tables import show_status
 
 HOST = "127.0.0.1"

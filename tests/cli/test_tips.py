@@ -8,11 +8,16 @@ from pathlib import Path
 import typer.main
 
 from loggos.cli.plan import plan_app
-from loggos.planner.observe.files import parse_csv_options
+from loggos.planner.observe.format_detection import parse_csv_options
 
 SOURCE = Path(__file__).parents[2] / "src" / "loggos"
-FILES = [*SOURCE.glob("planner/[!a]*/*.py"), *SOURCE.glob("tables/*.py"), SOURCE / "cli/measured.py", SOURCE / "cli/plan.py"]
-FILES.remove(SOURCE / "tables/records.py")  # only jobs use it, so its messages name the options of `loggos job`
+FILES = [
+    *SOURCE.glob("planner/[!a]*/*.py"),
+    *SOURCE.glob("lib/tabular/*.py"),
+    SOURCE / "cli/plan_data.py",
+    SOURCE / "cli/plan.py",
+]
+FILES.remove(SOURCE / "lib/tabular/records.py")  # only jobs use it, so its messages name the options of `loggos job`
 TIP = re.compile(r"(?<![\w-])--([a-z][a-z-]+)(?: '?([a-z_]+=[^\s')\"},;]+))?")
 
 FUNCTION = re.compile(r"(?<![\w.])observe\.\w+\.\w+")

@@ -20,16 +20,16 @@ from typing import Any
 import psutil
 import pytest
 
-from loggos.app.bench import wire
 from loggos.app.ports import is_free
-from loggos.app.processes import child_environment
 from loggos.base.errors import ConfigError
+from loggos.bench import wire
+from loggos.cli.node_process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, StartupReporter
 from loggos.cli.ports import STANDARD, free_base, ports_of
-from loggos.cli.process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, StartupReporter
 from loggos.cli.status import cluster_status, console_status
 from loggos.cli.status import exit_code as status_code
 from loggos.cli.tables import show_nodes
 from loggos.cli.up import RunNode, UpOptions, up
+from loggos.host.processes import child_environment
 from loggos.node.config import NodeConfig
 from tests.interop.cluster import eventually
 
@@ -338,7 +338,9 @@ def test_status_of_any_node_is_that_of_the_cell(tmp_path: Path) -> None:
     with running(tmp_path, "--ephemeral", "--base-port", str(base_port())) as (_, description):
         addresses = [node["zookeeper"] for node in description["nodes"]]
         for address in addresses:
-            answers = eventually("all are heard of", lambda at=address: len(found := cluster_status(at, DEADLINE_S)) == 3 and found)
+            answers = eventually(
+                "all are heard of", lambda at=address: len(found := cluster_status(at, DEADLINE_S)) == 3 and found
+            )
             assert [answer["address"] for answer in answers] == addresses
         followers = [place for place in range(3) if answers[place]["mode"] == "follower"]
         assert len(followers) == 2 and [answer["mode"] for answer in answers].count("leader") == 1

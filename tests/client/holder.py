@@ -9,7 +9,7 @@ import sys
 import loggos
 from loggos.base.errors import LoggosError
 from loggos.client import Held, LockLost
-from loggos.client.holding.guarded import GuardedTransaction
+from loggos.client.locking.guarded import GuardedTransaction
 
 
 class Careless:

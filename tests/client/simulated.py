@@ -23,16 +23,16 @@ from kazoo.protocol.connection import CLOSE_RESPONSE, PING_XID, WATCH_XID, Conne
 from kazoo.protocol.serialization import Connect, Ping, ReplyHeader
 from kazoo.protocol.states import KeeperState
 
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
+from loggos.client.connection.async_driver import AsyncDriver
 from loggos.client.connection.background import BackgroundTasks
-from loggos.client.connection.in_loop import AsyncDriver
-from loggos.client.connection.outages import SessionLogger
+from loggos.client.connection.outage_log import SessionLogger
 from loggos.client.connection.session import ClientSession
 from loggos.client.errors import OutcomeUnknown
-from loggos.client.holding.ground import RecipeContext
-from loggos.client.holding.keeper import LockWatchdog
-from loggos.client.holding.place import remove_nodes
-from loggos.client.times import now_s
+from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.lock_node import remove_nodes
+from loggos.client.locking.watchdog import LockWatchdog
+from loggos.client.timeouts import now_s
 
 
 class LoopHandler:

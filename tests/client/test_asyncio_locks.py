@@ -22,8 +22,8 @@ from loggos.client import (
     WriteRefused,
     connect_async,
 )
-from loggos.client.connection.in_loop import AsyncDriver
-from loggos.client.connection.opening import AwaitableContext
+from loggos.client.connection.async_driver import AsyncDriver
+from loggos.client.connection.awaitable_context import AwaitableContext
 from loggos.client.errors import combined_error
 from tests.client.in_loop import in_loop, until
 from tests.client.providers import Servers

@@ -1,4 +1,4 @@
-"""docs/CLIENT.md: its programs run as they stand."""
+"""docs/guides/coordination.md: its programs run as they stand."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from loggos.client import Cluster
 
-PAGE = Path(__file__).parents[2] / "docs" / "CLIENT.md"
+PAGE = Path(__file__).parents[2] / "docs" / "guides" / "coordination.md"
 SERVERS = re.compile(r"127\.0\.0\.1:2181,127\.0\.0\.1:2191|localhost:2181")
 
 

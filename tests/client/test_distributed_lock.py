@@ -16,7 +16,7 @@ import pytest
 import loggos
 from loggos.base.errors import ClientError
 from loggos.client import Cluster, ConnectError, DistributedLock, LockError, LockLost, NotHeld
-from loggos.client.times import parse_acquire_timeout
+from loggos.client.timeouts import parse_acquire_timeout
 from tests.client.providers import free_port
 from tests.client.proxy import Proxy
 from tests.client.test_lock import wait_until

@@ -15,7 +15,7 @@ import pytest
 
 from loggos.base.errors import ClientError
 from loggos.client import Cluster, LockLost, OutcomeUnknown, WriteRefused
-from loggos.client.holding.guarded import GuardedTransaction
+from loggos.client.locking.guarded import GuardedTransaction
 from tests.client.holder import Careless
 from tests.client.proxy import MULTI, Proxy
 

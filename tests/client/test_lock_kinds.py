@@ -14,8 +14,8 @@ from loggos.base.errors import ClientError
 from loggos.client import Cluster, Held, LockError, LockLost, LockTimeout, NotHeld, QueueMixed, connect_async
 from tests.client.in_loop import in_loop
 from tests.client.providers import Servers
-from tests.client.test_contenders import join_as_curator
 from tests.client.test_lock import end_session, wait_until
+from tests.client.test_node_names import join_as_curator
 
 Connect = Callable[..., Cluster]
 

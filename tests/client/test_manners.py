@@ -20,10 +20,10 @@ from loggos import client
 from loggos.base.errors import ClientError
 from loggos.base.limits import OUTAGE_LOG_FACTOR, OUTAGE_LOG_S
 from loggos.client import Cluster, LockLost, LockTimeout
-from loggos.client.connection.outages import SessionLogger
-from loggos.client.connection.steps import run_sync
-from loggos.client.holding.place import NodeCreator, QueueWaiter
-from loggos.client.times import now_s
+from loggos.client.connection.driver import run_sync
+from loggos.client.connection.outage_log import SessionLogger
+from loggos.client.locking.lock_node import NodeCreator, QueueWaiter
+from loggos.client.timeouts import now_s
 from tests.client.proxy import Proxy
 from tests.client.test_lock import wait_until
 

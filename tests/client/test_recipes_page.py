@@ -1,4 +1,4 @@
-"""docs/RECIPES.md: its programs run as they stand on the page, on several machines where the page says so."""
+"""docs/guides/recipes.md: its programs run as they stand on the page, on several machines where the page says so."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from loggos.client import AsyncCluster, Cluster
 from tests.client.providers import free_port
 from tests.client.test_lock import wait_until
 
-PAGE = (Path(__file__).parents[2] / "docs" / "RECIPES.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "guides" / "recipes.md").read_text(encoding="utf-8")
 PROGRAMS = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 PATIENCE_S = 300
 Start = Callable[..., subprocess.Popen[str]]

@@ -15,12 +15,24 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from loggos.app.simulation.counting import VoterIncarnation, vote_reporting_engine
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.codec import decode_message, encode_message
 from loggos.consensus.core import EngineLimits
 from loggos.consensus.engine import Paxos
-from loggos.consensus.types import Entry, HardState, EntryKind, Membership, Message, Outgoing, Ready, RestoredState, Role, Status, Voter
+from loggos.consensus.types import (
+    Entry,
+    EntryKind,
+    HardState,
+    Membership,
+    Message,
+    Outgoing,
+    Ready,
+    RestoredState,
+    Role,
+    Status,
+    Voter,
+)
+from loggos.sim.scenarios.vote_counting import VoterIncarnation, vote_reporting_engine
 
 FIRST_LIFE = Incarnation(1)
 
@@ -68,7 +80,9 @@ class Disk:
     def restored(self) -> RestoredState:
         snapshot = self.snapshot
         entries = tuple(entry for slot, entry in sorted(self.entries.items()) if slot > snapshot.slot)
-        return RestoredState(self.hard_state, snapshot.slot, snapshot.membership, entries, self.incarnation, snapshot.origin_applied)
+        return RestoredState(
+            self.hard_state, snapshot.slot, snapshot.membership, entries, self.incarnation, snapshot.origin_applied
+        )
 
 
 @dataclass

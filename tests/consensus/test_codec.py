@@ -13,10 +13,10 @@ from loggos.consensus.types import (
     Accept,
     Accepted,
     Entry,
+    EntryKind,
     Fetch,
     Heartbeat,
     HeartbeatReply,
-    EntryKind,
     Learn,
     Membership,
     Message,
@@ -143,7 +143,9 @@ def test_a_count_is_not_believed_before_the_bytes_are_there() -> None:
         Accept(Ballot(513), (Entry(Slot(1), Ballot(257), Ballot(257), EntryKind.NOOP, b""),), Slot(0)),
         Accept(Ballot(257), tuple(Entry(Slot(s), Ballot(257), Ballot(257), EntryKind.NOOP, b"") for s in (1, 3)), Slot(0)),
         Learn((Entry(Slot(5), Ballot(257), Ballot(257), EntryKind.NOOP, b""),), Slot(4)),
-        Promise(Ballot(257), Slot(5), (Entry(Slot(4), Ballot(257), Ballot(257), EntryKind.NOOP, b""),), Slot(0), Slot(0), Slot(0)),
+        Promise(
+            Ballot(257), Slot(5), (Entry(Slot(4), Ballot(257), Ballot(257), EntryKind.NOOP, b""),), Slot(0), Slot(0), Slot(0)
+        ),
         Accepted(Ballot(257), Slot(5), Slot(4), Slot(0)),
         Fetch(Slot(0)),
         ReadIndexReply(1, -2),

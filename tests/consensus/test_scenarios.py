@@ -15,11 +15,11 @@ from loggos.consensus.types import (
     Accept,
     Accepted,
     Entry,
+    EntryKind,
     Fetch,
     HardState,
     Heartbeat,
     HeartbeatReply,
-    EntryKind,
     Learn,
     Membership,
     Nack,
@@ -39,7 +39,9 @@ LIFE = Incarnation(1)
 MEMBERS = Membership({NodeId(node): Voter(LIFE, Slot(0)) for node in (1, 2, 3)}, {})
 
 
-def lone(node: int = 1, restored: RestoredState | None = None, bounds: EngineLimits = EngineLimits(), engine: type[Paxos] = Paxos) -> Paxos:
+def lone(
+    node: int = 1, restored: RestoredState | None = None, bounds: EngineLimits = EngineLimits(), engine: type[Paxos] = Paxos
+) -> Paxos:
     """An engine of a cell of three, driven by hand."""
     found = engine(
         NodeId(node),
@@ -467,7 +469,9 @@ def test_rule_6_a_new_life_votes_only_after_its_rejoin() -> None:
     engine.step(NodeId(3), Incarnation(7), HeartbeatReply(ballot, Slot(1), Slot(1), 0))
     engine.tick(engine.now + 10)
     config = [entry for ready in drain(engine) for entry in ready.entries]
-    assert [(entry.kind, entry.payload) for entry in config] == [(EntryKind.CONFIG, encode_rejoin(Rejoin(NodeId(3), Incarnation(7))))]
+    assert [(entry.kind, entry.payload) for entry in config] == [
+        (EntryKind.CONFIG, encode_rejoin(Rejoin(NodeId(3), Incarnation(7))))
+    ]
     engine.step(NodeId(3), Incarnation(7), Accepted(ballot, Slot(2), Slot(2), Slot(1)))
     assert engine.status().chosen == 1, "its own vote does not choose its rejoin"
     engine.step(NodeId(2), LIFE, Accepted(ballot, Slot(2), Slot(2), Slot(1)))

@@ -7,17 +7,17 @@ import pytest
 from loggos.base.errors import PeerError
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot, make_ballot
 from loggos.consensus import codec
-from loggos.consensus.core import EngineLimits, AppliedState
+from loggos.consensus.core import AppliedState, EngineLimits
 from loggos.consensus.log import SlotLog
 from loggos.consensus.types import (
     Accept,
     Accepted,
     Entry,
+    EntryKind,
     Fetch,
     HardState,
     Heartbeat,
     HeartbeatReply,
-    EntryKind,
     Learn,
     Membership,
     Prepare,

@@ -10,11 +10,11 @@ from loggos.consensus.types import (
     Accept,
     Accepted,
     Entry,
+    EntryKind,
     Fetch,
     HardState,
     Heartbeat,
     HeartbeatReply,
-    EntryKind,
     Learn,
     Membership,
     Nack,
@@ -76,7 +76,9 @@ def test_a_leader_asks_for_the_testimony_it_lacks_once_in_a_while() -> None:
     for now in range(10_010, 10_010 + 2 * EngineLimits().retransmit_ms, 10):
         engine.tick(now)
         asked += [now for _ in sent(drain(engine), Prepare, after=True)]
-    assert asked == [10_000 + EngineLimits().retransmit_ms, 10_000 + 2 * EngineLimits().retransmit_ms], "the third voter, at its intervals"
+    assert asked == [10_000 + EngineLimits().retransmit_ms, 10_000 + 2 * EngineLimits().retransmit_ms], (
+        "the third voter, at its intervals"
+    )
 
 
 def test_a_leader_that_must_catch_up_after_all_gives_its_term_up() -> None:

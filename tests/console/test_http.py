@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from loggos.console.http import ConsoleResponse, ConsoleServer, Page
+from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run as run_loop
-from loggos.host.world import HostEnvironment
 from loggos.node.config import NodeConfig
-from loggos.node.origins import OriginCheck
+from loggos.node.origin_check import OriginCheck
 
 ROOM = 3
 CONFIG = NodeConfig(1, {"1": "127.0.0.1:1"}, "", http_names=("loggos.example",))

@@ -12,11 +12,11 @@ from typing import Any
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NO_NODE, Index, NodeId, Stamps
-from loggos.base.ports import LogListener, ProtocolFactory
-from loggos.coordination.machine import CoordinationStateMachine
+from loggos.base.interfaces import LogListener, ProtocolFactory
 from loggos.coordination.service import CoordinationService, ServiceOptions
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.server import ZooKeeperServer
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 
 WALL_MS = 1_700_000_000_000
 

@@ -20,11 +20,11 @@ from loggos.coordination.commands import (
     encode_reap,
     encode_requests,
 )
-from loggos.coordination.machine import CoordinationStateMachine
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.tree import Znode, encode_stat, listing_of_children
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import Acl
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 
 OPEN = (Acl(31, b"world", b"anyone"),)
 PASSWORD = b"0123456789abcdef"

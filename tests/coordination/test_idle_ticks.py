@@ -9,7 +9,7 @@ import pytest
 from loggos.base.ids import NodeId
 from loggos.base.limits import HEARTBEAT_MS, IDLE_TICK_MS, SESSION_TICK_MS, SESSION_TICK_MS_MIN
 from loggos.coordination.service import ServiceOptions
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
 from tests.coordination.fake_log import FakeCell
 
 

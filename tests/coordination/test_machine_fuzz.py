@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from loggos.base.ids import SessionId, Stamps
 from loggos.coordination.commands import encode_requests
-from loggos.coordination.machine import CoordinationStateMachine
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.node.feature_levels import NEWEST_LEVEL
 from tests.coordination import kit
 from tests.coordination.kit import Driver, create, frame, parse_reply
 from tests.coordination.test_machine_model import operations, request

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from loggos.base.ids import Stamps
-from loggos.coordination.machine import CoordinationStateMachine
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.tree import CONTAINER
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 from tests.coordination import kit
 from tests.coordination.kit import Driver, names_of_children, parse_multi, parse_reply, parse_stat, parse_string
 from tests.coordination.model import Error, Model

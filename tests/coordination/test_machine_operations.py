@@ -9,7 +9,7 @@ import pytest
 from loggos.base import limits
 from loggos.coordination.commands import encode_requests
 from loggos.coordination.tree import next_version
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 from tests.coordination.kit import (
     OPEN,
     Acl,

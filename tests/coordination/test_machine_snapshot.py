@@ -14,8 +14,8 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.limits import SCRUB_SLICE_ITEMS, SNAPSHOT_SLICE_BYTES
 from loggos.base.steps import DigestSteps
 from loggos.coordination.acl import OPEN_ACL
-from loggos.coordination.machine import CoordinationStateMachine
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.node.feature_levels import NEWEST_LEVEL
 from tests.coordination.kit import Acl, Client, Driver, auth, close, create, delete, multi, set_acl, set_data
 
 VALUE = b"v" * 300

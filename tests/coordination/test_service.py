@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from loggos.base.ids import Index, SessionId
 from loggos.base.leases import Leases
 from loggos.base.limits import HEARTBEAT_MS, SESSION_BUCKET_MS
-from loggos.coordination.liveness import SessionTracker, ApplyTimeline
+from loggos.coordination.session_tracker import ApplyTimeline, SessionTracker
 from tests.coordination.fake_log import FakeCell
 from tests.coordination.raw_client import RawClient, in_loop, settle
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.files.store.pieces import count, encode, verify
+from loggos.files.store.block_format import count, encode, verify
 
 
 def used(size):

@@ -3,7 +3,7 @@
 import asyncio
 
 from loggos.base.errors import StorageError
-from loggos.sim.disk import DirectoryNode
+from loggos.sim.environment.disk import DirectoryNode
 from tests.files.simulation.kit import BLOCK, shelf_of
 from tests.files.simulation.play import data, story
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from loggos.fleet.scheduler import events
 from loggos.fleet.scheduler.plan import Evicted, Moved, Placed, SchedulingPlan
-from loggos.fleet.scheduler.values import Affinity, Constraint, Job, Match, Node, Placement, Queue, ResourceRequest, Spread, TaskId
+from loggos.fleet.scheduler.specs import Affinity, Constraint, Job, Match, Node, Placement, Queue, ResourceRequest, Spread, TaskId
 
 ZONES = ("a", "b", "c")
 

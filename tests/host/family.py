@@ -8,9 +8,9 @@ import sys
 import time
 from pathlib import Path
 
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
+from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
-from loggos.host.world import HostEnvironment
 
 
 def tell_number(path: bytes) -> None:

@@ -14,14 +14,14 @@ from pathlib import Path
 import psutil
 import pytest
 
-from loggos.app.processes import is_running
 from loggos.base.errors import ConfigError
-from loggos.base.ports import Environment
-from loggos.host.ahead import PreforkedProcess, prefork
-from loggos.host.child import load, lock_holders, check_release
+from loggos.base.interfaces import Environment
+from loggos.host.child import check_release, load, lock_holders
 from loggos.host.children import RELEASE
+from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
-from loggos.host.world import HostEnvironment
+from loggos.host.prefork import PreforkedProcess, prefork
+from loggos.host.processes import is_running
 
 pytestmark = pytest.mark.process
 DEADLINE_S = 300

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import ConfigError, OutOfSpaceError, StorageError
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import DIRECT_WRITE_BYTES_MAX, JOURNAL_HOLD_BYTES_MAX, JOURNAL_SECTOR_BYTES
-from loggos.base.ports import Buffer
-from loggos.host import direct
+from loggos.host import direct_io
 from loggos.host.disk import HostDisk, SystemCalls, make_directory
 
 joined = pytest.mark.skipif(not SystemCalls.has_write_sync, reason="no RWF_DSYNC on this system")
@@ -259,7 +259,7 @@ def test_whole_sectors_go_past_the_page_cache_where_the_file_system_takes_them(t
         assert found == bytes(wanted)
         assert await file.read(8192, 1 << 20) == bytes([8]) * (DIRECT_WRITE_BYTES_MAX + 512)
         assert calls.made[4:] == ["write_sync 6144", "write_sync 519", "write_sync 8192"]
-        if direct.NONE not in calls.direct:  # this file system has it
+        if direct_io.NONE not in calls.direct:  # this file system has it
             assert calls.made[:4] == ["sync", "direct 4096", "direct 4608", "direct 0"]
 
     on_a_disk(tmp_path, calls, program)
@@ -296,7 +296,7 @@ def test_a_file_that_refuses_direct_writes_is_written_the_usual_way(tmp_path: Pa
         for number in range(3):
             await file.write_sync(512 * number, whole_sectors(1, number))
         assert await file.read(512, 512) == bytes([1]) * 512
-        if direct.NONE not in calls.direct:
+        if direct_io.NONE not in calls.direct:
             assert calls.made == ["sync", "direct 512", "write_sync 512", "write_sync 1024"]
         await file.close()
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from loggos.base.limits import LOG_EVENTS_BURST, LOG_EVENTS_PER_S
-from loggos.host.logs import EventHandler, EventLog, format_value, capture_logging
+from loggos.host.logs import EventHandler, EventLog, capture_logging, format_value
 
 
 class Lines:

@@ -10,8 +10,8 @@ from typing import cast
 import pytest
 
 from loggos.base.limits import PEER_USER_TIMEOUT_MS
+from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run as run_loop
-from loggos.host.world import HostEnvironment
 
 BURST = 200
 

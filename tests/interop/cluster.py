@@ -24,8 +24,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar
 
-from loggos.app.bench import wire
-from loggos.app.bench.peers import child_environment
+from loggos.bench import wire
+from loggos.bench.peers import child_environment
 from loggos.cli.ports import free_base, ports_of
 from loggos.node.config import Ports
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from loggos.cli.ports import free_base
-from loggos.streams.kafka.caller import Kafka, KafkaFailure
+from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from tests.interop import maven
 
 HOST = "127.0.0.1"

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from loggos.app.bench.peers import ZOOKEEPER_JAR
+from loggos.bench.peers import ZOOKEEPER_JAR
 from loggos.cli.ports import free_base
 from tests.interop import maven
 from tests.interop.cluster import HOST, STOP_DEADLINE_S, Ensemble, Server

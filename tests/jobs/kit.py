@@ -10,7 +10,7 @@ from pathlib import Path
 import fsspec
 
 import loggos
-from loggos.app.processes import child_environment
+from loggos.host.processes import child_environment
 
 SMALL = {"split_bytes": 3_000, "reducers": 3}
 

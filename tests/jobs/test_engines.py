@@ -12,9 +12,9 @@ import distributed
 import pytest
 
 import loggos
-from loggos.app.clusters import free_base_port
-from loggos.app.processes import child_environment
+from loggos.bench.clusters import free_base_port
 from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.host.processes import child_environment
 from loggos.jobs.ledger.entries import Began
 from tests.interop.cluster import eventually, pythonpath, refused
 from tests.jobs.kit import THREE, outcome, same, text, words

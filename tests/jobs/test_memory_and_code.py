@@ -12,16 +12,16 @@ from pathlib import Path
 import pytest
 
 import loggos
-from loggos.cli.job.keeping import show_job
+from loggos.cli.job.management import show_job
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.ledger.entries import Committed
-from loggos.jobs.records import REDUCE, StepPlan, JobSettings, JobSpec, TaskAttempt
+from loggos.jobs.memory_estimates import size_of
+from loggos.jobs.records import REDUCE, JobSettings, JobSpec, StepPlan, TaskAttempt
 from loggos.jobs.shipping import pickle_by_value
-from loggos.jobs.sizes import size_of
-from loggos.jobs.steps.pipes import CommandStep
+from loggos.jobs.steps.commands import CommandStep
 from loggos.jobs.steps.sorting import SortStep
 from tests.jobs.kit import command, text
-from tests.jobs.test_streaming import LIB, stream
+from tests.jobs.test_hadoop_streaming import LIB, stream
 
 
 @pytest.mark.parametrize("skip", [0, 1])

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import loggos
-from loggos.app.bench.jobs import ours
+from loggos.bench.jobs import ours
 from loggos.jobs.limits import HOT_KEYS
 from loggos.jobs.model import sort
 from tests.jobs.kit import counted, index, outcome, text, tree, words

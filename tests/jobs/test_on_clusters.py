@@ -9,10 +9,10 @@ import fsspec
 import pytest
 
 import loggos
-from loggos.app.processes import child_environment
 from loggos.base.users import process_user
+from loggos.host.processes import child_environment
+from loggos.jobs.directories import resolve_url
 from loggos.jobs.ledger.entries import Began, Planned
-from loggos.jobs.places import resolve_url
 from loggos.testing import start_cluster
 from tests.interop.cluster import eventually
 from tests.jobs.kit import THREE, command, counted, outcome, same, text, words

@@ -1,4 +1,4 @@
-"""The programs of JOBS.md and FILESYSTEM.md run as they stand."""
+"""The programs of guides/jobs.md and guides/files.md run as they stand."""
 
 import re
 import subprocess
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loggos.app.processes import child_environment
+from loggos.host.processes import child_environment
 from tests.jobs.kit import counted, text, tree
 
 pytestmark = pytest.mark.process
@@ -20,10 +20,10 @@ def run(page, hosts=""):
 
 
 def test_jobs():
-    run("JOBS.md")
+    run("guides/jobs.md")
     assert text("counts").splitlines() == counted() and set(text("halved").split()[1::2]) == {"0", "1"}
 
 
 def test_files(cell):
-    run("FILESYSTEM.md", cell.hosts)
-    assert sorted(tree(f"loggos://{cell.hosts}/")) == ["logs/today", "report", "tables/n.parquet"]
+    run("guides/files.md", cell.hosts)
+    assert sorted(tree(f"loggos://{cell.hosts}/")) == ["logs/today", "report", "lib/tabular/n.parquet"]

@@ -7,7 +7,7 @@ import pytest
 
 import loggos
 from loggos.jobs.ledger.entries import Planned
-from loggos.jobs.loading import load_job
+from loggos.jobs.loader import load_job
 from tests.jobs.kit import command, outcome, text, words
 
 pytestmark = pytest.mark.process

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 import loggos
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.coordinator import JobCoordinator, JobStopped, clean_up, kill
+from loggos.jobs.directories import FsDirectory
 from loggos.jobs.engines import Engine
-from loggos.jobs.ledger.entries import Began, Claimed, Committed, Lost, JobState
+from loggos.jobs.ledger.entries import Began, Claimed, Committed, JobState, Lost
 from loggos.jobs.ledger.ledger import Ledger
-from loggos.jobs.places import FsDirectory
-from loggos.jobs.publishing import OutputCommitter
+from loggos.jobs.output_committer import OutputCommitter
 from loggos.jobs.records import AttemptFailure, JobError, JobSettings, JobSpec
 from loggos.jobs.scheduler import key_of
 from tests.jobs.kit import outcome, text, tree, two_steps
@@ -74,7 +74,9 @@ class Trial:
 
         class Struck(coordinator):
             def publish(self, publisher):
-                super().publish(OutputCommitter(Watched(trial.spec.work), FsDirectory(trial.spec.output), self._planner.outputs()))
+                super().publish(
+                    OutputCommitter(Watched(trial.spec.work), FsDirectory(trial.spec.output), self._planner.outputs())
+                )
 
         self.coordinator, self.ledger = Struck, type("Own", (Ledger,), {"STATE": state})
 

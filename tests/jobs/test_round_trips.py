@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 import loggos
 from loggos.base.errors import InputError
 from loggos.jobs.inputs.formats import InputReader
-from loggos.jobs.outputs import ENCODERS
+from loggos.jobs.output_formats import ENCODERS
 from loggos.jobs.records import InputRange
 from tests.jobs.kit import outcome, same, text
 

@@ -1,12 +1,14 @@
 """Who gets which attempt."""
 
-from loggos.jobs.records import MAP, AttemptFailure, StepPlan, InputRange, JobSettings, TaskAttempt
+from loggos.jobs.records import MAP, AttemptFailure, InputRange, JobSettings, StepPlan, TaskAttempt
 from loggos.jobs.scheduler import TaskScheduler, key_of
 
 
 def scheduler(hosts, **settings):
     plans = [StepPlan(((InputRange("", "", 0, 1, hosts=(host,)),),), 1) for host in hosts]
-    return TaskScheduler([TaskAttempt(None, b"", b"", 0, 0, True, MAP, *each) for each in enumerate(plans)], JobSettings(**settings))
+    return TaskScheduler(
+        [TaskAttempt(None, b"", b"", 0, 0, True, MAP, *each) for each in enumerate(plans)], JobSettings(**settings)
+    )
 
 
 def test_a_worker_gets_what_lies_on_its_host_and_else_anything():

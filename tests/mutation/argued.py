@@ -132,7 +132,7 @@ ARGUED: tuple[Argued, ...] = (
         "Called for voters only, which all have a bit: the default is never taken.",
     ),
     Argued(
-        "consensus/peer.py",
+        "consensus/progress.py",
         "Peer.note_answer",
         "self.furthest, self.patient_ms, self.backoff_ms = furthest, now_ms, 0",
         "self.furthest, self.patient_ms, self.backoff_ms = furthest, now_ms, 1",
@@ -258,7 +258,7 @@ ARGUED: tuple[Argued, ...] = (
         "Counted anew when the next state begins.",
     ),
     Argued(
-        "node/snapshots/making.py",
+        "node/snapshots/creator.py",
         "SnapshotMaker.__init__",
         "self._last_bytes = 0 # of the newest snapshot",
         "self._last_bytes = 1 # of the newest snapshot",

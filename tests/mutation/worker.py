@@ -69,7 +69,7 @@ def run_pytest(arguments: list[str], out: int) -> dict[str, Any]:
 def run_sim(seed: int, scenario: str, chaos_s: float) -> dict[str, Any]:
     for path in ("src", "."):
         sys.path.insert(0, os.path.abspath(path))
-    from loggos.app.simulation.scenario import SCENARIOS, run_seed, shortened
+    from loggos.sim.scenarios.scenario import SCENARIOS, run_seed, shortened
 
     report = run_seed(seed, shortened(SCENARIOS[scenario], chaos_s))
     broken = [str(violation) for violation in report.violations if violation.rule != "real-work"]  # it is short on purpose

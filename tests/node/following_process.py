@@ -13,8 +13,8 @@ import tempfile
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NodeId
+from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
-from loggos.host.world import HostEnvironment
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from tests.node.kit import LEDGER, Ledger, OutcomeJson, Watcher

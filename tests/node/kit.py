@@ -12,21 +12,21 @@ from typing import Any, Protocol
 
 from loggos.base.events import Event, EventType
 from loggos.base.ids import Index, NodeId
-from loggos.base.ports import Log, Environment
+from loggos.base.interfaces import Environment, Log
 from loggos.base.steps import DigestSteps, Steps
+from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run as run_loop
-from loggos.host.world import HostEnvironment
 from loggos.node.batch import parse_runs
 from loggos.node.config import NodeConfig, Ports
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.node.member import ClusterMember, MemberComponents
 from loggos.node.registry import StateMachineRegistry
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from loggos.node.remote.server import LogServer
 from loggos.node.replica import Replica
-from loggos.node.sizes import StorageSizes
-from loggos.sim.world import SimHost, SimEnvironment
+from loggos.node.storage_sizes import StorageSizes
+from loggos.sim.environment.hosts import SimEnvironment, SimHost
 from loggos.storage.journal import Journal
 
 LEDGER, ECHO = 7, 8
@@ -514,7 +514,10 @@ async def connect_all(
         log = kind(
             node.world,
             node.cell.site.socket(node.number),
-            {copy.ID: FollowedMachine(OutcomeJson(), StateMachineMirror(copy) if has_state else None, replies) for copy in copies},
+            {
+                copy.ID: FollowedMachine(OutcomeJson(), StateMachineMirror(copy) if has_state else None, replies)
+                for copy in copies
+            },
             cluster=options.pop("cell", "kit"),
             node=options.pop("node_id", NodeId(node.number)),
             name=name,

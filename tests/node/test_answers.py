@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from loggos.base.machine import EXPIRED
-from loggos.base.ports import Priority
+from loggos.base.interfaces import Priority
+from loggos.base.state_machine import EXPIRED
 from tests.node.kit import LEDGER, Cell, connect, in_simulation, until
 
 

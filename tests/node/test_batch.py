@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InternalError
 from loggos.base.ids import NodeId, Stamps
-from loggos.node.batch import EPOCHS, HEADER, decode_stamps, encode_batch, encode_run, parse_runs, count_valid_runs
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.batch import EPOCHS, HEADER, count_valid_runs, decode_stamps, encode_batch, encode_run, parse_runs
+from loggos.node.feature_levels import NEWEST_LEVEL
 from tests.node.kit import commands_of
 
 runs = st.lists(

@@ -7,10 +7,10 @@ from typing import Any
 
 from loggos.base.events import Event, EventType, LockBound, LockReleased
 from loggos.base.ids import Index, NodeId, SessionId
-from loggos.base.ports import Priority
-from loggos.coordination.binding import ResultCodesCodec
+from loggos.base.interfaces import Priority
 from loggos.coordination.commands import MACHINE_ID, encode_attach, encode_bind, encode_requests
-from loggos.coordination.machine import CoordinationStateMachine
+from loggos.coordination.lock_binding import ResultCodesCodec
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.codec import encode_request
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from tests.coordination.kit import create, delete, set_data
@@ -81,7 +81,10 @@ async def start(cell: Cell) -> CellNode:
 def follow(node: CellNode, producers: Producers) -> SteppingLog:
     """Of the process, before it starts."""
     assert node.world is not None
-    machines = {LEDGER: FollowedMachine(OutcomeJson(), StateMachineMirror(producers)), MACHINE_ID: FollowedMachine(ResultCodesCodec(), None)}
+    machines = {
+        LEDGER: FollowedMachine(OutcomeJson(), StateMachineMirror(producers)),
+        MACHINE_ID: FollowedMachine(ResultCodesCodec(), None),
+    }
     silent = lambda event, **fields: None
     options: dict[str, Any] = {"cell": "kit", "node": NodeId(1), "name": "data"}
     return SteppingLog(node.world, "log.sock", machines, log=silent, fatal=node.fatal.append, **options)

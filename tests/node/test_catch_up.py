@@ -6,8 +6,8 @@ import asyncio
 
 from loggos.base.ids import Incarnation, NodeId, Slot
 from loggos.base.limits import SNAPSHOT_TRANSFER_STALL_MS, SNAPSHOT_YIELD_MS
+from loggos.node.log_tail import ENTRY_OVERHEAD_BYTES, LogTail
 from loggos.node.snapshots.meta import SnapshotMeta
-from loggos.node.tail import ENTRY_OVERHEAD_BYTES, LogTail
 from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, FrameType, frame
 from tests.node.kit import Cell, CellNode, Ledger, SimSite, in_simulation, until
 

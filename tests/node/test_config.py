@@ -13,8 +13,18 @@ import pytest
 
 from loggos.base.errors import ConfigError
 from loggos.node import config
-from loggos.node.config import CoordinationConfig, NodeConfig, Ports, check, from_dict, is_loopback, load, may_be_reached, parse_address
-from loggos.node.members.machine import Location
+from loggos.node.config import (
+    CoordinationConfig,
+    NodeConfig,
+    Ports,
+    check,
+    from_dict,
+    is_loopback,
+    load,
+    may_be_reached,
+    parse_address,
+)
+from loggos.node.members.state_machine import Location
 
 SUPER = "super:" + base64.b64encode(hashlib.sha1(b"super:secret").digest()).decode()
 GOOD = {"id": 1, "data": "/d", "voters": {"1": "127.0.0.1:2185", "2": "127.0.0.1:2195"}}

@@ -9,13 +9,13 @@ import pytest
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import Index, NodeId, Stamps
+from loggos.base.interfaces import Environment
 from loggos.base.limits import CONTROLLER_COMMANDS_MAX, CONTROLLER_RETRY_MS
-from loggos.base.machine import Command, CommandRejectedError, TableStateMachine
-from loggos.base.ports import Environment
+from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
 from loggos.node.controller import Changed, Controller
-from loggos.node.followers import BaseLogListener
-from loggos.sim.world import SimEnvironment
+from loggos.node.log_listeners import BaseLogListener
+from loggos.sim.environment.hosts import SimEnvironment
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, in_simulation, until
 
 WORK = 9

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from loggos.base.ports import ProtocolFactory, Environment
-from loggos.sim.transport import SimTransport
-from loggos.sim.world import SimEnvironment
+from loggos.base.interfaces import Environment, ProtocolFactory
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.environment.transport import SimTransport
 from tests.node.kit import Cell, CellNode, SimSite, until
 
 LIMIT_S = 60.0  # of virtual time: by then a cell whose connections broke once has long been led

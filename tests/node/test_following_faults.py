@@ -93,7 +93,9 @@ def test_copies_are_what_the_cell_had_whatever_happens(seed: int) -> None:
     async def scenario(cell: Cell) -> None:
         cell.machines = lambda number: [Ledger(), Echo()]
         cell.serves = [LEDGER, ECHO]
-        cell.attach = lambda node: node.replica.subscribe(LEDGER, Checking(cells, node.replica, node.machines[0], node.machines[1]))
+        cell.attach = lambda node: node.replica.subscribe(
+            LEDGER, Checking(cells, node.replica, node.machines[0], node.machines[1])
+        )
         cell.start()
         await cell.until_led()
         following = [await follow(node) for node in cell.nodes.values()]

@@ -10,7 +10,7 @@ import pytest
 
 from loggos.consensus.types import Role
 from loggos.node.wire import BootstrapState
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
 from tests.node.kit import Cell, CellNode, OlderJournal, SimSite, in_simulation, until
 from tests.node.test_member import (
     CountingDisk,

@@ -12,7 +12,7 @@ import pytest
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import Index, NodeId
-from loggos.base.ports import Log, Priority
+from loggos.base.interfaces import Log, Priority
 from tests.node.kit import LEDGER, Cell, CellNode, Watcher, connect, in_simulation, on_host, until
 
 

@@ -12,10 +12,10 @@ import pytest
 from crc32c import crc32c
 
 from loggos.base.errors import ConfigError, DamageError
-from loggos.base.ports import Buffer, Environment
+from loggos.base.interfaces import Buffer, Environment
 from loggos.consensus.types import Role
-from loggos.sim.inodes import FileNode
-from loggos.sim.world import SimHost, SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment, SimHost
+from loggos.sim.environment.inodes import FileNode
 from tests.node.kit import Cell, CellNode, OlderJournal, SimSite, in_simulation, until
 
 

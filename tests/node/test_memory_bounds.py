@@ -15,10 +15,10 @@ from loggos.consensus.types import (
     Accept,
     Accepted,
     Entry,
+    EntryKind,
     Fetch,
     HardState,
     Heartbeat,
-    EntryKind,
     Learn,
     Membership,
     Message,
@@ -27,7 +27,7 @@ from loggos.consensus.types import (
     RestoredState,
     Voter,
 )
-from loggos.node.persister import Persister, PendingReady
+from loggos.node.persister import PendingReady, Persister
 from loggos.node.replica import Replica
 from loggos.storage.journal import Journal
 from tests.node.kit import Cell, SimSite, in_simulation, until

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from loggos.base.ids import NodeId
-from loggos.base.limits import PEER_HELLO_BYTES_MAX, PEER_HELLO_DEADLINE_MS, PEER_HANDSHAKES_MAX
-from loggos.node.wire import PROTOCOL, Hello, BootstrapState, FrameType, encode_hello, frame
+from loggos.base.limits import PEER_HANDSHAKES_MAX, PEER_HELLO_BYTES_MAX, PEER_HELLO_DEADLINE_MS
+from loggos.node.wire import PROTOCOL, BootstrapState, FrameType, Hello, encode_hello, frame
 from tests.node.kit import PEER_PORT, Cell, SimSite, in_simulation, until
 
 GOOD = Hello(PROTOCOL, "kit", 2, 77, BootstrapState.ESTABLISHED, [1, 2, 3], 0)
@@ -37,7 +37,10 @@ BAD: dict[str, tuple[bytes, str]] = {
     "another cell": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, cell="other"))), "of cell 'other'"),
     "a stranger": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, node=9))), "node 9 is not in"),
     "myself": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, node=1))), "node 1 is not in"),
-    "other voters": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, voters=[1, 2]))), "configure all nodes alike"),
+    "other voters": (
+        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, voters=[1, 2]))),
+        "configure all nodes alike",
+    ),
     "another cell of the same name": (
         said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, founding=99))),
         "of another cell with the name 'kit'",

@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NodeId
-from loggos.base.ports import Priority
+from loggos.base.interfaces import Priority
 from loggos.node.batch import EPOCHS, RUN_HEADER, encode_run
 from loggos.node.outbox import Outbox
 from tests.node.kit import commands_of

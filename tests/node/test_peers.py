@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from loggos.base.ids import Incarnation, NodeId
+from loggos.base.interfaces import Environment, ProtocolFactory
 from loggos.base.limits import PEER_HELLO_RETRY_MS, PEER_SUSPECT_MS, SNAPSHOT_TRANSFER_STALL_MS
-from loggos.base.ports import ProtocolFactory, Environment
 from loggos.node.peers import PeerLink, PeerMesh
-from loggos.node.wire import PROTOCOL, FrameReader, Hello, BootstrapState, FrameType, decode_hello, encode_hello, frame
-from loggos.sim.world import SimEnvironment
+from loggos.node.wire import PROTOCOL, BootstrapState, FrameReader, FrameType, Hello, decode_hello, encode_hello, frame
+from loggos.sim.environment.hosts import SimEnvironment
 from tests.node.kit import PEER_PORT, Cell, CellNode, SimSite, in_simulation, until
 
 

@@ -10,9 +10,9 @@ import pytest
 
 from loggos.base.errors import OutOfSpaceError
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, HardState, EntryKind, Ready
-from loggos.node.persister import Persister, PendingReady
-from loggos.sim.world import SimEnvironment
+from loggos.consensus.types import Entry, EntryKind, HardState, Ready
+from loggos.node.persister import PendingReady, Persister
+from loggos.sim.environment.hosts import SimEnvironment
 from loggos.storage.journal import Journal
 from tests.node.kit import until
 

@@ -11,15 +11,15 @@ from hypothesis import strategies as st
 
 from loggos.base.events import LockReleased
 from loggos.base.ids import Index, NodeId, SessionId, Slot, Stamps
-from loggos.base.ports import LogListener
+from loggos.base.interfaces import LogListener
 from loggos.coordination.commands import MACHINE_ID, Outcome, encode_attach, encode_requests
-from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import CoordinationService
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, encode_buffer
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.batch import encode_batch, encode_run
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.node.registry import FastPath, StateMachineRegistry
 from tests.coordination.fake_log import FakeClock, FakeEntropy, FakeSpawner
 from tests.coordination.raw_client import OPEN, RawClient, settle
@@ -264,7 +264,9 @@ class Told:
     def on_peer_message(self, sender: NodeId, message: bytes) -> None: ...
 
 
-def registry_with(follower: Told, kind: type[StateMachineRegistry] = StateMachineRegistry, *others: Any) -> tuple[StateMachineRegistry, SessionId]:
+def registry_with(
+    follower: Told, kind: type[StateMachineRegistry] = StateMachineRegistry, *others: Any
+) -> tuple[StateMachineRegistry, SessionId]:
     machine = CoordinationStateMachine()
     registry = kind([machine, *others], lambda origin, epoch: origin == ME)
     attach = encode_attach(SessionId(0), ME, 1, 10_000, bytes(16), "10.0.0.1")

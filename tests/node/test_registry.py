@@ -14,14 +14,16 @@ from loggos.base.events import Event, LockReleased
 from loggos.base.ids import Index, NodeId, Slot, Stamps
 from loggos.base.steps import run_steps
 from loggos.node.batch import EXPIRING, EXPIRING_LEVEL, encode_batch, encode_expiring, encode_run
-from loggos.node.levels import NEWEST_LEVEL, OLDEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL, OLDEST_LEVEL
 from loggos.node.registry import SNAPSHOT_HEAD, StateMachineRegistry
 from tests.node.kit import ECHO, LEDGER, Booked, Echo, Ledger, Watcher
 
 ME, OTHER = NodeId(1), NodeId(2)
 
 
-def registry(mine: Callable[[NodeId, int], bool] = lambda origin, epoch: origin == ME) -> tuple[StateMachineRegistry, Watcher, Watcher]:
+def registry(
+    mine: Callable[[NodeId, int], bool] = lambda origin, epoch: origin == ME,
+) -> tuple[StateMachineRegistry, Watcher, Watcher]:
     made = StateMachineRegistry([Ledger(), Echo()], mine)
     one, two = Watcher(), Watcher()
     made.subscribe(LEDGER, one)
@@ -206,7 +208,9 @@ def test_a_machine_is_shut_and_hears_nothing_until_its_level_is_in_force() -> No
 @given(st.booleans())
 def test_a_machine_that_holds_nothing_is_in_no_digest_and_no_snapshot(in_steps: bool) -> None:
     """Whatever releases have it or not."""
-    with_it, without = (StateMachineRegistry(machines, lambda origin, epoch: False) for machines in ([Ledger(), Echo()], [Ledger()]))
+    with_it, without = (
+        StateMachineRegistry(machines, lambda origin, epoch: False) for machines in ([Ledger(), Echo()], [Ledger()])
+    )
     digests = []
     for made in (with_it, without):
         run_all(made, [[b"a=1", b"b=2"]])
@@ -227,7 +231,9 @@ def test_a_command_does_nothing_once_the_cells_clock_has_passed_its_end() -> Non
     made, one, _ = registry()
     until_5 = encode_expiring(LEDGER, 5, b"a=1")
     for slot, cell_ms in enumerate((4, 5, 6), 1):
-        made.apply(Slot(slot), batch((EXPIRING, ME, until_5), (EXPIRING, OTHER, until_5), stamps=Stamps(1, cell_ms, EXPIRING_LEVEL)))
+        made.apply(
+            Slot(slot), batch((EXPIRING, ME, until_5), (EXPIRING, OTHER, until_5), stamps=Stamps(1, cell_ms, EXPIRING_LEVEL))
+        )
     assert made.index == 4 and one.commands == [b"a=1"] * 4 and one.lapses == [b"a=1"]
     assert [event[5] is not None for event in one.of("applied")] == [True, False] * 2
     with pytest.raises(InternalError, match="machine 0, unknown here"):

@@ -14,9 +14,9 @@ import pytest
 
 from loggos.base.errors import ConfigError, OverloadedError
 from loggos.base.ids import Index, NodeId
+from loggos.base.interfaces import Priority
 from loggos.base.limits import BARRIER_TIMEOUT_MS, REMOTE_BARRIERS_MAX
-from loggos.base.ports import Priority
-from loggos.host.world import HostEnvironment
+from loggos.host.environment import HostEnvironment
 from loggos.node.batch import encode_run
 from loggos.node.remote import codec
 from loggos.node.remote.codec import PROPOSE, PROTOCOL, OpenRequest, RemoteFrameType, Subscription
@@ -492,7 +492,8 @@ HOSTILE = {
         b"read barriers",
     ),
     "more than its credit": (
-        opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), *[encode_run(LEDGER, NodeId(0), 0, b"a=1" + b"." * 900)] * 2),
+        opened()
+        + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), *[encode_run(LEDGER, NodeId(0), 0, b"a=1" + b"." * 900)] * 2),
         b"credit",
     ),
 }

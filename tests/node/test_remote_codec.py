@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InternalError, PeerError
 from loggos.base.ids import Index, Stamps
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.node.remote import codec
 from loggos.node.remote.codec import BatchItem, ItemKind, decode_batch, encode_batch_head, encode_item
 from loggos.node.remote.mirror import StateMachineMirror

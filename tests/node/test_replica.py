@@ -15,7 +15,7 @@ from loggos.consensus.types import Role
 from loggos.node.batch import encode_run
 from loggos.node.digests import DIGEST_EVERY
 from loggos.node.wire import EPOCH, FrameType
-from loggos.sim.world import SimHost
+from loggos.sim.environment.hosts import SimHost
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, SimSite, Watcher, in_simulation, on_host, until
 
 
@@ -238,7 +238,9 @@ def test_commands_that_only_look_like_runs_are_refused_by_a_leader() -> None:
         slot = leader.replica.registry.slot
         for runs in (b"x", encode_run(LEDGER, sender, 0, b"a=1")[:-1], encode_run(99, sender, 0, b"a=1")):
             body = EPOCH.pack(epoch) + runs
-            await cell.site.on(leader.number, lambda b=body: leader.replica.peer_frame(sender, Incarnation(1), FrameType.FORWARD, b))
+            await cell.site.on(
+                leader.number, lambda b=body: leader.replica.peer_frame(sender, Incarnation(1), FrameType.FORWARD, b)
+            )
         await asyncio.sleep(1)
         assert leader.replica.registry.slot == slot and not leader.fatal
 

@@ -8,7 +8,7 @@ import pytest
 
 from loggos.base.ids import Index
 from loggos.consensus.types import Role
-from loggos.node.running import PauseAwareClock
+from loggos.node.pause_aware_clock import PauseAwareClock
 from tests.node.kit import Cell, CellNode, SimSite, Watcher, in_simulation, until
 from tests.node.test_replica import host_of, watched
 

@@ -6,13 +6,13 @@ import asyncio
 from typing import Any
 
 from loggos.app.build import Components
-from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.recorder import LogRecorder
 from loggos.base.ids import Incarnation, NodeId
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import Accept
 from loggos.node.member import MemberComponents
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
 
 
 class Broken(Paxos):

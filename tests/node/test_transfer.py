@@ -15,9 +15,9 @@ from loggos.base.limits import SNAPSHOT_TRANSFER_STALL_MS
 from loggos.base.steps import Steps
 from loggos.node.registry import SNAPSHOT_HEAD, StateMachineRegistry
 from loggos.node.replica import Replica
-from loggos.node.snapshots.keeper import SnapshotManager
+from loggos.node.snapshots.manager import SnapshotManager
 from loggos.node.snapshots.meta import decode_meta
-from loggos.node.snapshots.receiving import SnapshotReceiver
+from loggos.node.snapshots.receiver import SnapshotReceiver
 from loggos.node.wire import CHUNK, SLOT, FrameType
 from loggos.storage.journal import Journal
 from loggos.storage.snapshots import SnapshotStore
@@ -374,7 +374,9 @@ def test_a_snapshot_without_a_sound_meta_is_never_stored(meta: bytes) -> None:
     in_simulation(scenario)
 
 
-@pytest.mark.parametrize("kind", [FrameType.SNAPSHOT_BEGIN, FrameType.SNAPSHOT_CHUNK, FrameType.SNAPSHOT_END, FrameType.SNAPSHOT_ACK, FrameType.DIGEST])
+@pytest.mark.parametrize(
+    "kind", [FrameType.SNAPSHOT_BEGIN, FrameType.SNAPSHOT_CHUNK, FrameType.SNAPSHOT_END, FrameType.SNAPSHOT_ACK, FrameType.DIGEST]
+)
 @pytest.mark.parametrize("body", [b"", b"\0" * 7, b"\xff" * 12, b"\0" * 40])
 def test_frames_of_a_transfer_that_make_no_sense_harm_nobody(kind: FrameType, body: bytes) -> None:
     async def scenario(cell: Cell) -> None:

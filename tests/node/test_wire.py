@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import PeerError
 from loggos.base.limits import PEER_FRAME_BYTES_MAX
-from loggos.node.wire import HEAD, FrameReader, Hello, BootstrapState, FrameType, decode_hello, encode_hello, frame
+from loggos.node.wire import HEAD, BootstrapState, FrameReader, FrameType, Hello, decode_hello, encode_hello, frame
 
 frames = st.lists(st.tuples(st.sampled_from(list(FrameType)), st.binary(max_size=60)), max_size=8)
 

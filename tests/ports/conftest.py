@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
 from tests.ports.worlds import KINDS, HostSite, SimSite, Site
 
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from loggos.base.ports import ChildProcess, Environment
+from loggos.base.interfaces import ChildProcess, Environment
 from tests.ports.test_network import Recorder
 from tests.ports.worlds import Site
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from loggos.base.errors import StorageError
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
 from tests.ports.worlds import Site
 
 

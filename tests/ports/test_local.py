@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
 from tests.ports.test_network import Recorder
 from tests.ports.worlds import HostSite, Site
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
 from tests.ports.worlds import Site
 
 

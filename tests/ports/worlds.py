@@ -11,11 +11,11 @@ from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
-from loggos.base.ports import Buffer, Environment
+from loggos.base.interfaces import Buffer, Environment
 from loggos.host.disk import SystemCalls
+from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run as run_loop
-from loggos.host.world import HostEnvironment
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
 
 Program = Callable[[Environment], Coroutine[Any, Any, Any]]
 KINDS = ("sim", "asyncio", "uvloop", "uvloop, separate calls")

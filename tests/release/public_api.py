@@ -1,4 +1,4 @@
-"""Compares the public API (docs/API.md) with every released commit: `python -m tests.release.public_api`."""
+"""Compares the public API (docs/reference/compatibility.md) with every released commit: `python -m tests.release.public_api`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ COMPATIBLE = {
     "loggos.client.recipes.lock.Lock.acquire(timeout): PARAMETER_MOVED",
     "loggos.client.distributed_lock.DistributedLock.acquire(timeout): PARAMETER_MOVED",
 }
-INTERNAL = ("loggos.balance.adapters.aiohttp.BalancedSession.send(",)  # as docs/API.md says
+INTERNAL = ("loggos.balance.adapters.aiohttp.BalancedSession.send(",)  # as docs/reference/compatibility.md says
 
 
 class SourceTree:
@@ -81,8 +81,10 @@ def released_tree(commit: str) -> SourceTree:
 
 
 def documented() -> dict[str, list[str]]:
-    """Return the names that docs/API.md lists for each module."""
-    rows = re.findall(r"^\| `(loggos[\w.]*)` \|([^|]*)\|", (ROOT / "docs/API.md").read_text(encoding="utf-8"), re.MULTILINE)
+    """Return the names that docs/reference/compatibility.md lists for each module."""
+    rows = re.findall(
+        r"^\| `(loggos[\w.]*)` \|([^|]*)\|", (ROOT / "docs/reference/compatibility.md").read_text(encoding="utf-8"), re.MULTILINE
+    )
     return {module: re.findall(r"`([^`]+)`", names) for module, names in rows}
 
 
@@ -122,8 +124,14 @@ def _describe(breakage: griffe.Breakage) -> str:
 def main() -> int:
     public = documented()
     present = working_tree()
-    faults = [f"{module}: in docs/API.md, but does not exist" for module in public if present.module(module) is None]
-    faults += [f"{path}: in docs/API.md, but does not exist" for path in public_paths(present, public) if not present.find(path)]
+    faults = [
+        f"{module}: in docs/reference/compatibility.md, but does not exist" for module in public if present.module(module) is None
+    ]
+    faults += [
+        f"{path}: in docs/reference/compatibility.md, but does not exist"
+        for path in public_paths(present, public)
+        if not present.find(path)
+    ]
     if has_released_commit():
         for commit in RELEASES:
             faults += [f"{change} since {commit}" for change in breaking_changes(released_tree(commit), present, public)]

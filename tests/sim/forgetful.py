@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from loggos.app.build import Components
-from loggos.coordination.machine import CoordinationStateMachine
+from loggos.coordination.state_machine import CoordinationStateMachine
 
 
 class ForgetfulMachine(CoordinationStateMachine):

@@ -15,10 +15,10 @@ import aiozk
 import aiozk.exc
 
 from loggos.app.build import Components
-from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.ports import Environment
-from loggos.sim.world import SimHost, SimEnvironment
+from loggos.base.interfaces import Environment
+from loggos.sim.environment.hosts import SimEnvironment, SimHost
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
 
 ROUNDS = 6
 WORKERS = 3

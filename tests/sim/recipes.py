@@ -11,19 +11,19 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from loggos.app.build import Components
-from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
-from loggos.client.holding.contenders import READ
-from loggos.client.holding.held import AsyncHeld
+from loggos.client.locking.held import AsyncHeld
+from loggos.client.locking.node_names import READ
 from loggos.client.recipes.counter import AsyncCounter
 from loggos.client.recipes.lease import AsyncLease
 from loggos.client.recipes.lock import AsyncLock
 from loggos.client.recipes.queue import AsyncQueue, QueueEmpty
 from loggos.client.recipes.semaphore import AsyncSemaphore
-from loggos.sim.nemesis import Nemesis, make_schedule
-from loggos.sim.world import SimHost, SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment, SimHost
+from loggos.sim.environment.nemesis import Nemesis, make_schedule
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
 from tests.client.simulated import make_ground
 
 CLIENTS = 4
@@ -188,7 +188,9 @@ def judge(played: Played) -> list[str]:
     return wrong
 
 
-async def _scenario(world: SimEnvironment, cluster: SimCluster, hosts: list[SimHost], workers: list[Worker], played: Played) -> None:
+async def _scenario(
+    world: SimEnvironment, cluster: SimCluster, hosts: list[SimHost], workers: list[Worker], played: Played
+) -> None:
     for host in cluster.hosts:
         cluster.start(host)
     await until(cluster.converged)

@@ -11,14 +11,14 @@ from dataclasses import replace
 from typing import Any
 
 from loggos.app.build import Components
-from loggos.app.simulation.client import SimClient
-from loggos.app.simulation.scenario import SCENARIOS, ScenarioRun, Scenario
-from loggos.app.simulation.workload import WorkloadClient
-from loggos.base.ports import Environment
-from loggos.check import Violation
-from loggos.check.history import BAD_VERSION, OK, Operation, Outcome, Request
-from loggos.check.linearizable import Call, Finding, Register, check_linearizable
+from loggos.base.interfaces import Environment
 from loggos.coordination.service import CoordinationService
+from loggos.sim.checkers import Violation
+from loggos.sim.checkers.history import BAD_VERSION, OK, Operation, Outcome, Request
+from loggos.sim.checkers.linearizable import Call, Finding, Register, check_linearizable
+from loggos.sim.scenarios.client import SimClient
+from loggos.sim.scenarios.scenario import SCENARIOS, Scenario, ScenarioRun
+from loggos.sim.scenarios.workload import WorkloadClient
 
 KEYS = ("/w/r0", "/w/r1")
 SCENARIO = replace(

@@ -6,13 +6,13 @@ import asyncio
 from collections import Counter
 
 from loggos.app.build import Components
-from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
 from loggos.client.recipes.double_barrier import AsyncDoubleBarrier
 from loggos.client.recipes.lock import AsyncLock
-from loggos.sim.nemesis import Nemesis, make_schedule
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.environment.nemesis import Nemesis, make_schedule
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
 from tests.client.simulated import make_ground
 from tests.sim.recipes import until
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
-from loggos.app.simulation import report
-from loggos.app.simulation.explore import Explorer, SeedResult
-from loggos.app.simulation.jobs import ProcessRunner, SeedTask
+from loggos.sim.scenarios import report
+from loggos.sim.scenarios.explorer import Explorer, SeedResult
+from loggos.sim.scenarios.process_runner import ProcessRunner, SeedTask
 
 CORES = os.cpu_count() or 1
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from loggos.app.simulation.acceptors import AcceptorChecker
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
-from loggos.check.history import Violation
-from loggos.consensus.types import Accepted, Entry, HardState, EntryKind, Membership, Outgoing, Promise, RestoredState
+from loggos.consensus.types import Accepted, Entry, EntryKind, HardState, Membership, Outgoing, Promise, RestoredState
+from loggos.sim.checkers.history import Violation
+from loggos.sim.scenarios.acceptor_invariants import AcceptorChecker
 
 ONE, TWO = NodeId(1), NodeId(2)
 LIFE, OTHER_LIFE = Incarnation(1), Incarnation(77)

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner
+from loggos.sim.scenarios.process_runner import ProcessCrash, ProcessRunner
 from tests.sim.locking import ROUNDS, WORKERS, Played, play
 
 

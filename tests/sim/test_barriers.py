@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from loggos.app.simulation.barriers import ReadBarrierChecker
 from loggos.base.ids import Ballot, Index, NodeId, Slot
-from loggos.check.history import Violation
 from loggos.consensus.types import HeartbeatReply, Outgoing
+from loggos.sim.checkers.history import Violation
+from loggos.sim.scenarios.read_barrier_invariants import ReadBarrierChecker
 
 ONE, TWO = NodeId(1), NodeId(2)
 ANSWER = [Outgoing(ONE, HeartbeatReply(Ballot(257), Slot(0), Slot(0), 1))]

@@ -8,14 +8,14 @@ from functools import partial
 import pytest
 
 from loggos.app.build import Components
-from loggos.app.simulation.client import ClientHistory, SimClient
-from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.recorder import LogRecorder
+from loggos.base.interfaces import Environment
 from loggos.base.limits import HEARTBEAT_MS, SESSION_BUCKET_MS
-from loggos.base.ports import Environment
-from loggos.check.history import Request
-from loggos.sim.trace import RandomStream
-from loggos.sim.world import SimEnvironment
+from loggos.sim.checkers.history import Request
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.environment.trace import RandomStream
+from loggos.sim.scenarios.client import ClientHistory, SimClient
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
 from tests.node.kit import until
 
 CLIENTS = 150

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from loggos.app.simulation import report
-from loggos.app.simulation.explore import Explorer, SeedResult
-from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner, RecordedRun, SeedTask, run_task, run_task_recorded
-from loggos.app.simulation.main import main, parse_seeds
-from loggos.app.simulation.scenario import SCENARIOS, RunReport, shortened
-from loggos.app.simulation.shrinking import Shrinker
-from loggos.check import Violation
-from loggos.sim.nemesis import FaultSchedule, FaultStep
+from loggos.sim.checkers import Violation
+from loggos.sim.environment.nemesis import FaultSchedule, FaultStep
+from loggos.sim.scenarios import report
+from loggos.sim.scenarios.explorer import Explorer, SeedResult
+from loggos.sim.scenarios.main import main, parse_seeds
+from loggos.sim.scenarios.process_runner import ProcessCrash, ProcessRunner, RecordedRun, SeedTask, run_task, run_task_recorded
+from loggos.sim.scenarios.scenario import SCENARIOS, RunReport, shortened
+from loggos.sim.scenarios.shrinking import Shrinker
 from tests.sim.seeds import CORES, explored
 
 # Three seconds of chaos: whole nodes, but not a seed that counts.
@@ -65,7 +65,9 @@ def test_a_seed_that_ends_its_process_costs_no_other_seed() -> None:
             results: list[object] = []
             for _, (task,) in calls:  # type: ignore[attr-defined]
                 dead = bool(results) and isinstance(results[-1], ProcessCrash)
-                results.append(ProcessCrash("boom") if dead or task.seed == 2 else passing(task.with_schedule(FaultSchedule(12.0, ()))))
+                results.append(
+                    ProcessCrash("boom") if dead or task.seed == 2 else passing(task.with_schedule(FaultSchedule(12.0, ())))
+                )
             return results
 
     findings = list(Explorer(Dying(), 1, once=True).findings([SeedTask(seed) for seed in range(6)]))
@@ -92,7 +94,10 @@ def test_divergence_is_found_and_located() -> None:
 def test_a_changed_source_is_told_instead_of_a_divergence() -> None:
     explorer = Explorer(ProcessRunner(), 1)
     explorer._source -= 1  # as if it had been another when it began
-    assert "source was changed" in explorer.explain_divergence(SeedResult(SeedTask(1, SHORT), ProcessCrash("one"), ProcessCrash("two")))[0]
+    assert (
+        "source was changed"
+        in explorer.explain_divergence(SeedResult(SeedTask(1, SHORT), ProcessCrash("one"), ProcessCrash("two")))[0]
+    )
 
 
 def test_a_process_that_dies_is_a_failed_seed() -> None:

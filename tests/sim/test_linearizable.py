@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner
-from loggos.check.linearizable import Verdict
+from loggos.sim.checkers.linearizable import Verdict
+from loggos.sim.scenarios.process_runner import ProcessCrash, ProcessRunner
 from tests.sim.registers import KEYS, play, play_careless
 
 SEEDS = range(5)

@@ -8,12 +8,12 @@ from functools import partial
 import pytest
 
 from loggos.app.build import Components
-from loggos.app.simulation.client import Disconnected, ClientHistory, SessionEnded, SimClient
-from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.recorder import LogRecorder
-from loggos.base.ports import Environment
-from loggos.check.history import Request
-from loggos.sim.world import SimEnvironment
+from loggos.base.interfaces import Environment
+from loggos.sim.checkers.history import Request
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.scenarios.client import ClientHistory, Disconnected, SessionEnded, SimClient
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
 from tests.node.kit import until
 
 CLIENTS = 8

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from loggos.app.simulation import probes
 from loggos.consensus.engine import Paxos
-from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.service import CoordinationService
-from loggos.node.agreement import ConsistencyChecker
+from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.node.consistency_check import ConsistencyChecker
 from loggos.node.replica import Replica
+from loggos.sim.scenarios import probes
 
 WATCHED = [
     (probes.probing_engine, Paxos),

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner
-from loggos.client.connection.opening import AwaitableContext
-from loggos.client.holding.held import AsyncHeld
+from loggos.client.connection.awaitable_context import AwaitableContext
+from loggos.client.locking.held import AsyncHeld
 from loggos.client.recipes.lock import AsyncLock
+from loggos.sim.scenarios.process_runner import ProcessCrash, ProcessRunner
 from tests.sim.recipes import Played, judge, play
 from tests.sim.rounds import play_rounds, time_alone
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.app.simulation.jobs import SeedTask
-from loggos.app.simulation.scenario import SCENARIOS, RunReport
+from loggos.sim.scenarios.process_runner import SeedTask
+from loggos.sim.scenarios.scenario import SCENARIOS, RunReport
 from tests.sim.seeds import complaints, explored
 
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.app.simulation.explore import SeedResult
-from loggos.app.simulation.jobs import SeedTask
-from loggos.app.simulation.report import Totals
-from loggos.app.simulation.scenario import DEFAULT_ROTATION
+from loggos.sim.scenarios.explorer import SeedResult
+from loggos.sim.scenarios.process_runner import SeedTask
+from loggos.sim.scenarios.report import Totals
+from loggos.sim.scenarios.scenario import DEFAULT_ROTATION
 from tests.sim.seeds import complaints, explored
 
 SEEDS = 60

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, HardState, EntryKind
+from loggos.consensus.types import Entry, EntryKind, HardState
 from loggos.storage.journal import Journal, RecoveredJournal, open_journal
 from loggos.storage.recovery import JournalRecovery
 from tests.storage.memory_disk import MemoryDisk, PowerCut
@@ -64,7 +64,9 @@ class Model:
 
 
 class History:
-    def __init__(self, seed: int, journal_type: type[Journal] = Journal, recovery_type: type[JournalRecovery] = JournalRecovery) -> None:
+    def __init__(
+        self, seed: int, journal_type: type[Journal] = Journal, recovery_type: type[JournalRecovery] = JournalRecovery
+    ) -> None:
         self.random = Random(seed)
         self.disk = MemoryDisk()
         self.model = Model()
@@ -88,9 +90,7 @@ class History:
 
     async def open(self) -> RecoveredJournal:
         journal_type, recovery_type = self.types
-        found = await open_journal(
-            self.disk, segment_bytes=SEGMENT_BYTES, journal_type=journal_type, recovery_type=recovery_type
-        )
+        found = await open_journal(self.disk, segment_bytes=SEGMENT_BYTES, journal_type=journal_type, recovery_type=recovery_type)
         self.cuts_of_tails += found.cut_bytes > 0
         return found
 

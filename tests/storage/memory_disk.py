@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from loggos.base.errors import OutOfSpaceError, StorageError
-from loggos.base.ports import Buffer
+from loggos.base.interfaces import Buffer
 
 SECTOR_BYTES = 512
 

@@ -12,7 +12,7 @@ from loggos.base.ids import Slot
 from loggos.base.limits import JOURNAL_SECTOR_BYTES
 from loggos.storage import files, records
 from loggos.storage.journal import DIRECTORY, open_journal
-from loggos.storage.recovery import ScanResult, JournalRecovery, segment_path
+from loggos.storage.recovery import JournalRecovery, ScanResult, segment_path
 from loggos.storage.snapshots import SnapshotStore
 from tests.storage.memory_disk import MemoryDisk
 from tests.storage.test_survivors import (

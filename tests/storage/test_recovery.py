@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 from loggos.base import limits
 from loggos.base.errors import ConfigError, DamageError, StorageError
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, HardState, EntryKind
+from loggos.consensus.types import Entry, EntryKind, HardState
 from loggos.storage import files, records
 from loggos.storage.journal import DIRECTORY, Journal, open_journal
-from loggos.storage.recovery import ScanResult, JournalRecovery, segment_path
+from loggos.storage.recovery import JournalRecovery, ScanResult, segment_path
 from tests.storage.histories import SEGMENT_BYTES, Batch, History, Model
 from tests.storage.memory_disk import SECTOR_BYTES, MemoryDisk, PowerCut
 

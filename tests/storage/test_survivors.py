@@ -10,7 +10,7 @@ from crc32c import crc32c
 from loggos.base.errors import ConfigError, DamageError, OutOfSpaceError, StorageError
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.base.limits import SNAPSHOT_SYNC_BYTES
-from loggos.consensus.types import Entry, HardState, EntryKind
+from loggos.consensus.types import Entry, EntryKind, HardState
 from loggos.storage import files, identity, records, snapshots
 from loggos.storage.journal import DIRECTORY, Journal, open_journal
 from loggos.storage.recovery import JournalRecovery, segment_path

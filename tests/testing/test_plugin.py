@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from loggos.app.processes import child_environment
+from loggos.host.processes import child_environment
 from tests.interop.cluster import eventually
 
 pytestmark = pytest.mark.process
@@ -173,7 +173,7 @@ with start_cluster() as cluster:
 
 
 def test_the_manual_s_examples_run_as_they_stand(tmp_path: Path) -> None:
-    manual = Path(__file__).parents[2] / "docs" / "TESTING.md"
+    manual = Path(__file__).parents[2] / "docs" / "guides" / "testing.md"
     examples = re.findall(r"^```python\n(.*?)^```", manual.read_text("utf-8"), re.M | re.S)
     is_test = re.compile(r"^def test_", re.M)
     (tmp_path / "conftest.py").write_text("\n".join(text for text in examples if "cluster_fixture" in text))

@@ -1,4 +1,4 @@
-"""Tickets: a small service that is not shipped. It stands here to show that the seam holds (app/services.py).
+"""Tickets: a small service that is not shipped. It stands here to show that the seam holds (app/services/base.py).
 
 Each of a few desks gives out numbers, every one once, and rising: who asks after somebody got 7 gets more than 7. A desk belongs
 to one clerk, a data process. It reserves numbers on the log in blocks, and gives them out by itself.
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from loggos.base.events import Event, LockBound, LockReleased, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, CommandRejectedError, TableStateMachine
+from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
 
 TICKETS: Final = 90

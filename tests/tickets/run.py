@@ -7,10 +7,10 @@ from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, cast
 
-from loggos.base.ports import Environment
-from loggos.check.history import Violation
-from loggos.sim.trace import RandomStream
-from loggos.sim.world import SimHost
+from loggos.base.interfaces import Environment
+from loggos.sim.checkers.history import Violation
+from loggos.sim.environment.hosts import SimHost
+from loggos.sim.environment.trace import RandomStream
 from tests.sim.services.faults import FAULTS
 from tests.sim.services.run import ServiceCluster, ServiceRun
 from tests.tickets.machine import DESKS, TicketMachine

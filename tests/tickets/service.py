@@ -13,13 +13,13 @@ from typing import ClassVar, Final, cast
 
 import msgspec
 
-from loggos.app.services import DataService, DataServiceContext
+from loggos.app.services.base import DataService, DataServiceContext
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import Index
-from loggos.base.machine import Outcome
+from loggos.base.state_machine import Outcome
 from loggos.node.controller import Controller
-from loggos.node.followers import BaseLogListener
-from loggos.node.members.machine import Address
+from loggos.node.log_listeners import BaseLogListener
+from loggos.node.members.state_machine import Address
 from loggos.node.replica import Replica
 from tests.tickets.machine import TICKETS, Desk, Reserve, TicketMachine, appointments
 
@@ -143,7 +143,9 @@ class Tickets(DataService):
         machine = cast(TicketMachine, self.machine)
         tables = (machine.desks, machine.clerks)
         steps = lambda changed, cell_ms: (appointments(machine), None)
-        self.context.metrics.gauge("tickets_reserved", "Numbers reserved so far", lambda: sum(desk.given for desk in machine.desks))
+        self.context.metrics.gauge(
+            "tickets_reserved", "Numbers reserved so far", lambda: sum(desk.given for desk in machine.desks)
+        )
         self._controller = Controller(self.context.env, replica, TICKETS, tables, steps)
 
     async def stop(self) -> None:

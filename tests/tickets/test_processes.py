@@ -16,7 +16,7 @@ import msgspec
 import psutil
 import pytest
 
-from loggos.app.processes import is_running
+from loggos.host.processes import is_running
 from loggos.node.config import NodeConfig, Ports
 from tests.node.kit import free_ports
 from tests.tickets.run import Ticket, judge

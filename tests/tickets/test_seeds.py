@@ -8,12 +8,12 @@ from typing import cast
 import pytest
 
 from loggos.app.build import Components
-from loggos.app.data import KIND
-from loggos.app.simulation.recorder import LogRecorder
+from loggos.app.data_process import KIND
 from loggos.base.limits import REGISTRATION_LEASE_MS
-from loggos.node.levels import NEWEST_LEVEL, NO_LEVEL
-from loggos.node.members.machine import RegistrationState
-from loggos.sim.world import SimEnvironment
+from loggos.node.feature_levels import NEWEST_LEVEL, NO_LEVEL
+from loggos.node.members.state_machine import RegistrationState
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.scenarios.recorder import LogRecorder
 from tests.node.kit import until
 from tests.sim.services.verdicts import complaints, is_found, verdicts
 from tests.tickets.broken import Careless, Hoarding

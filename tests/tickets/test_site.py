@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, cast
 
-from loggos.app.data import KIND
-from loggos.app.served import local_sections
+from loggos.app.data_process import KIND
+from loggos.app.services.registry import local_sections
 from loggos.base.ids import SessionId
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
 from loggos.coordination.commands import MACHINE_ID, encode_attach, encode_requests
 from loggos.coordination.zookeeper.codec import encode_request
-from loggos.node.members.machine import Location
-from loggos.sim.world import SimEnvironment
+from loggos.node.members.state_machine import Location
+from loggos.sim.environment.hosts import SimEnvironment
 from tests.coordination.kit import create, delete, set_data
 from tests.node.kit import until
 from tests.tickets.machine import TicketMachine

@@ -16,37 +16,49 @@ LONG_FUNCTIONS: dict[tuple[str, str], str] = {}
 BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/balance/pool/calls.py", "Call._try"): "the caller's function: its error is judged, and raised if it is the last",
     ("src/loggos/balance/pool/calls.py", "_try_in_thread"): "the same, in a thread",
-    ("src/loggos/balance/pool/upkeep.py", "Upkeep._keep_asking"): "the user's source: whatever it raises, known members stay",
-    ("src/loggos/balance/pool/upkeep.py", "Upkeep._keep_watching"): "the same, for a source that is watched",
-    ("src/loggos/balance/pool/upkeep.py", "Upkeep._probe_one"): "the user's probe: without a report the choice goes on",
-    ("src/loggos/client/holding/keeper.py", "Keeper._run_callbacks"): "the user's callbacks: other locks are still looked after",
-    ("src/loggos/files/webhdfs/door.py", "Door._answer"): "supervision: what fails is answered with 500, and reported",
+    (
+        "src/loggos/balance/pool/maintenance.py",
+        "Upkeep._keep_asking",
+    ): "the user's source: whatever it raises, known members stay",
+    ("src/loggos/balance/pool/maintenance.py", "Upkeep._keep_watching"): "the same, for a source that is watched",
+    ("src/loggos/balance/pool/maintenance.py", "Upkeep._probe_one"): "the user's probe: without a report the choice goes on",
+    (
+        "src/loggos/client/locking/watchdog.py",
+        "Keeper._run_callbacks",
+    ): "the user's callbacks: other locks are still looked after",
+    ("src/loggos/files/webhdfs/server.py", "Door._answer"): "supervision: what fails is answered with 500, and reported",
     ("src/loggos/jobs/attempt.py", "Attempt.run"): "the user's job: what it raises fails the attempt, with record and traceback",
     ("src/loggos/jobs/steps/functions.py", "_Work._carefully"): "the same, for a record that may be skipped",
     ("src/loggos/jobs/replay.py", "replayed"): "the same, to show or to debug it",
-    ("src/loggos/jobs/loading.py", "_names"): "the user's file: what it raises is shown",
+    ("src/loggos/jobs/loader.py", "_names"): "the user's file: what it raises is shown",
     ("src/loggos/jobs/engines/dask.py", "Dask._result"): "whatever Dask raises fails the attempt",
     ("src/loggos/node/replica.py", "Replica.peer_frame"): "supervision: a transport would only log it; the node stops",
     ("src/loggos/node/replica.py", "Replica._turn"): "supervision: a turn that fails leaves an unknown state, and stops the node",
-    ("src/loggos/streams/kafka/door.py", "Door.take"): "supervision: what fails ends its client's connection, reported",
-    ("src/loggos/streams/kafka/door.py", "Door._answer_later"): "the same, for an answer that takes time",
-    ("src/loggos/sim/loop.py", "_close_quietly"): "closes what a crashed host left; what it raises comes after its death",
-    ("src/loggos/sim/transport.py", "SimTransport._call"): "supervision: an error in a protocol ends its connection, reported",
+    ("src/loggos/streams/kafka/server.py", "Door.take"): "supervision: what fails ends its client's connection, reported",
+    ("src/loggos/streams/kafka/server.py", "Door._answer_later"): "the same, for an answer that takes time",
+    (
+        "src/loggos/sim/environment/loop.py",
+        "_close_quietly",
+    ): "closes what a crashed host left; what it raises comes after its death",
+    (
+        "src/loggos/sim/environment/transport.py",
+        "SimTransport._call",
+    ): "supervision: an error in a protocol ends its connection, reported",
 }
 
 # The implementations of the Spawner port, and what runs beneath it.
 BARE_TASKS: dict[tuple[str, str], str] = {
-    ("src/loggos/app/bench/relay.py", "Link.connection_made"): "a helper process of the benchmark; the link holds its task",
+    ("src/loggos/bench/relay.py", "Link.connection_made"): "a helper process of the benchmark; the link holds its task",
     ("src/loggos/balance/pool/background.py", "Background._spawn"): "a pool lives in its user's loop, and reports its tasks",
-    ("src/loggos/host/world.py", "HostSpawner.spawn"): "the Spawner port itself, real",
-    ("src/loggos/sim/world.py", "SimWorld.run"): "the root task of a simulation: whoever runs it gets its error",
-    ("src/loggos/sim/world.py", "_LifeSpawner.spawn"): "the Spawner port itself, simulated",
+    ("src/loggos/host/environment.py", "HostSpawner.spawn"): "the Spawner port itself, real",
+    ("src/loggos/sim/environment/hosts.py", "SimWorld.run"): "the root task of a simulation: whoever runs it gets its error",
+    ("src/loggos/sim/environment/hosts.py", "_LifeSpawner.spawn"): "the Spawner port itself, simulated",
 }
 
 # Folders and files of src whose job is to talk to a person.
 PRINTS: dict[str, str] = {
-    "src/loggos/app/bench/": "what `loggos bench` shows, and what its helper processes tell their parent",
-    "src/loggos/app/simulation/main.py": "what `loggos sim` shows",
-    "src/loggos/app/simulation/progress.py": "how far `loggos sim` is",
+    "src/loggos/bench/": "what `loggos bench` shows, and what its helper processes tell their parent",
+    "src/loggos/sim/scenarios/main.py": "what `loggos sim` shows",
+    "src/loggos/sim/scenarios/progress.py": "how far `loggos sim` is",
     "src/loggos/cli/": "the command line: its output is what it is for",
 }

@@ -15,8 +15,8 @@ from typing import NamedTuple
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 PURE_FOLDERS = (
-    "consensus/", "check/", "des/", "draw/", "fleet/scheduler/", "files/namespace/", "files/blocks/",
-    "balance/types.py", "balance/policies/", "balance/filters/", "balance/guards/", "balance/balancer.py", "balance/farm/",
+    "consensus/", "sim/checkers/", "lib/event_simulation/", "lib/charts/", "fleet/scheduler/", "files/namespace/", "files/blocks/",
+    "balance/types.py", "balance/policies/", "balance/filters/", "balance/guards/", "balance/balancer.py", "balance/simulation/",
     "planner/types.py", "planner/maths/", "planner/fit/", "planner/forecast/",
     "planner/plan/", "planner/advise/", "planner/report/",
 )  # fmt: skip

@@ -87,14 +87,14 @@ def module(path: str, text: str) -> tuple[str, Source]:
 )
 def test_a_pure_module_may_not_see_the_world(line: str) -> None:
     assert list(rules.impure(dict([module("src/loggos/consensus/engine.py", line)])))
-    assert list(rules.impure(dict([module("src/loggos/coordination/machine.py", line)])))
+    assert list(rules.impure(dict([module("src/loggos/coordination/state_machine.py", line)])))
     assert not list(rules.impure(dict([module("src/loggos/coordination/service.py", line)])))
 
 
 def test_purity_holds_for_what_a_pure_module_uses() -> None:
     files = dict(
         [
-            module("src/loggos/coordination/machine.py", "from loggos.coordination import tree\n"),
+            module("src/loggos/coordination/state_machine.py", "from loggos.coordination import tree\n"),
             module("src/loggos/coordination/tree.py", "from .acl import check\n"),
             module("src/loggos/coordination/acl.py", "import time\n"),
         ]
@@ -106,9 +106,11 @@ def test_purity_holds_for_what_a_pure_module_uses() -> None:
 def test_purity_ends_at_the_ports_and_at_type_checking() -> None:
     files = dict(
         [
-            module("src/loggos/check/witness.py", "from loggos.base.ports import Buffer\n"),
-            module("src/loggos/base/ports.py", "import asyncio\n"),
-            module("src/loggos/check/history.py", "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    import asyncio\n"),
+            module("src/loggos/sim/checkers/witness.py", "from loggos.base.interfaces import Buffer\n"),
+            module("src/loggos/base/interfaces.py", "import asyncio\n"),
+            module(
+                "src/loggos/sim/checkers/history.py", "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    import asyncio\n"
+            ),
         ]
     )
     assert not list(rules.impure(files))

@@ -4,7 +4,18 @@ from __future__ import annotations
 
 import msgspec
 
-from loggos.app.tour.records import ACKNOWLEDGED, Fault, Finished, Holding, Increment, Prepared, Refusal, Replica, Stale, LockHistory
+from loggos.tour.lock_records import (
+    ACKNOWLEDGED,
+    Fault,
+    Finished,
+    Holding,
+    Increment,
+    LockHistory,
+    Prepared,
+    Refusal,
+    Replica,
+    Stale,
+)
 
 TOTAL = 40
 HOLDING = 4

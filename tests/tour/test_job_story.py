@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from loggos.app.tour.job_story import JobHistory, job_body, prove
+from loggos.tour.job_checks import JobHistory, job_body, prove
 
 WORDS = {b"<script>": b"2"}
 GOOD = JobHistory(counts=(WORDS, WORDS), index=(WORDS, WORDS), words=2, damage_found=1, is_repaired=True)

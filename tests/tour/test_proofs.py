@@ -7,8 +7,8 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from loggos.app.tour.proofs import prove
-from loggos.app.tour.records import RESOLVED, LockHistory
+from loggos.tour.lock_checks import prove
+from loggos.tour.lock_records import RESOLVED, LockHistory
 from tests.tour.stories import TOTAL, changed, story
 
 STALE, LOST, TOKENS, REPLICAS, FAULTS = range(5)

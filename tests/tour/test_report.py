@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from html.parser import HTMLParser
 
-from loggos.app.tour.proofs import prove
-from loggos.app.tour.records import LockHistory
-from loggos.app.tour.report import lock_body, render
-from loggos.app.tour.stream_report import stream_body
-from loggos.app.tour.stream_story import StreamHistory, BrokerFault
-from loggos.app.tour.stream_story import prove as prove_streams
+from loggos.tour.lock_checks import prove
+from loggos.tour.lock_records import LockHistory
+from loggos.tour.report import lock_body, render
+from loggos.tour.stream_checks import BrokerFault, StreamHistory
+from loggos.tour.stream_checks import prove as prove_streams
+from loggos.tour.stream_report import stream_body
 from tests.tour.stories import story
 
 VOID = {"meta", "line", "rect", "circle", "polygon", "polyline"}

@@ -12,11 +12,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from loggos.app.processes import child_environment
-from loggos.app.tour.lock_chapter import LockOptions
-from loggos.app.tour.main import TourSizes, run
-from loggos.app.tour.unequal import LoadSpec
 from loggos.base.errors import ConfigError
+from loggos.host.processes import child_environment
+from loggos.tour.balancing_experiment import LoadSpec
+from loggos.tour.lock_chapter import LockOptions
+from loggos.tour.main import TourSizes, run
 
 DEADLINE_S = 300
 
@@ -69,9 +69,7 @@ def start_tour(directory: Path) -> subprocess.Popen[bytes]:
     """The tour in the middle of its work: the first fault is behind it."""
     words = [sys.executable, "-m", "loggos.cli.main", "tour", "--report", str(directory / "report.html")]
     environment = {**child_environment(), "TMPDIR": str(directory)}
-    tour = subprocess.Popen(
-        words, stdout=subprocess.PIPE, env=environment, start_new_session=True, preexec_fn=heed_interrupts
-    )
+    tour = subprocess.Popen(words, stdout=subprocess.PIPE, env=environment, start_new_session=True, preexec_fn=heed_interrupts)
     assert tour.stdout is not None
     for line in tour.stdout:
         if b"200 of" in line:

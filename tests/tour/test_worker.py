@@ -9,8 +9,8 @@ import msgspec
 import pytest
 from kazoo.exceptions import BadVersionError, ConnectionLoss, NoNodeError, RolledBackError, RuntimeInconsistency
 
-from loggos.app.tour.records import ACKNOWLEDGED, RESOLVED, Counter, Increment, Record, Refusal
-from loggos.app.tour.worker import Worker, Write, refused_by
+from loggos.tour.lock_records import ACKNOWLEDGED, RESOLVED, Counter, Increment, Record, Refusal
+from loggos.tour.lock_worker import Worker, Write, refused_by
 
 GUARD = "/tour/lock/mine"
 

@@ -11,18 +11,18 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from loggos import __version__
-from loggos.app.coordinating import CoordinationNodeService
-from loggos.app.members import MembersNodeService
-from loggos.app.room import ConnectionLimits
-from loggos.app.served import SERVICES
-from loggos.app.services import DataService, NodeService, ServiceContext
-from loggos.base.ports import Environment
-from loggos.coordination.machine import CoordinationStateMachine
+from loggos.app.connection_limits import ConnectionLimits
+from loggos.app.services.base import DataService, NodeService, ServiceContext
+from loggos.app.services.coordination import CoordinationNodeService
+from loggos.app.services.members import MembersNodeService
+from loggos.app.services.registry import SERVICES
+from loggos.base.interfaces import Environment
 from loggos.coordination.service import CoordinationService
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
 from loggos.node.member import ClusterMember, MemberComponents
-from loggos.node.members.machine import MembersStateMachine
+from loggos.node.members.state_machine import MembersStateMachine
 from loggos.node.replica import Logger, Replica
 
 
@@ -63,7 +63,9 @@ class Node:
         self.services: list[NodeService] = [self.coordination, members, *data_services]
         served = [service for service in data_services if service.NAME in config.services]
         if served:
-            from loggos.app.data_side import DataProcessService  # here: most nodes have none, and start sooner without
+            from loggos.app.data_process_supervisor import (
+                DataProcessService,  # here: most nodes have none, and start sooner without
+            )
 
             self.services.append(DataProcessService(context, served, members))
 
@@ -80,7 +82,9 @@ class Node:
         metrics = self.member.metrics
         metrics.gauge("log_index", "Operations applied", lambda: replica.index)
         metrics.gauge("log_slot", "Slots applied", lambda: replica.registry.slot)
-        metrics.gauge("writes_refused", "1 while writes are refused: /status says why", lambda: bool(replica.write_rejection_reason))
+        metrics.gauge(
+            "writes_refused", "1 while writes are refused: /status says why", lambda: bool(replica.write_rejection_reason)
+        )
         metrics.gauge("leader", "Whom this node believes to lead; 0 for none", lambda: replica.leader)
 
     @property
@@ -181,7 +185,11 @@ class Node:
 
 
 async def start_node(
-    config: NodeConfig, env: Environment, log: Logger, fatal: Callable[[BaseException], None], components: Components | None = None
+    config: NodeConfig,
+    env: Environment,
+    log: Logger,
+    fatal: Callable[[BaseException], None],
+    components: Components | None = None,
 ) -> Node:
     """A node that serves clients (see Node.start for what it raises)."""
     node = Node(config, env, log, fatal, components or Components())

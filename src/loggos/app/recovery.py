@@ -1,4 +1,4 @@
-"""`loggos recover`: what is left in one node's data directory goes on as a new cell (docs/OPERATIONS.md). Offline.
+"""`loggos recover`: what is left in one node's data directory goes on as a new cell (docs/operations.md). Offline.
 
 Every session ends: whoever holds a lock by what only the lost nodes knew must learn that it is gone.
 """
@@ -17,21 +17,28 @@ from typing import Any
 import msgspec
 
 from loggos.app.build import Components
-from loggos.app.data import DIRECTORY_ID, KIND, directory_id
+from loggos.app.data_process import DIRECTORY_ID, KIND, directory_id
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import NO_NODE, Slot
-from loggos.base.ports import Environment
+from loggos.base.interfaces import Environment
 from loggos.base.recovery_floor import RecoveryFloor
 from loggos.coordination.commands import MACHINE_ID, ExpireItem, encode_expire
-from loggos.coordination.machine import CoordinationStateMachine
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.files.disaster_recovery import recover_files
-from loggos.files.machine import FilesStateMachine
-from loggos.files.store.shelf import DIRECTORY as BLOCKS_FOLDER
+from loggos.files.state_machine import FilesStateMachine
+from loggos.files.store.block_store import DIRECTORY as BLOCKS_FOLDER
+from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
-from loggos.host.world import HostEnvironment
 from loggos.node.batch import encode_batch, encode_run
-from loggos.node.members.machine import MEMBERS, Fence, MembersStateMachine, FenceReason
-from loggos.node.refounding import RECOVERED_INCARNATION, write_recovered_state, new_identity, read_state, retire_log, install_recovered_state
+from loggos.node.disaster_recovery import (
+    RECOVERED_INCARNATION,
+    install_recovered_state,
+    new_identity,
+    read_state,
+    retire_log,
+    write_recovered_state,
+)
+from loggos.node.members.state_machine import MEMBERS, Fence, FenceReason, MembersStateMachine
 from loggos.node.registry import StateMachineRegistry
 from loggos.storage import identity as identities
 from loggos.storage.identity import Identity
@@ -125,7 +132,9 @@ async def _recover(data: Path, confirm: Callable[[RecoverySummary], bool], overr
         await env.close()
 
 
-async def _build_recovered(env: Environment, data: Path, confirm: Callable[[RecoverySummary], bool], overrides: dict[str, Any]) -> bool:
+async def _build_recovered(
+    env: Environment, data: Path, confirm: Callable[[RecoverySummary], bool], overrides: dict[str, Any]
+) -> bool:
     """The new directory, beside the old data. False: not agreed."""
     identity = new_identity(await _identity(env, overrides), env.entropy)
     if identity.node not in identity.voters:  # the voters would not ask it for the state, and start an empty cluster
@@ -203,7 +212,11 @@ def end_sessions(registry: StateMachineRegistry, machine: CoordinationStateMachi
 
 def _fence_data_processes(registry: StateMachineRegistry, members: MembersStateMachine) -> None:
     """End every registration, so that streams and files count no node as live before it has registered again."""
-    fences = [Fence(registration.node, registration.kind, registration.epoch, FenceReason.ENDED) for registration in members.registrations if not registration.is_fenced]
+    fences = [
+        Fence(registration.node, registration.kind, registration.epoch, FenceReason.ENDED)
+        for registration in members.registrations
+        if not registration.is_fenced
+    ]
     runs = [encode_run(MEMBERS, NO_NODE, 0, msgspec.msgpack.encode(fence)) for fence in fences]
     if runs:
         registry.apply(Slot(registry.slot + 1), encode_batch(registry.stamps, runs))

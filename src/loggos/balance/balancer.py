@@ -21,15 +21,15 @@ from enum import Enum
 from math import inf, isfinite
 
 from loggos.balance.filters.breakers import Breakers
-from loggos.balance.filters.filter import FilterChain, Filter
+from loggos.balance.filters.filter import Filter, FilterChain
 from loggos.balance.filters.health import HealthFilter, PanicThreshold
 from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.filters.slow_start import SlowStart
-from loggos.balance.filters.zone import ZoneSplit, ZoneAware
-from loggos.balance.guards.budget import RetryBudget
+from loggos.balance.filters.zone import ZoneAware, ZoneSplit
 from loggos.balance.guards.concurrency import ConcurrencyLimit
 from loggos.balance.guards.deadline import Deadline
 from loggos.balance.guards.hedging import Hedging
+from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies.quantile import WindowQuantile
 from loggos.balance.types import Dice, Endpoint, Policy, Report
 from loggos.base import limits

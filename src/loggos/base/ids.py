@@ -40,7 +40,7 @@ def ballot_round(ballot: Ballot) -> int:
 
 class Stamps(NamedTuple):
     """What the leader stamps on a log entry: wall time for people, the cell's own clock for every deadline (rule 14), and the
-    feature level, which says by what rules it is applied (rule 15; node/levels.py)."""
+    feature level, which says by what rules it is applied (rule 15; node/feature_levels.py)."""
 
     wall_ms: int
     cluster_ms: int

@@ -1,4 +1,4 @@
-"""The old import paths of public modules that have moved (docs/API.md). An old path imports the module at its present path.
+"""The old import paths of public modules that have moved (docs/reference/compatibility.md). An old path imports the module at its present path.
 
 `import loggos` loads this module, so it imports nothing that the interpreter has not loaded already.
 """
@@ -11,16 +11,34 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 MOVED_MODULES = {
+    "loggos.app.bench": "loggos.bench",
+    "loggos.app.bench.peers": "loggos.bench.peers",
+    "loggos.app.kafka_admin": "loggos.client.kafka_admin",
+    "loggos.app.mirror": "loggos.client.mirror",
+    "loggos.check": "loggos.sim.checkers",
+    "loggos.check.history": "loggos.sim.checkers.history",
+    "loggos.check.linearizable": "loggos.sim.checkers.linearizable",
+    "loggos.check.locks": "loggos.sim.checkers.locks",
+    "loggos.check.matching": "loggos.sim.checkers.matching",
+    "loggos.check.model": "loggos.sim.checkers.model",
+    "loggos.check.watches": "loggos.sim.checkers.watches",
+    "loggos.check.witness": "loggos.sim.checkers.witness",
     "loggos.client.counter": "loggos.client.recipes.counter",
     "loggos.client.election": "loggos.client.recipes.election",
-    "loggos.client.guarded": "loggos.client.holding.guarded",
-    "loggos.client.held": "loggos.client.holding.held",
+    "loggos.client.guarded": "loggos.client.locking.guarded",
+    "loggos.client.held": "loggos.client.locking.held",
+    "loggos.client.holding": "loggos.client.locking",
+    "loggos.client.holding.guarded": "loggos.client.locking.guarded",
+    "loggos.client.holding.held": "loggos.client.locking.held",
     "loggos.client.lock": "loggos.client.recipes.lock",
+    "loggos.streams.kafka.caller": "loggos.protocols.kafka.client",
+    "loggos.streams.kafka.codec": "loggos.protocols.kafka.codec",
+    "loggos.streams.kafka.schema": "loggos.protocols.kafka.schema",
 }
 
 
 class MovedModuleFinder:
-    """A finder and loader for `sys.meta_path`. It comes last, so it sees only imports that would otherwise fail."""
+    """A finder and loader for `sys.meta_path`. It comes first, so that a submodule of a moved package is not loaded twice."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         return ModuleSpec(name, self) if name in MOVED_MODULES else None  # type: ignore[arg-type]

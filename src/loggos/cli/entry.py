@@ -9,7 +9,11 @@ import sys
 from loggos.host.signals import exit_on_stop_signals
 
 SERVER_COMMANDS = ("node", "up")  # commands that run until they are told to stop
-SHORT_LIVED_COMMANDS = ("job", "fs", "hadoop")  # often done in less time than their imports take, of which collections are a tenth
+SHORT_LIVED_COMMANDS = (
+    "job",
+    "fs",
+    "hadoop",
+)  # often done in less time than their imports take, of which collections are a tenth
 
 
 def main() -> None:

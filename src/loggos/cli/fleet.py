@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from loggos.app.reports import check_report_path, write_report
+from loggos.lib.report_files import check_report_path, write_report
 
 fleet_app = typer.Typer(help="Resource management: what runs where, and what if it were decided otherwise.", no_args_is_help=True)
 

@@ -106,9 +106,9 @@ def node(
     """Run one node of a cluster, in the foreground: what systemd or a container runs.
 
     Its configuration is a file, flags, or both: a flag overrides the file's key."""
-    from loggos.app.served import sections
-    from loggos.cli.flags import config_overrides
-    from loggos.cli.process import run_node
+    from loggos.app.services.registry import sections
+    from loggos.cli.node_flags import config_overrides
+    from loggos.cli.node_process import run_node
     from loggos.node.config import load
 
     changes = config_overrides(
@@ -168,7 +168,7 @@ def recover(
 @app.command(short_help="Explore faults in the simulator", context_settings=PASS_ON, add_help_option=False)
 def sim(context: typer.Context) -> None:
     """Explore seeds in the simulator; a failure prints the command that replays it."""
-    from loggos.app.simulation.main import main as run_sim
+    from loggos.sim.scenarios.main import main as run_sim
 
     raise typer.Exit(run_sim(context.args))
 
@@ -182,8 +182,8 @@ def tour(
     ] = None,
 ) -> None:
     """The guided main job: a real three-node cluster on this machine, faults included."""
-    from loggos.app.tour.main import TourSizes
-    from loggos.app.tour.main import run as run_tour
+    from loggos.tour.main import TourSizes
+    from loggos.tour.main import run as run_tour
 
     raise typer.Exit(run_tour(chapter=chapter, report=report, sizes=TourSizes(source=source)))
 
@@ -203,7 +203,7 @@ def hadoop(context: typer.Context) -> None:
 
 
 def bench(context: typer.Context) -> None:
-    from loggos.app.bench.main import main as run_bench
+    from loggos.bench.main import main as run_bench
 
     raise typer.Exit(run_bench([str(context.info_name), *context.args]))
 

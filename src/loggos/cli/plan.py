@@ -15,25 +15,25 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from loggos.app.reports import check_report_path, write_report
 from loggos.base.errors import ConfigError, InputError
-from loggos.cli.measured import (
+from loggos.cli.plan_data import (
     DAY_S,
     DAYS,
     PASSWORD_VARIABLE,
     STEP_S,
     TOKEN_VARIABLE,
     DataSource,
-    warn,
     load_observation,
-    request_rate,
     report_findings,
+    request_rate,
+    warn,
 )
-from loggos.tables.text import decode_text, read_small_text
+from loggos.lib.report_files import check_report_path, write_report
+from loggos.lib.tabular.text import decode_text, read_small_text
 
 if TYPE_CHECKING:
     from loggos.planner.advise.advice import Advice
-    from loggos.planner.advise.needs import Needs
+    from loggos.planner.advise.requirements import Needs
     from loggos.planner.forecast.forecast import Forecast
     from loggos.planner.plan.make import Plan, Refusal
     from loggos.planner.report.blocks import Report
@@ -54,7 +54,9 @@ TokenOption = Annotated[str | None, typer.Option("--token", help=f"Bearer token 
 UserOption = Annotated[str | None, typer.Option("--user", help=f"NAME[:PASSWORD] for a server: {PASSWORD_VARIABLE} unless told")]
 CsvOption = Annotated[
     list[str] | None,
-    typer.Option("--csv", metavar="KEY=VALUE", help="How a table is written, if it is taken wrongly: see docs/PLANNING.md"),
+    typer.Option(
+        "--csv", metavar="KEY=VALUE", help="How a table is written, if it is taken wrongly: see docs/guides/planning.md"
+    ),
 ]
 EveryOption = Annotated[
     str | None, typer.Option("--every", metavar="LENGTH[:RULE]", help="Other steps for the load: 1h:max, 15min:mean")
@@ -131,14 +133,16 @@ def make(
     text, where = intent_text(intent, per_node, price, months)
     measured = DataSource(data or "", query, days, step_s, token, user, csv or ())
     if data is None and measured.server_options:
-        raise InputError(f"{measured.server_options}: only for a Prometheus server: name it, --data http://HOST:PORT, or leave that out")
+        raise InputError(
+            f"{measured.server_options}: only for a Prometheus server: name it, --data http://HOST:PORT, or leave that out"
+        )
     if data is None and (series is not None or every is not None or force):
         option = "--series" if series is not None else "--every" if every is not None else "--force"
         raise InputError(f"{option}: only for the forecast of measured data: name them with --data, or leave that out")
     from loggos.planner.plan.intent import parse
     from loggos.planner.plan.make import Refusal, plan_text
-    from loggos.planner.plan.quick import describe_assumptions
-    from loggos.planner.report import data as plain
+    from loggos.planner.plan.quick_intent import describe_assumptions
+    from loggos.planner.report import json_output as plain
     from loggos.planner.report import of_plan
 
     peak, source, outlook, today = None, "", None, None
@@ -163,7 +167,7 @@ def make(
 
 def intent_text(intent: Path | None, per_node: float | None, price: float, months: float) -> tuple[str, str]:
     """An intent and where it is from: a file, or what is said of one machine."""
-    from loggos.planner.plan.quick import quick_intent
+    from loggos.planner.plan.quick_intent import quick_intent
 
     if intent is not None and per_node is None:
         return read_text(intent), str(intent)
@@ -176,10 +180,10 @@ def intent_text(intent: Path | None, per_node: float | None, price: float, month
 
 def show_plan(answer: Plan | Refusal, outlook: Outlook | None = None) -> None:
     from loggos.cli.tables import show
+    from loggos.planner.plan.formatting import format_number
     from loggos.planner.plan.make import Refusal
-    from loggos.planner.plan.words import format_number
     from loggos.planner.report import growth, of_plan
-    from loggos.planner.report.blocks import BulletList, Table, Paragraph
+    from loggos.planner.report.blocks import BulletList, Paragraph, Table
 
     print(of_plan.question(answer.intent))
     if isinstance(answer, Refusal):
@@ -219,9 +223,9 @@ def advise(
     """Which services and configuration fit an application, why, and what is given up. Asks, if no file is named on a terminal."""
     require_plan_extra()
     from loggos.planner.advise.advice import advise as give_advice
-    from loggos.planner.advise.needs import parse
+    from loggos.planner.advise.requirements import parse
     from loggos.planner.advise.sample import SAMPLE_NEEDS
-    from loggos.planner.report import data as plain
+    from loggos.planner.report import json_output as plain
     from loggos.planner.report import of_advice
 
     if sample:
@@ -245,7 +249,7 @@ def advise(
 
 def prompt_for_needs(prompt: Callable[..., str] = typer.prompt) -> Needs:
     """Every question that matters, again until its answer makes sense."""
-    from loggos.planner.advise.questions import QUESTIONS, needs_from_answers, parse_answer
+    from loggos.planner.advise.questionnaire import QUESTIONS, needs_from_answers, parse_answer
 
     answers: dict[str, str] = {}
     for question in QUESTIONS:
@@ -265,7 +269,7 @@ def format_choices(named: Sequence[str]) -> str:
 
 def show_advice(advice: Advice) -> None:
     from loggos.cli.tables import show
-    from loggos.planner.plan.words import format_number
+    from loggos.planner.plan.formatting import format_number
 
     print(advice.summary)
     if advice.layouts:
@@ -290,8 +294,8 @@ def show_advice(advice: Advice) -> None:
 
 def forecast_peak(series: Series, horizon_s: float, lead_s: float, force: bool, quiet: bool) -> tuple[Estimate, str, Outlook]:
     """The peak until the horizon with its interval, where it is from in words, and both series for the report."""
-    from loggos.planner.forecast.forecast import forecast as foresee
     from loggos.planner.forecast.forecast import estimate_peak
+    from loggos.planner.forecast.forecast import forecast as foresee
     from loggos.planner.observe.findings import format_time
     from loggos.planner.report.figures import Outlook
     from loggos.planner.report.growth import peaks_from_paths
@@ -326,8 +330,8 @@ def observe(
     """What measurements hold, and what is odd about them."""
     require_plan_extra()
     from loggos.cli.tables import show
-    from loggos.planner.observe.clean import counter_resets
-    from loggos.planner.observe.findings import series_label, format_time
+    from loggos.planner.observe.cleaning import counter_resets
+    from loggos.planner.observe.findings import format_time, series_label
 
     found = load_observation(DataSource(data, query, days, step_s, token, user, csv or ()))
     resets = counter_resets(found)

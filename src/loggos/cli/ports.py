@@ -16,7 +16,7 @@ from collections.abc import Callable, Container, Sequence
 from msgspec.structs import astuple, replace
 
 from loggos.app.ports import CONSOLE, PEER, PORTS_PER_NODE, ZOOKEEPER, is_free, try_listening
-from loggos.app.served import service_ports
+from loggos.app.services.registry import service_ports
 from loggos.base.errors import ConfigError
 from loggos.base.limits import PROCESS_STOP_MS
 from loggos.node.config import NodeConfig, Ports
@@ -95,7 +95,9 @@ def with_free_service_ports(configs: Sequence[NodeConfig], notify: Callable[[str
                 services[section][key] = port
             usual = defaults.get((section, key), wanted)  # a service gives up its standard port by itself
             if port != usual:
-                notify(f"port {usual} is in use on {config.host}: the {port_name(section, key)} port of node {config.id} is {port}")
+                notify(
+                    f"port {usual} is in use on {config.host}: the {port_name(section, key)} port of node {config.id} is {port}"
+                )
         moved.append(replace(config, services=services))
     return moved
 

@@ -50,7 +50,7 @@ def parse_srvr(text: str) -> dict[str, Any]:
 
 
 def with_port(address: str) -> str:
-    """"host:port"; a host alone is at ZooKeeper's port, as for every client. ConfigError: no address."""
+    """ "host:port"; a host alone is at ZooKeeper's port, as for every client. ConfigError: no address."""
     try:
         parse_address(address)
         return address

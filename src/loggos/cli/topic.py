@@ -1,4 +1,4 @@
-"""`loggos topic` and `loggos group`: topics and consumer groups, of Loggos or of any Kafka. Thin: app/kafka_admin.py does it."""
+"""`loggos topic` and `loggos group`: topics and consumer groups, of Loggos or of any Kafka. Thin: client/kafka_admin.py does it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from loggos.base.limits import STATUS_TIMEOUT_MS
 if TYPE_CHECKING:
     from loggos.client.streams.records import Record
     from loggos.client.streams.topic import Topic
-    from loggos.streams.kafka.caller import Kafka
+    from loggos.protocols.kafka.client import Kafka
 
 topic_app = typer.Typer(help="Topics: of Loggos, or with --kafka of any Kafka.", no_args_is_help=True)
 group_app = typer.Typer(help="Consumer groups: who is in them, and how far they are.", no_args_is_help=True)
@@ -31,7 +31,7 @@ DEFAULT_CLUSTER = "127.0.0.1:2181"
 
 def _bootstrap_servers(cluster: str, servers: str) -> str:
     """As Kafka's clients take them. ConfigError: the cluster has none."""
-    from loggos.cli.status import node_configuration, console_status, with_port
+    from loggos.cli.status import console_status, node_configuration, with_port
 
     if not servers:
         parts: list[dict[str, Any]] = []
@@ -49,7 +49,7 @@ def _bootstrap_servers(cluster: str, servers: str) -> str:
 
 @contextmanager
 def _kafka(cluster: str, servers: str) -> Iterator[Kafka]:
-    from loggos.streams.kafka.caller import Kafka
+    from loggos.protocols.kafka.client import Kafka
 
     with Kafka(_bootstrap_servers(cluster, servers)) as kafka:
         yield kafka
@@ -101,7 +101,7 @@ def _text(value: Any) -> str:
 @topic_app.command("ls")
 def list_topics(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
     """All topics, and what is wrong with them."""
-    from loggos.app import kafka_admin
+    from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
         rows = kafka_admin.topics(found)
@@ -114,7 +114,7 @@ def list_topics(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json
 @topic_app.command("show")
 def show_topic(name: str, cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
     """One topic: who leads, who is in sync, which offsets there are, and its own settings."""
-    from loggos.app import kafka_admin
+    from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
         topic = kafka_admin.topic(found, name)
@@ -137,7 +137,7 @@ def create_topic(
     kafka: Servers = "",
 ) -> None:
     """Make a topic."""
-    from loggos.app import kafka_admin
+    from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
         kafka_admin.create(found, name, partitions, copies, _parse_settings(settings))
@@ -153,7 +153,7 @@ def alter_topic(
     kafka: Servers = "",
 ) -> None:
     """Give a topic more partitions, or other settings."""
-    from loggos.app import kafka_admin
+    from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
         kafka_admin.alter(found, name, partitions, _parse_settings(settings), default or ())
@@ -167,7 +167,7 @@ def remove_topic(
     kafka: Servers = "",
 ) -> None:
     """Remove a topic with all its records."""
-    from loggos.app import kafka_admin
+    from loggos.client import kafka_admin
 
     if not yes:
         typer.confirm(f"Remove topic {name} with all its records?", abort=True)
@@ -244,7 +244,7 @@ def mirror(
     ] = False,
 ) -> None:
     """Copy topics, their settings and the positions of groups to or from another Kafka, up to now. Again: what came since."""
-    from loggos.app.mirror import Mirror
+    from loggos.client.mirror import Mirror
 
     if bool(source) == bool(target):
         raise ConfigError("a mirror has two ends, and one of them is this cluster: name the other with --from or --to")
@@ -267,7 +267,7 @@ def why(
 
 
 def _state_from_brokers(what: str, servers: str) -> list[str]:
-    from loggos.app import kafka_admin
+    from loggos.client import kafka_admin
 
     name, slash, number = what.rpartition("/")
     with _kafka("", servers) as found:
@@ -296,7 +296,7 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
 @group_app.command("ls")
 def list_groups(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
     """All groups, and who looks after them."""
-    from loggos.app import kafka_admin
+    from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
         rows = kafka_admin.groups(found)
@@ -309,7 +309,7 @@ def list_groups(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json
 @group_app.command("show")
 def show_group(name: str, cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
     """One group: its members, and how far it is behind in each partition."""
-    from loggos.app import kafka_admin
+    from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
         group = kafka_admin.group(found, name)
@@ -330,7 +330,7 @@ def reset_group(
     as_json: Json = False,
 ) -> None:
     """Let a group without members go on from elsewhere in a topic."""
-    from loggos.app import kafka_admin
+    from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
         rows = kafka_admin.reset(found, name, topic, to)

@@ -24,13 +24,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from loggos.app.filing import FilesNodeService
 from loggos.app.ports import ZOOKEEPER
-from loggos.app.served import client_ports, load_services, local_sections
+from loggos.app.services.files import FilesNodeService
+from loggos.app.services.registry import client_ports, load_services, local_sections
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import UP_START_TIMEOUT_FACTOR, UP_START_TIMEOUT_MS, UP_STOP_TIMEOUT_MS
+from loggos.cli.node_process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, make_data_directory, run_node
 from loggos.cli.ports import assign_ports, with_free_service_ports
-from loggos.cli.process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, make_data_directory, run_node
 from loggos.host.signals import stop_signals
 from loggos.node.config import NodeConfig, Ports, is_host
 
@@ -150,7 +150,9 @@ class ClusterSupervisor:
         if options.advertise:
             if not is_host(options.advertise):
                 raise ConfigError(f"--advertise {options.advertise}: name a host that clients can reach, without a port")
-            notify("the nodes listen on all addresses of this machine, without TLS and authentication: use a network that you trust")
+            notify(
+                "the nodes listen on all addresses of this machine, without TLS and authentication: use a network that you trust"
+            )
         self.options, self.notify, self._run_node = options, notify, node
         ports = assign_ports(options.host, options.nodes, options.base_port, notify)
         self._temporary = make_temporary_directory(options.data) if options.data is None or options.ephemeral else None
@@ -166,7 +168,7 @@ class ClusterSupervisor:
     def start(self) -> None:
         make_data_directory(self.data)
         if self.options.services:
-            import loggos.app.data  # noqa: F401 - once, for all that are forked
+            import loggos.app.data_process  # noqa: F401 - once, for all that are forked
 
             load_services(self.children[0].config.services)
         for child in self.children:
@@ -318,7 +320,9 @@ class ClusterSupervisor:
         if not child.served and not os.WIFSIGNALED(status):
             return  # told already
         detail = f": {child.error}" if child.served and child.error else ""
-        self.notify(f"node {child.number} has died: {describe_wait_status(status)}{detail}; its log is {child.config.data}/node.log")
+        self.notify(
+            f"node {child.number} has died: {describe_wait_status(status)}{detail}; its log is {child.config.data}/node.log"
+        )
         if self.options.restart:
             self.notify(f"node {child.number} is started again")
             self.fork(child)

@@ -30,11 +30,8 @@ from loggos.client.errors import (
     VersionChanged,
     WriteRefused,
 )
-from loggos.client.following.config import AsyncConfig, Config
-from loggos.client.following.members import AsyncMembers, AsyncMembership, Member, Members, Membership
-from loggos.client.following.shape import ShapeError
-from loggos.client.holding.guarded import AsyncGuardedTransaction, GuardedTransaction
-from loggos.client.holding.held import AsyncHeld, Held
+from loggos.client.locking.guarded import AsyncGuardedTransaction, GuardedTransaction
+from loggos.client.locking.held import AsyncHeld, Held
 from loggos.client.recipes.barrier import AsyncBarrier, Barrier
 from loggos.client.recipes.counter import AsyncCounter, Counter
 from loggos.client.recipes.double_barrier import AsyncDoubleBarrier, DoubleBarrier
@@ -42,10 +39,13 @@ from loggos.client.recipes.election import AsyncElection, Election
 from loggos.client.recipes.lease import AsyncLease, Lease
 from loggos.client.recipes.lock import AsyncLock, Contender, Lock
 from loggos.client.recipes.queue import AsyncQueue, Queue, QueueEmpty
-from loggos.client.recipes.reentrant import AsyncReentrantLock, ReentrantLock
+from loggos.client.recipes.queue_item import AsyncItem, Item
+from loggos.client.recipes.reentrant_lock import AsyncReentrantLock, ReentrantLock
 from loggos.client.recipes.semaphore import AsyncSemaphore, Semaphore
-from loggos.client.recipes.taken import AsyncItem, Item
 from loggos.client.streams.records import NotSent, TopicError
+from loggos.client.watches.config import AsyncConfig, Config
+from loggos.client.watches.config_schema import ShapeError
+from loggos.client.watches.members import AsyncMembers, AsyncMembership, Member, Members, Membership
 
 __all__ = [
     "AsyncBarrier",

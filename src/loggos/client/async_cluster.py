@@ -14,15 +14,20 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from loggos.client.base_cluster import BaseCluster
-from loggos.client.cluster import checked_path, contender_data, default_identifier, warn_if_chroot_missing, make_session, resolve_naming
+from loggos.client.cluster import (
+    checked_path,
+    contender_data,
+    default_identifier,
+    make_session,
+    resolve_naming,
+    warn_if_chroot_missing,
+)
+from loggos.client.connection.async_driver import AsyncDriver
+from loggos.client.connection.awaitable_context import AwaitableContext
 from loggos.client.connection.background import BackgroundTasks
-from loggos.client.connection.in_loop import AsyncDriver
-from loggos.client.connection.opening import AwaitableContext
 from loggos.client.connection.session import ClientSession
-from loggos.client.following.config import AsyncConfig, open_async_config
-from loggos.client.following.members import AsyncMembers, open_async_members
-from loggos.client.holding.contenders import READ_NAMINGS, WRITE_NAMINGS
-from loggos.client.holding.ground import RecipeContext
+from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.node_names import READ_NAMINGS, WRITE_NAMINGS
 from loggos.client.recipes.barrier import AsyncBarrier
 from loggos.client.recipes.counter import AsyncCounter
 from loggos.client.recipes.double_barrier import AsyncDoubleBarrier
@@ -30,12 +35,14 @@ from loggos.client.recipes.election import AsyncElection
 from loggos.client.recipes.lease import AsyncLease
 from loggos.client.recipes.lock import AsyncLock
 from loggos.client.recipes.queue import AsyncQueue
-from loggos.client.recipes.reentrant import AsyncReentrantLock
+from loggos.client.recipes.reentrant_lock import AsyncReentrantLock
 from loggos.client.recipes.semaphore import AsyncSemaphore
-from loggos.client.times import now_s, accepts_timeout_s
+from loggos.client.timeouts import accepts_timeout_s, now_s
+from loggos.client.watches.config import AsyncConfig, open_async_config
+from loggos.client.watches.members import AsyncMembers, open_async_members
 
 if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
-    from loggos.client.files.in_loop import AsyncFileSystem
+    from loggos.client.files.async_filesystem import AsyncFileSystem
     from loggos.client.streams.topic import AsyncTopic
 
 T = TypeVar("T")
@@ -86,8 +93,8 @@ class AsyncCluster(BaseCluster):
     @cached_property
     def fs(self) -> AsyncFileSystem:
         """As `Cluster.fs`, with methods to be awaited."""
+        from loggos.client.files.async_filesystem import AsyncFileSystem
         from loggos.client.files.filesystem import LoggosFileSystem
-        from loggos.client.files.in_loop import AsyncFileSystem
 
         return AsyncFileSystem(LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs))
 
@@ -120,21 +127,27 @@ class AsyncCluster(BaseCluster):
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncReentrantLock:
         """An exclusive lock that the task which holds it may enter again."""
-        return AsyncReentrantLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names))
+        return AsyncReentrantLock(
+            self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names)
+        )
 
     @accepts_timeout_s
     def read_lock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncLock:
         """A lock that many readers hold at once; arguments as for `Cluster.read_lock`."""
-        return AsyncLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, READ_NAMINGS))
+        return AsyncLock(
+            self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, READ_NAMINGS)
+        )
 
     @accepts_timeout_s
     def write_lock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncLock:
         """The exclusive lock that goes with `read_lock`."""
-        return AsyncLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, WRITE_NAMINGS))
+        return AsyncLock(
+            self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, WRITE_NAMINGS)
+        )
 
     @accepts_timeout_s
     def semaphore(

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from loggos.client.connection.session import ClientSession
-from loggos.client.holding.ground import RecipeContext
-from loggos.client.holding.keeper import LockWatchdog
+from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.watchdog import LockWatchdog
 
 if TYPE_CHECKING:  # needs a Kafka client
     from loggos.client.streams.topic import BrokerAccess

@@ -21,15 +21,13 @@ from loggos.base.errors import ClientError
 from loggos.base.limits import IDENTIFIER_BYTES_MAX
 from loggos.client.base_cluster import BaseCluster
 from loggos.client.connection.background import BackgroundTasks
-from loggos.client.connection.line import FailoverHandler
-from loggos.client.connection.outages import SessionLogger
-from loggos.client.connection.refusals import check_path_characters
+from loggos.client.connection.driver import ThreadDriver
+from loggos.client.connection.handler import FailoverHandler
+from loggos.client.connection.outage_log import SessionLogger
+from loggos.client.connection.server_errors import check_path_characters
 from loggos.client.connection.session import ClientSession
-from loggos.client.connection.steps import ThreadDriver
-from loggos.client.following.config import Config, open_config
-from loggos.client.following.members import Members, open_members
-from loggos.client.holding.contenders import EXCLUSIVE_NAMINGS, READ_NAMINGS, WRITE_NAMINGS, NodeNaming
-from loggos.client.holding.ground import RecipeContext
+from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.node_names import EXCLUSIVE_NAMINGS, READ_NAMINGS, WRITE_NAMINGS, NodeNaming
 from loggos.client.recipes.barrier import Barrier
 from loggos.client.recipes.counter import Counter
 from loggos.client.recipes.double_barrier import DoubleBarrier
@@ -37,9 +35,11 @@ from loggos.client.recipes.election import Election
 from loggos.client.recipes.lease import Lease
 from loggos.client.recipes.lock import Lock
 from loggos.client.recipes.queue import Queue
-from loggos.client.recipes.reentrant import ReentrantLock
+from loggos.client.recipes.reentrant_lock import ReentrantLock
 from loggos.client.recipes.semaphore import Semaphore
-from loggos.client.times import is_number, accepts_timeout_s
+from loggos.client.timeouts import accepts_timeout_s, is_number
+from loggos.client.watches.config import Config, open_config
+from loggos.client.watches.members import Members, open_members
 
 if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
     from loggos.client.files.filesystem import LoggosFileSystem
@@ -199,12 +199,16 @@ class Cluster(BaseCluster):
 
         `names`: beside whose locks: "kazoo" or "curator-write" (InterProcessReadWriteLock).
         """
-        return Lock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, READ_NAMINGS))
+        return Lock(
+            self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, READ_NAMINGS)
+        )
 
     @accepts_timeout_s
     def write_lock(self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo") -> Lock:
         """The exclusive lock that goes with `read_lock`."""
-        return Lock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, WRITE_NAMINGS))
+        return Lock(
+            self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, WRITE_NAMINGS)
+        )
 
     @accepts_timeout_s
     def semaphore(

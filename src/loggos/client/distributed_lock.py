@@ -5,7 +5,7 @@ Rules
 - Owned by the thread that acquired it: only that thread may release it, and a second `acquire` by it raises where it would wait:
   for itself.
 - A worker of a thread pool owns nothing, since whoever gave it `acquire` as a job (`asyncio.to_thread`) finds another worker for
-  `release`. What such a job acquired any thread may release. So it is when the owner has ended (connection/callers.py).
+  `release`. What such a job acquired any thread may release. So it is when the owner has ended (connection/ownership.py).
 - Another process, forked or sent a copy, has the lock, not the hold: it connects anew.
 - A failed or timed-out `acquire` leaves nothing behind. A lock that was lost is said to be lost, at `check()` or at the latest at
   `release()`: never silently. That no server is in reach is an error, never False.
@@ -21,10 +21,10 @@ from types import TracebackType
 from typing import Any
 
 from loggos.client.cluster import Cluster, connect
-from loggos.client.connection.callers import Caller, is_unowned, current_caller
+from loggos.client.connection.ownership import Caller, current_caller, is_unowned
 from loggos.client.errors import LockError, LockTimeout, NotHeld, Unreachable
-from loggos.client.holding.held import Held
-from loggos.client.times import parse_acquire_timeout, accepts_timeout_s
+from loggos.client.locking.held import Held
+from loggos.client.timeouts import accepts_timeout_s, parse_acquire_timeout
 
 
 class DistributedLock:

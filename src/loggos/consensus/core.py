@@ -82,7 +82,9 @@ class AppliedState(NamedTuple):
 class Core:
     """State, outbox, membership."""
 
-    def __init__(self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()) -> None:
+    def __init__(
+        self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
+    ) -> None:
         self.node = node
         self.incarnation = restored.incarnation
         self.bounds = bounds

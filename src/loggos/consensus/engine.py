@@ -12,7 +12,7 @@ from typing import Final
 from loggos.base.ids import NO_BALLOT, NO_NODE, Incarnation, NodeId, Slot
 from loggos.consensus.acceptor import NO_SLOT
 from loggos.consensus.core import PendingWrite, StatusKey
-from loggos.consensus.reads import ReadBarriers
+from loggos.consensus.read_index import ReadBarriers
 from loggos.consensus.types import (
     Accept,
     Accepted,
@@ -224,5 +224,13 @@ class Paxos(ReadBarriers):
         log = self.log
         settled = self.lead is not None and self.lead.settled
         return Status(
-            self.role, self.leader, self.promised, log.chosen, self.applied_slot, log.last, log.first, settled, self.is_leader_usable()
+            self.role,
+            self.leader,
+            self.promised,
+            log.chosen,
+            self.applied_slot,
+            log.last,
+            log.first,
+            settled,
+            self.is_leader_usable(),
         )

@@ -16,11 +16,22 @@ from loggos.base.ids import NO_BALLOT, Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.acceptor import NO_SLOT
 from loggos.consensus.codec import encode_rejoin
 from loggos.consensus.core import EngineLimits, Random
+from loggos.consensus.disk_lag import DiskLag
 from loggos.consensus.election import Campaign
-from loggos.consensus.following import Follower
-from loggos.consensus.pace import DiskLag
-from loggos.consensus.peer import PeerProgress
-from loggos.consensus.types import Accept, Accepted, Entry, Heartbeat, HeartbeatReply, EntryKind, Rejoin, Resign, RestoredState, Role
+from loggos.consensus.follower import Follower
+from loggos.consensus.progress import PeerProgress
+from loggos.consensus.types import (
+    Accept,
+    Accepted,
+    Entry,
+    EntryKind,
+    Heartbeat,
+    HeartbeatReply,
+    Rejoin,
+    Resign,
+    RestoredState,
+    Role,
+)
 
 
 class Leadership:
@@ -53,7 +64,9 @@ class Leader(Follower):
 
     lead: Leadership | None = None
 
-    def __init__(self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()) -> None:
+    def __init__(
+        self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
+    ) -> None:
         super().__init__(node, restored, now_ms=now_ms, random=random, bounds=bounds)
         self.admissions: dict[NodeId, Incarnation] = {}  # voters that came back empty, by the word of the driver
 

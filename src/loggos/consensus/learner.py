@@ -23,8 +23,8 @@ from typing import NamedTuple
 from loggos.base.ids import NO_BALLOT, NO_NODE, Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.acceptor import NO_SLOT, Acceptor
 from loggos.consensus.codec import decode_rejoin
-from loggos.consensus.core import EngineLimits, AppliedState, Random
-from loggos.consensus.types import Accepted, Entry, Fetch, EntryKind, Learn, Membership, RestoredState, SnapshotOffer
+from loggos.consensus.core import AppliedState, EngineLimits, Random
+from loggos.consensus.types import Accepted, Entry, EntryKind, Fetch, Learn, Membership, RestoredState, SnapshotOffer
 
 _NEVER = -(1 << 62)
 _BACKOFF_STEPS_MAX = 16  # beyond any bound on a backoff, and far from a shift that grows
@@ -42,7 +42,9 @@ class FetchReply(NamedTuple):
 class Learner(Acceptor):
     """Learning, delivery, Fetch and Learn, snapshots."""
 
-    def __init__(self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()) -> None:
+    def __init__(
+        self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
+    ) -> None:
         super().__init__(node, restored, now_ms=now_ms, random=random, bounds=bounds)
         self.fetch_from = NO_NODE  # who was asked last, or should be next; 0: nothing is missing
         # who gave entries or a snapshot last, and is asked first: it keeps what follows, where others may have forgotten it

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from loggos.app.build import Node
-from loggos.console.http import ConsoleResponse, ConsoleRequest
+from loggos.console.http import ConsoleRequest, ConsoleResponse
 from loggos.coordination.zookeeper import four_letter as words
 from loggos.coordination.zookeeper.connection import ZooKeeperConnection
 from loggos.coordination.zookeeper.server import ZooKeeperServer

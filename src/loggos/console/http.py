@@ -13,9 +13,9 @@ from typing import NamedTuple, cast
 
 import h11
 
+from loggos.base.interfaces import Network, Server
 from loggos.base.limits import CONSOLE_CONNECTIONS_MAX, CONSOLE_DEADLINE_MS, CONSOLE_REQUEST_BYTES_MAX
-from loggos.base.ports import Network, Server
-from loggos.node.origins import OriginCheck
+from loggos.node.origin_check import OriginCheck
 
 _BROWSER_HEADERS = {b"origin", b"referer", b"sec-fetch-site", b"accept-language"}
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from html import escape
 from typing import Any, Final
 
-from loggos.draw.page import page
+from loggos.lib.charts.page import page
 
 REFRESH_S: Final = 5
 PAGES: Final = (

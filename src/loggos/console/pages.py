@@ -11,7 +11,7 @@ from urllib.parse import unquote
 from loggos.app.build import Node
 from loggos.console import admin
 from loggos.console.health import TEXT, service_health
-from loggos.console.http import ConsoleResponse, Page, ConsoleRequest
+from loggos.console.http import ConsoleRequest, ConsoleResponse, Page
 from loggos.console.overview import render_overview
 
 WHY: Final = "/why/"

@@ -9,7 +9,7 @@ them once, at apply. Integers are big-endian. The fields of a header:
               address (ASCII ip)
     EXPIRE    kind u8, count u32, then (session i64, last_seen index i64) each
     REAP      kind u8, count u32, then (pzxid i64, path length u16, path) each: containers that were left empty
-    BIND      kind u8, czxid i64, path length u16, path, then for whom: from feature level 4 on (binding.py)
+    BIND      kind u8, czxid i64, path length u16, path, then for whom: from feature level 4 on (lock_binding.py)
 
 `generation` counts the connections of a session; `sequence` counts its commands within one generation, from 1 (rule 11). The
 door has rewritten an auth request (opcode 100) so that the log holds an id (scheme, "user:hash"), never a password.

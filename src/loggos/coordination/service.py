@@ -27,6 +27,7 @@ from typing import Final, Protocol
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NO_NODE, Index, NodeId, SessionId
+from loggos.base.interfaces import Clock, Entropy, Log, Spawner
 from loggos.base.limits import (
     CLIENTS_HELD_BYTES_MAX,
     CLIENTS_HELD_PAUSE_BYTES,
@@ -41,10 +42,7 @@ from loggos.base.limits import (
     SESSION_TICK_MS,
     WATCHES_PER_CONNECTION_MAX,
 )
-from loggos.base.ports import Clock, Entropy, Log, Spawner
 from loggos.coordination.acl import OPEN_ACL, permits
-from loggos.coordination.budget import ClientMemoryBudget
-from loggos.coordination.census import SubtreeCounter
 from loggos.coordination.commands import (
     ATTACH,
     ATTACH_HEADER,
@@ -57,12 +55,14 @@ from loggos.coordination.commands import (
     TreeEvent,
     encode_attach,
 )
-from loggos.coordination.containers import ContainerReaper
-from loggos.coordination.figures import Counters
-from loggos.coordination.liveness import SessionTracker
-from loggos.coordination.machine import CoordinationStateMachine, FastPathResult, encode_stat_reply
+from loggos.coordination.container_reaper import ContainerReaper
+from loggos.coordination.memory_budget import ClientMemoryBudget
+from loggos.coordination.metrics import Counters
+from loggos.coordination.session_tracker import SessionTracker
+from loggos.coordination.state_machine import CoordinationStateMachine, FastPathResult, encode_stat_reply
+from loggos.coordination.subtree_counter import SubtreeCounter
 from loggos.coordination.watches import EVENT_CHILDREN, WatchTable
-from loggos.coordination.zookeeper.codec import PERM_READ, BATCHED_WRITES, LOW_SPACE_WRITES
+from loggos.coordination.zookeeper.codec import BATCHED_WRITES, LOW_SPACE_WRITES, PERM_READ
 
 logger = logging.getLogger(__name__)
 
@@ -190,7 +190,9 @@ class CoordinationService:
         self._next_nonce = entropy.below(1 << 62)
         self._gathering: list[ClientConnection] = []
         self._flush_scheduled = False
-        self._stalled: OrderedDict[ClientConnection, None] = OrderedDict()  # to find a dict's first key takes a walk over gone ones
+        self._stalled: OrderedDict[ClientConnection, None] = (
+            OrderedDict()
+        )  # to find a dict's first key takes a walk over gone ones
         self._dirty: dict[Flushable, None] = {}
         self._leaderless_since_s: float | None = clock.monotonic()
         self.write_refusal = ""  # why writes that need room are refused now

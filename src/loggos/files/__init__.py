@@ -1,1 +1,1 @@
-"""Files as HDFS has them: names on the log, bytes in blocks beside it, WebHDFS in front (docs/FILES.md)."""
+"""Files as HDFS has them: names on the log, bytes in blocks beside it, WebHDFS in front (docs/guides/webhdfs.md)."""

@@ -1,5 +1,5 @@
 """What the log carries for files. A data process sends its changes in numbered batches, one at a time: a batch that comes twice,
-or from an epoch that is over, does nothing. So each change is made once and in order, whatever happens to leaders (sender.py).
+or from an epoch that is over, does nothing. So each change is made once and in order, whatever happens to leaders (change_sender.py).
 
 Tags are for good. Paths have passed `namespace.paths.checked`.
 """
@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from loggos.base.machine import Command
+from loggos.base.state_machine import Command
 from loggos.files.blocks.records import AdminState
 
 

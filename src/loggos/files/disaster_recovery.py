@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from loggos.base.recovery_floor import RecoveryFloor
 from loggos.files.blocks.records import AdminState
 from loggos.files.ids import LastId
-from loggos.files.machine import FilesStateMachine
+from loggos.files.state_machine import FilesStateMachine
 
 REMOVED: Final = 0  # the epoch of a store that a recovery decommissioned; no process has it
 

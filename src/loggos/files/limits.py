@@ -1,4 +1,4 @@
-"""The bounds of files, each with its reason and unit. Those that users meet stand in docs/FILES.md, too."""
+"""The bounds of files, each with its reason and unit. Those that users meet stand in docs/guides/webhdfs.md, too."""
 
 from __future__ import annotations
 

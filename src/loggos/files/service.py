@@ -8,22 +8,22 @@ from contextlib import suppress
 from typing import ClassVar
 
 from loggos.base.errors import NotReadyError, OverloadedError
+from loggos.files.batching import ReadBarriers
 from loggos.files.blocks import extents
 from loggos.files.blocks.records import Block
+from loggos.files.change_sender import NO_QUORUM, ChangeSender
 from loggos.files.commands import Caller
+from loggos.files.context import FilesContext, resolve_future
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import CHANGE_TIMEOUT_MS, PACKS_OPEN_MAX
-from loggos.files.machine import LOCK_HOLDER, lock_lost
 from loggos.files.namespace.records import File
-from loggos.files.rounds import ReadBarriers
-from loggos.files.sender import NO_QUORUM, ChangeSender
-from loggos.files.site import FilesContext, resolve_future
-from loggos.files.store.nodes import BlockPeers
-from loggos.files.store.packs import SmallFilePacker
-from loggos.files.store.pieces import IoSizes
+from loggos.files.state_machine import LOCK_HOLDER, lock_lost
+from loggos.files.store.block_format import IoSizes
+from loggos.files.store.block_reader import BlockReader
+from loggos.files.store.block_store import BlockStore
+from loggos.files.store.peers import BlockPeers
 from loggos.files.store.pipeline import PipelineFactory
-from loggos.files.store.reader import BlockReader
-from loggos.files.store.shelf import BlockStore
+from loggos.files.store.small_files import SmallFilePacker
 
 
 def _no_quorum() -> FilesError:

@@ -10,17 +10,17 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Protocol
 
-from loggos.base.ports import Buffer
+from loggos.base.interfaces import Buffer
 from loggos.files.blocks import extents
 from loggos.files.commands import BeginUpload, Caller, CompleteUpload, CreateOptions, ReleaseLease, WriteFile
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import SMALL_UPLOAD_MS
+from loggos.files.maintenance.compaction import merge_appends
 from loggos.files.namespace import checks, paths
 from loggos.files.namespace.tree import ResolvedPath
 from loggos.files.service import FileService
-from loggos.files.store.packs import ChangeFactory
-from loggos.files.store.spool import BlockWriter
-from loggos.files.upkeep.repacking import merge_appends
+from loggos.files.store.block_writer import BlockWriter
+from loggos.files.store.small_files import ChangeFactory
 
 
 class UploadSource(Protocol):
@@ -104,7 +104,11 @@ class Upload:
         return (self._creation or checks.require_file(resolved.node, self._path)).replication
 
     async def _pack(self, chunks: Sequence[Buffer], size: int, replication: int, make_change: ChangeFactory) -> None:
-        await (self._files.packer(replication).store(chunks, size, make_change) if size else self._files.sender.submit(make_change(b"")))
+        await (
+            self._files.packer(replication).store(chunks, size, make_change)
+            if size
+            else self._files.sender.submit(make_change(b""))
+        )
 
     async def _stream(self, source: UploadSource, lease: int) -> None:
         def check_capacity(size: int, count: int) -> ResolvedPath:

@@ -1,7 +1,7 @@
-"""The real world: the ports of base/ports.py over this machine's clock, disk and network.
+"""The real world: the ports of base/interfaces.py over this machine's clock, disk and network.
 
     loop.py            the event loop (uvloop where it can be had), thread switching, garbage collection
-    world.py           HostWorld: all ports of one node, supervision of its tasks
+    environment.py           HostWorld: all ports of one node, supervision of its tasks
     network.py         TCP and local sockets
     descriptors.py     how many files and connections this process may have open
     signals.py         those that end a command

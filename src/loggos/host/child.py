@@ -23,12 +23,12 @@ from typing import Final
 import psutil
 
 from loggos.base.errors import ConfigError, LoggosError
+from loggos.base.interfaces import Program
 from loggos.base.limits import CHILD_LOCK_WAIT_MS
-from loggos.base.ports import Program
 from loggos.host.children import RELEASE
+from loggos.host.environment import HostEnvironment
 from loggos.host.logs import EventLog, capture_logging
-from loggos.host.loop import shorten_gc_pauses, tune_malloc, run
-from loggos.host.world import HostEnvironment
+from loggos.host.loop import run, shorten_gc_pauses, tune_malloc
 
 LOG: Final = "process.log"
 EXIT_FAILED: Final = 1
@@ -127,7 +127,7 @@ def kill_previous(directory: str) -> None:
 
 
 def lock_holders(directory: str) -> list[int]:
-    """Who has locked it, as far as this system tells: one that was forked (ahead.py) has no name of its own."""
+    """Who has locked it, as far as this system tells: one that was forked (prefork.py) has no name of its own."""
     try:
         number = f":{os.stat(directory).st_ino}"
         lines = [line.split() for line in Path("/proc/locks").read_text("ascii").splitlines()]

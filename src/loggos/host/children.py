@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from loggos import __released__, __version__
+from loggos.base.interfaces import Program, Spawner
 from loggos.base.limits import CHILD_OUTPUT_BYTES_KEPT
-from loggos.base.ports import Program, Spawner
 
 if TYPE_CHECKING:
-    from loggos.host.ahead import PreforkedProcess
+    from loggos.host.prefork import PreforkedProcess
 
 RELEASE: Final = f"{__version__} of {__released__}"
 _READ_BYTES: Final = 64 << 10
@@ -82,7 +82,12 @@ class HostProcessLauncher:
     async def start(self, program: Program, arguments: bytes, directory: str) -> HostChildProcess:
         path = str((self._root / directory).absolute())
         name = f"{program.__module__}:{program.__qualname__}"
-        request = {"release": RELEASE, "program": name, "given": arguments.decode("latin-1"), "path": os.environ.get("PYTHONPATH")}
+        request = {
+            "release": RELEASE,
+            "program": name,
+            "given": arguments.decode("latin-1"),
+            "path": os.environ.get("PYTHONPATH"),
+        }
         request_line = json.dumps(request).encode() + b"\n"
         preforked, self.preforked = self.preforked, None
         if preforked is not None and preforked.directory == path:

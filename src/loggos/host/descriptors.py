@@ -1,7 +1,7 @@
 """How many files and connections this process may have open at once: RLIMIT_NOFILE.
 
 Many systems give a process 1,024 and let it raise that by itself, up to the hard limit. What the number is then shared out to
-is not decided here (app/room.py).
+is not decided here (app/connection_limits.py).
 """
 
 from __future__ import annotations

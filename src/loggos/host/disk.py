@@ -25,11 +25,11 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from loggos.base.errors import ConfigError, OutOfSpaceError, StorageError
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import BULK_PAGES_BYTES, CACHE_DROPPED_BYTES, DIRECT_WRITE_BYTES_MAX, DISK_CLOSE_TIMEOUT_MS
-from loggos.base.ports import Buffer
-from loggos.host import direct
+from loggos.host import direct_io
+from loggos.host.buffer_pool import BufferPool, is_page_aligned
 from loggos.host.journal_thread import JournalThread, Write
-from loggos.host.pages import BufferPool, is_page_aligned
 
 Result = TypeVar("Result")
 Names = list[str]
@@ -50,7 +50,7 @@ class SystemCalls:
 
     def open_direct(self, descriptor: int) -> int:
         """A second descriptor of the same file, past the page cache; -1: none."""
-        return direct.open_direct(descriptor)
+        return direct_io.open_direct(descriptor)
 
     def write_sync(self, descriptor: int, chunks: Sequence[Buffer], offset: int) -> int:
         """Write, and make what was written durable. Gives how many bytes it took."""
@@ -143,7 +143,10 @@ class HostFile:
     def _read_uncached(self, offset: int, buffer: memoryview) -> Buffer:
         """The usual way says what is wrong, if this one fails."""
         size_bytes = len(buffer)
-        if direct.fits_bulk(offset, size_bytes) and (descriptor := self._disk.calls.open_direct(self._descriptor)) != direct.NONE:
+        if (
+            direct_io.fits_bulk(offset, size_bytes)
+            and (descriptor := self._disk.calls.open_direct(self._descriptor)) != direct_io.NONE
+        ):
             try:
                 with suppress(OSError):
                     aligned = buffer if is_page_aligned(buffer) else self._disk.direct_buffer.view(size_bytes)
@@ -167,7 +170,7 @@ class HostFile:
             raise self._failed("write", error) from error
 
     def _is_bulk(self, offset: int, size_bytes: int) -> bool:
-        return not self.keep_cached and size_bytes > DIRECT_WRITE_BYTES_MAX and direct.fits_bulk(offset, size_bytes)
+        return not self.keep_cached and size_bytes > DIRECT_WRITE_BYTES_MAX and direct_io.fits_bulk(offset, size_bytes)
 
     def _write_all(self, offset: int, chunks: Sequence[Buffer]) -> None:
         for start in range(0, len(chunks), _VECTORS_MAX):
@@ -208,9 +211,9 @@ class HostFile:
         self._disk.raise_if_failed(self.path)
         size_bytes = sum(map(len, chunks))
         try:
-            is_direct = direct.fits(offset, size_bytes) or self._is_bulk(offset, size_bytes)
-            written = self._write_direct(self._disk.calls.write_sync, offset, chunks, size_bytes) if is_direct else direct.NONE
-            if written == direct.NONE:
+            is_direct = direct_io.fits(offset, size_bytes) or self._is_bulk(offset, size_bytes)
+            written = self._write_direct(self._disk.calls.write_sync, offset, chunks, size_bytes) if is_direct else direct_io.NONE
+            if written == direct_io.NONE:
                 written = self._disk.calls.write_sync(self._descriptor, chunks, offset)
         except OSError as error:
             raise self._failed("write and sync", error) from error
@@ -228,25 +231,25 @@ class HostFile:
             self._disk.calls.drop(self._descriptor, self._dropped, end)
             self._dropped = end
 
-    def _write_direct(self, write: direct.WriteSync, offset: int, chunks: Sequence[Buffer], size_bytes: int) -> int:
+    def _write_direct(self, write: direct_io.WriteSync, offset: int, chunks: Sequence[Buffer], size_bytes: int) -> int:
         """Past the page cache. Gives how many bytes it took; direct.NONE: none, it does not go this way here. OSError."""
         calls = self._disk.calls
         if self._direct is None:
             self._direct = calls.open_direct(self._descriptor)
-        if self._direct == direct.NONE:
-            return direct.NONE
+        if self._direct == direct_io.NONE:
+            return direct_io.NONE
         try:
             return write(self._direct, [self._disk.direct_buffer.fill(chunks, size_bytes)], offset)
         except OSError as error:
-            if not direct.is_unsupported(error):
+            if not direct_io.is_unsupported(error):
                 raise
             self._close_direct()
-            return direct.NONE
+            return direct_io.NONE
 
     def _close_direct(self) -> None:
-        if self._direct is not None and self._direct != direct.NONE:
+        if self._direct is not None and self._direct != direct_io.NONE:
             os.close(self._direct)
-        self._direct = direct.NONE
+        self._direct = direct_io.NONE
 
     def _can_write_sync(self, chunks: Sequence[Buffer]) -> bool:
         """Does one system call write all this and sync all that has to be?"""
@@ -275,7 +278,7 @@ class HostDisk:
         self.calls = calls or SystemCalls()
         self.failed: dict[str, None] = {}
         self.files: dict[HostFile, None] = {}  # that are open
-        self.direct_buffer = direct.DirectBuffer()
+        self.direct_buffer = direct_io.DirectBuffer()
         self._buffer_pool = BufferPool(BULK_PAGES_BYTES)
         self._loop = loop
         self._lock = _lock_directory(root)

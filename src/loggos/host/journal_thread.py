@@ -23,9 +23,9 @@ from queue import SimpleQueue
 from typing import NamedTuple, Protocol
 
 from loggos.base.errors import OutOfSpaceError, StorageError
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import JOURNAL_HOLD_BYTES_MAX, PARALLEL_SYNCS_MAX
-from loggos.base.ports import Buffer
-from loggos.host.syncers import SyncPool
+from loggos.host.sync_pool import SyncPool
 
 Outcome = StorageError | OutOfSpaceError | None
 

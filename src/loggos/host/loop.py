@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
-from loggos.host.slices import request_short_time_slices
+from loggos.host.time_slices import request_short_time_slices
 
 try:
     import uvloop

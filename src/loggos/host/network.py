@@ -15,8 +15,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
+from loggos.base.interfaces import ProtocolFactory
 from loggos.base.limits import PEER_USER_TIMEOUT_MS
-from loggos.base.ports import ProtocolFactory
 
 _BACKLOG: Final = 1_024  # connections that the system accepts while the loop is busy
 _ACCEPTS_PER_TURN: Final = 16  # connections that asyncio's own loop takes at once; uvloop takes one

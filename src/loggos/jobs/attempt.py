@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError, LoggosError
 from loggos.jobs import frames
+from loggos.jobs.directories import FsDirectory
 from loggos.jobs.frames import Run
 from loggos.jobs.inputs import formats, splits
 from loggos.jobs.limits import (
@@ -32,10 +33,9 @@ from loggos.jobs.limits import (
     SKIPPED_KEPT,
     TRACE_CHARS,
 )
-from loggos.jobs.outputs import OutputWriter
-from loggos.jobs.places import FsDirectory
-from loggos.jobs.records import MAP, SKIPPED, Counters, AttemptResult, AttemptFailure, JobError, InputRange, Split, TaskAttempt
-from loggos.tables.records import BadRecord
+from loggos.jobs.output_formats import OutputWriter
+from loggos.jobs.records import MAP, SKIPPED, AttemptFailure, AttemptResult, Counters, InputRange, JobError, Split, TaskAttempt
+from loggos.lib.tabular.records import BadRecord
 
 Heartbeat = Callable[[AttemptFailure | None], None]  # is told of progress, and by a careful attempt what to say if it dies
 _OUTPUT: Final = re.compile(r"(?!part-)[^\W_][\w.=-]{0,100}")
@@ -92,7 +92,9 @@ class Attempt:
             return self.work(pickle.loads(self.task.code))
         except (Exception, SystemExit) as error:
             is_passing = isinstance(error, OSError | LoggosError) and not isinstance(error, JobError | InputError)
-            return replace(self.failure(error), is_passing=is_passing, is_death=isinstance(error, FatalRecordError), unread=self._unread)
+            return replace(
+                self.failure(error), is_passing=is_passing, is_death=isinstance(error, FatalRecordError), unread=self._unread
+            )
 
     def work(self, step: Step) -> AttemptResult:
         task = self.task

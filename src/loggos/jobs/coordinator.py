@@ -13,16 +13,28 @@ from typing import NamedTuple
 
 from loggos.base.errors import LoggosError
 from loggos.jobs.attempt import Step, escape_surrogates
+from loggos.jobs.directories import FsDirectory
 from loggos.jobs.engines import Engine
 from loggos.jobs.inputs import splits
-from loggos.jobs.ledger.entries import Became, Began, Claimed, Committed, LedgerEntry, Failed, Lost, JobStatus
+from loggos.jobs.ledger.entries import Became, Began, Claimed, Committed, Failed, JobStatus, LedgerEntry, Lost
 from loggos.jobs.ledger.ledger import Ledger
 from loggos.jobs.limits import FAILED_TASKS_MAX, POLL_INTERVAL_S
-from loggos.jobs.places import FsDirectory
-from loggos.jobs.planning import TaskPlanner, StepInstance
-from loggos.jobs.publishing import OutputCommitter
-from loggos.jobs.records import MAP, REDUCE, SKIPPED, WHOLE, Counters, AttemptResult, AttemptFailure, JobError, JobSpec, TaskAttempt, sum_counters
+from loggos.jobs.output_committer import OutputCommitter
+from loggos.jobs.records import (
+    MAP,
+    REDUCE,
+    SKIPPED,
+    WHOLE,
+    AttemptFailure,
+    AttemptResult,
+    Counters,
+    JobError,
+    JobSpec,
+    TaskAttempt,
+    sum_counters,
+)
 from loggos.jobs.scheduler import TaskScheduler
+from loggos.jobs.task_planner import StepInstance, TaskPlanner
 
 
 class Stage(NamedTuple):
@@ -53,7 +65,9 @@ def step_instances(stages: Sequence[Stage], ledger: Ledger) -> Iterator[StepInst
     for position, stage in enumerate(stages, 1):
         for round in range(stage.times):
             for count, step in enumerate(stage.steps, 1):
-                yield StepInstance(number, step, round, (position, round + 1, count) == (len(stages), stage.times, len(stage.steps)))
+                yield StepInstance(
+                    number, step, round, (position, round + 1, count) == (len(stages), stage.times, len(stage.steps))
+                )
                 number += 1
             own = [done.counters for each in range(number - len(stage.steps), number) for done in ledger.state.commits_of(each)]
             if stage.until is not None and stage.until(sum_counters(own)):
@@ -129,7 +143,9 @@ class JobCoordinator:
             self._planner.refresh_scripts(instance.step)
         planned, (done, total) = self._state.plans[instance.number], self._state.progress(instance.number)
         if planned.name != instance.step.name:
-            raise JobError(f"step {instance.number + 1} was {planned.name}, and is {instance.step.name}: other steps are another job")
+            raise JobError(
+                f"step {instance.number + 1} was {planned.name}, and is {instance.step.name}: other steps are another job"
+            )
         if done < total:
             is_whole = self._engine.shuffles and planned.reducers and planned.maps and not done
             if not is_whole or self._run_phase(instance, WHOLE) is not None:
@@ -152,7 +168,11 @@ class JobCoordinator:
         """The others go on when a task has no hope, so that a retry has less to do; unless all seem to fail. It ends early with a
         failure that other tasks can mend: a mapper's file is lost, or a whole step has died, whose record is to be found."""
         tasks = [task for task in self._planner.tasks(instance, kind) if self.is_pending(task)]
-        scheduler, engine, exhausted = TaskScheduler(tasks, self._spec.settings, self._state.attempts), self._engine, list[AttemptFailure]()
+        scheduler, engine, exhausted = (
+            TaskScheduler(tasks, self._spec.settings, self._state.attempts),
+            self._engine,
+            list[AttemptFailure](),
+        )
         while scheduler.left and len(exhausted) < FAILED_TASKS_MAX:
             for task, worker in scheduler.assign(engine.free(), engine.now_s()):
                 self.record(Began(task.name, engine.start(task, worker)))

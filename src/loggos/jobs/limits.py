@@ -1,4 +1,4 @@
-"""The bounds of jobs, each with its reason and unit. Those that users meet stand in docs/JOBS.md, too."""
+"""The bounds of jobs, each with its reason and unit. Those that users meet stand in docs/guides/jobs.md, too."""
 
 from __future__ import annotations
 

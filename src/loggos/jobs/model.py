@@ -1,14 +1,14 @@
 """What users write.
 
-    @loggos.job
-    class words:
-        def map(self, line):
-            for word in line.split():
-                yield word, 1
+@loggos.job
+class words:
+    def map(self, line):
+        for word in line.split():
+            yield word, 1
 
-        combine = sum
+    combine = sum
 
-    words.run("texts/*.txt", "counts")
+words.run("texts/*.txt", "counts")
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from loggos.jobs import running
+from loggos.jobs import runner
 from loggos.jobs.attempt import Step
 from loggos.jobs.coordinator import Stage
 from loggos.jobs.records import Counters, JobError
@@ -67,13 +67,13 @@ class Job:
         last = type("output", (), {"map": lambda self, record: [record], "output": self._functions()[-1].output})
         return (*self.stages, Stage((FunctionStep(last),)))
 
-    def run(self, input: Url | Sequence[Url], output: Url, **options: Any) -> running.JobResult:
-        """To its end, or JobError. `options`: `id`, `cluster`, `engine`, `workers`, `told`, and the settings of docs/JOBS.md.
+    def run(self, input: Url | Sequence[Url], output: Url, **options: Any) -> runner.JobResult:
+        """To its end, or JobError. `options`: `id`, `cluster`, `engine`, `workers`, `told`, and the settings of docs/guides/jobs.md.
         With the `id` of a job that was stopped, that one goes on."""
         if LOADING:
             raise JobError(f'{LOADING[0]} runs a job when it is imported: do that under `if __name__ == "__main__":`')
         inputs = [os.fspath(each) for each in ([input] if isinstance(input, str | os.PathLike) else input)]
-        return running.run(self.whole, self.code or self._found(), inputs, os.fspath(output), **options)
+        return runner.run(self.whole, self.code or self._found(), inputs, os.fspath(output), **options)
 
     def _found(self) -> tuple[str, ...]:
         """Its name at the top of a file, if it has one."""
@@ -88,7 +88,7 @@ class Job:
 
 
 def job(kind: type) -> Job:
-    """Makes a job of a class with `map`, and perhaps `combine`, `partition`, `sort` and `reduce` (docs/JOBS.md)."""
+    """Makes a job of a class with `map`, and perhaps `combine`, `partition`, `sort` and `reduce` (docs/guides/jobs.md)."""
     if not isinstance(kind, type):
         raise JobError("@loggos.job stands before a class with `def map(self, record)`")
     return Job.of(FunctionStep(kind))

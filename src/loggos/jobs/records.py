@@ -17,7 +17,7 @@ class JobError(LoggosError):
 
 
 class JobSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """docs/JOBS.md says what each means."""
+    """docs/guides/jobs.md says what each means."""
 
     format: str = ""
     encoding: str = ""

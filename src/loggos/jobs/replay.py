@@ -8,9 +8,9 @@ from loggos.jobs.attempt import Attempt
 from loggos.jobs.coordinator import step_instances
 from loggos.jobs.ledger.entries import JobStatus
 from loggos.jobs.ledger.ledger import Ledger
-from loggos.jobs.loading import load_job
-from loggos.jobs.planning import TaskPlanner
+from loggos.jobs.loader import load_job
 from loggos.jobs.records import MAP, REDUCE, AttemptFailure, JobError
+from loggos.jobs.task_planner import TaskPlanner
 
 
 def replay_task(ledger: Ledger, name: str, debugs: bool = False) -> AttemptFailure | None:
@@ -18,7 +18,9 @@ def replay_task(ledger: Ledger, name: str, debugs: bool = False) -> AttemptFailu
     if state.status in (JobStatus.SUCCEEDED, JobStatus.KILLED) or not state.plans:
         raise JobError(f"the job {ledger.job} has no folder with its tasks: only one that has failed or runs is replayed")
     planner = TaskPlanner(ledger, replace(state.spec, settings=replace(state.spec.settings, skip=0)))
-    instance = next((each for each in step_instances(load_job(state.spec.code).whole, ledger) if each.number == max(state.plans)), None)
+    instance = next(
+        (each for each in step_instances(load_job(state.spec.code).whole, ledger) if each.number == max(state.plans)), None
+    )
     tasks = {task.name: task for kind in (MAP, REDUCE) for task in planner.tasks(instance, kind)} if instance else {}
     if instance is None or name not in tasks:
         raise JobError(f"the job's present step has no task {name}: `loggos job show {ledger.job}` names those that failed")

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
-from loggos.jobs.limits import RETRY_S, STRAGGLER_S, STRAGGLER_FACTOR
+from loggos.jobs.limits import RETRY_S, STRAGGLER_FACTOR, STRAGGLER_S
 from loggos.jobs.records import MAP, AttemptFailure, JobSettings, TaskAttempt
 
 AttemptKey = tuple[str, int]  # of an attempt: its task's name, and its number

@@ -1,6 +1,6 @@
 """The payload of a DATA entry: the leader's stamps, then runs of commands.
 
-    batch   level u8 (levels.py), wall_ms i64, cell_ms i64, then runs to the end
+    batch   level u8 (feature_levels.py), wall_ms i64, cell_ms i64, then runs to the end
     run     machine u8, origin node u8, epoch u16, length u32, command (length bytes)
 
 Machine 0 stands for a command with an end: `machine u8, cell_ms i64, command`. It goes to that machine unless the batch's cell
@@ -19,7 +19,7 @@ from typing import Final
 
 from loggos.base.errors import InternalError
 from loggos.base.ids import NodeId, Stamps
-from loggos.base.ports import Buffer
+from loggos.base.interfaces import Buffer
 
 HEADER: Final = struct.Struct(">Bqq")
 RUN_HEADER: Final = struct.Struct(">BBHI")

@@ -40,8 +40,8 @@ import msgspec
 from loggos.base.errors import ConfigError, InputError
 from loggos.base.ids import NODE_ID_MAX, NodeId
 from loggos.base.limits import CONTAINER_CHECK_MS, HEARTBEAT_MS, SESSION_TICK_MS_MAX, SESSION_TICK_MS_MIN
-from loggos.node.members.machine import Location
-from loggos.tables.text import decode_text
+from loggos.lib.tabular.text import decode_text
+from loggos.node.members.state_machine import Location
 
 _NAME: Final = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")  # of a machine
 _DIGEST: Final = re.compile(r"super:[A-Za-z0-9+/]{27}=")
@@ -79,7 +79,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     insecure: bool = False
     place: Location = Location()
     services: dict[str, dict[str, Any]] = {}  # [NAME] of each data service that this node serves
-    http_names: tuple[str, ...] = ()  # further names under which its HTTP ports are reached (origins.py)
+    http_names: tuple[str, ...] = ()  # further names under which its HTTP ports are reached (origin_check.py)
 
     @property
     def node(self) -> NodeId:

@@ -15,11 +15,11 @@ from typing import Any
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import Index, NodeId
+from loggos.base.interfaces import Environment, Log, Priority
 from loggos.base.limits import CONTROLLER_COMMANDS_MAX, CONTROLLER_RETRY_MS
-from loggos.base.machine import Command
-from loggos.base.ports import Log, Priority, Environment
+from loggos.base.state_machine import Command
 from loggos.base.table import Table
-from loggos.node.followers import BaseLogListener
+from loggos.node.log_listeners import BaseLogListener
 
 Changed = Sequence[Collection[Any]]  # keys, for each table
 PlanFunction = Callable[[Changed, int], tuple[Sequence[Command], int | None]]

@@ -1,5 +1,5 @@
 """Do the nodes agree? Each tells the others its digests at slots that are the same for all; where they differ, the minority
-stops (rule 18). What is told when: agreement.py.
+stops (rule 18). What is told when: consistency_check.py.
 
 `DigestVotes.hear` gives a verdict when a slot's votes decide something: AGREED, WE_DIFFER (a quorum holds another digest:
 this node must stop) or SPLIT (every voter has spoken and no digest has a quorum: writes must stop). Pure.

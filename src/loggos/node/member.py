@@ -11,10 +11,10 @@ loss.
     of another cell, other voters, or a newer version    ConfigError, nothing touched
 
 A lost voter takes a fresh incarnation, vouches for nothing, and follows until the log has taken it back
-(docs/LOG.md). A founding voter does not campaign before it has seen that every voter has an identity. The lowest
+(docs/internals/log.md). A founding voter does not campaign before it has seen that every voter has an identity. The lowest
 founding voter draws the cell's founding, and the others have it from there: by it a node knows the nodes of its cell from those
 of another with the same name. One that finds itself among a majority of strangers stops. A cell may also begin with what was left
-of an earlier one (refounding.py). Must not know any service.
+of an earlier one (disaster_recovery.py). Must not know any service.
 """
 
 from __future__ import annotations
@@ -31,22 +31,22 @@ import msgspec
 
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import NO_NODE, Ballot, Incarnation, NodeId, Slot
+from loggos.base.interfaces import Disk, Environment
 from loggos.base.limits import FIRST_START_LOG_MS, NO_LEADER_LOG_MS, PEER_HANDSHAKES_MAX
-from loggos.base.ports import Disk, Environment
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import HardState, Membership, RestoredState, Voter
-from loggos.node import restart
+from loggos.node import replay
 from loggos.node.config import NodeConfig
+from loggos.node.disaster_recovery import RECOVERED_INCARNATION
 from loggos.node.metrics import Metrics
 from loggos.node.peers import PeerMesh
-from loggos.node.refounding import RECOVERED_INCARNATION
 from loggos.node.registry import StateMachine, StateMachineRegistry
 from loggos.node.replica import Engine, Logger, Replica
-from loggos.node.sizes import StorageSizes, fit_to_volume, check_free_space
 from loggos.node.snapshots.meta import decode_meta
-from loggos.node.wire import HAVE_IDENTITIES, PROTOCOL, Hello, BootstrapState, FrameType
+from loggos.node.storage_sizes import StorageSizes, check_free_space, fit_to_volume
+from loggos.node.wire import HAVE_IDENTITIES, PROTOCOL, BootstrapState, FrameType, Hello
 from loggos.storage import identity as identities
-from loggos.storage.identity import FIRST_CLUSTER_ID, CLUSTER_ID_BITS, NO_CLUSTER_ID, Identity
+from loggos.storage.identity import CLUSTER_ID_BITS, FIRST_CLUSTER_ID, NO_CLUSTER_ID, Identity
 from loggos.storage.journal import Journal, RecoveredJournal, open_journal
 from loggos.storage.records import entries_bytes
 from loggos.storage.recovery import JournalRecovery
@@ -188,7 +188,9 @@ class ClusterMember:
         """A founding voter that has promised and accepted nothing."""
         recovered, incarnation = found.recovered, found.identity.incarnation
         is_empty = not recovered.hard_state.promised and not recovered.entries
-        return is_empty and (incarnation == RECOVERED_INCARNATION or (incarnation == INITIAL_INCARNATION and found.reader is None))
+        return is_empty and (
+            incarnation == RECOVERED_INCARNATION or (incarnation == INITIAL_INCARNATION and found.reader is None)
+        )
 
     async def _open(self, identity: Identity) -> _DataDirectory:
         snapshots = await self._components.snapshots.open(self.env.disk)
@@ -289,7 +291,11 @@ class ClusterMember:
         connected = [hello for hello in others if hello is not None]
         named = Counter([hello.founding for hello in connected if hello.founding])
         is_lost = self.mesh.hello.standing == BootstrapState.LOST
-        if is_lost or self.config.node not in self._voters or any(hello.standing == BootstrapState.ESTABLISHED for hello in connected):
+        if (
+            is_lost
+            or self.config.node not in self._voters
+            or any(hello.standing == BootstrapState.ESTABLISHED for hello in connected)
+        ):
             majority = [cluster_id for cluster_id, voters in named.items() if 2 * voters > len(self._voters)]
             return self._identity(self._fresh_incarnation(), majority[0]) if majority else None
         if len(connected) < len(others) or len(named) > 1 or any(hello.standing == BootstrapState.LOST for hello in connected):
@@ -299,7 +305,11 @@ class ClusterMember:
             raise ConfigError(NOTHING_TO_REJOIN)
         if not named and self.config.node == self._voters[0]:
             named[FIRST_CLUSTER_ID + self.env.entropy.below(1 << CLUSTER_ID_BITS)] = 1
-        return self._identity(RECOVERED_INCARNATION if begins_with_state else INITIAL_INCARNATION, next(iter(named))) if named else None
+        return (
+            self._identity(RECOVERED_INCARNATION if begins_with_state else INITIAL_INCARNATION, next(iter(named)))
+            if named
+            else None
+        )
 
     def _all_have_identities(self) -> bool:
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
@@ -310,9 +320,9 @@ class ClusterMember:
     async def _run(self, found: _DataDirectory, attach: Callable[[Replica], None]) -> None:
         registry = self._components.registry(list(self._make_machines()), lambda origin, epoch: False)
         if found.reader is not None:
-            await restart.restore(registry, found.reader)
+            await replay.restore(registry, found.reader)
         replaying = partial(self._engine, self._components.replaying)
-        restored = await restart.replay(registry, self._restored(found), found.recovered, replaying)
+        restored = await replay.replay(registry, self._restored(found), found.recovered, replaying)
 
         def with_outbox(is_mine: Callable[[NodeId, int], bool]) -> StateMachineRegistry:
             registry.is_mine = is_mine

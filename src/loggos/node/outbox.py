@@ -14,8 +14,8 @@ from collections.abc import Callable
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import NodeId
+from loggos.base.interfaces import Priority
 from loggos.base.limits import PROPOSALS_BYTES_MAX
-from loggos.base.ports import Priority
 from loggos.node.batch import EPOCHS, EXPIRING, RUN_HEADER, encode_expiring, encode_run
 
 OwnRun = tuple[int, object]  # size, proposer
@@ -32,7 +32,9 @@ class Outbox:
         self.queue_bytes = 0
         self.queue_runs = 0
         self._owners: list[OwnRun | None] = []  # of what is in the queue; None: others' runs
-        self._high_priority = self._low_priority = 0  # so many at the front and at the end of the queue are of MEMBERS and OFFSETS
+        self._high_priority = self._low_priority = (
+            0  # so many at the front and at the end of the queue are of MEMBERS and OFFSETS
+        )
         self._sent_own: deque[OwnRun] = deque()  # own runs that are out
         self._own_bytes = 0
         self._writable_waiters: list[tuple[int, Callable[[], None]]] = []  # below how many own bytes, and whom to tell
@@ -117,7 +119,10 @@ class Outbox:
             owners, self._owners = self._owners[:count], self._owners[count:]
             self.queue_bytes -= size
             self.queue_runs = len(self.queue)  # at the least
-            self._high_priority, self._low_priority = max(0, self._high_priority - count), min(self._low_priority, len(self.queue))
+            self._high_priority, self._low_priority = (
+                max(0, self._high_priority - count),
+                min(self._low_priority, len(self.queue)),
+            )
         self._sent_own.extend([owner for owner in owners if owner is not None])
         return taken
 

@@ -21,12 +21,13 @@ import msgspec
 
 from loggos.base.errors import PeerError
 from loggos.base.ids import NO_NODE, Incarnation, NodeId
+from loggos.base.interfaces import Buffer, Environment, Server
 from loggos.base.limits import (
-    PEER_HELLO_RETRY_MS,
     PEER_DIAL_MS,
+    PEER_HANDSHAKES_MAX,
     PEER_HELLO_BYTES_MAX,
     PEER_HELLO_DEADLINE_MS,
-    PEER_HANDSHAKES_MAX,
+    PEER_HELLO_RETRY_MS,
     PEER_QUEUE_BYTES_MAX,
     PEER_RECONNECT_MS,
     PEER_REFUSAL_LOG_MS,
@@ -34,9 +35,8 @@ from loggos.base.limits import (
     PEER_SUSPECT_MS,
     SNAPSHOT_TRANSFER_STALL_MS,
 )
-from loggos.base.ports import Buffer, Server, Environment
-from loggos.node.levels import format_levels
-from loggos.node.wire import PROTOCOL, FrameReader, Hello, BootstrapState, FrameType, decode_hello, encode_hello, frame
+from loggos.node.feature_levels import format_levels
+from loggos.node.wire import PROTOCOL, BootstrapState, FrameReader, FrameType, Hello, decode_hello, encode_hello, frame
 
 
 class MeshOwner(Protocol):

@@ -16,8 +16,8 @@ from collections.abc import Awaitable
 from typing import NamedTuple, Protocol
 
 from loggos.base.errors import LoggosError, OutOfSpaceError
+from loggos.base.interfaces import Clock
 from loggos.base.limits import DISK_FULL_RETRY_MS, PERSIST_BATCH_BYTES_MAX, PERSIST_PENDING_BYTES_MAX
-from loggos.base.ports import Clock
 from loggos.consensus.types import Entry, HardState, Outgoing, Ready
 from loggos.storage.journal import Journal
 

@@ -24,11 +24,11 @@ from crc32c import crc32c
 from loggos.base.errors import DamageError, InternalError
 from loggos.base.events import Event, EventType
 from loggos.base.ids import Index, NodeId, Slot, Stamps
-from loggos.base.ports import LogListener, EventListener, ExpiryListener
+from loggos.base.interfaces import EventListener, ExpiryListener, LogListener
 from loggos.base.steps import DigestSteps, Steps, run_steps
-from loggos.node.batch import HEADER, EXPIRING, EXPIRING_LEVEL, decode_expiring, decode_stamps, parse_runs
-from loggos.node.followers import flatten_listeners, combine_listeners
-from loggos.node.levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, level_not_active_error, check_level_known
+from loggos.node.batch import EXPIRING, EXPIRING_LEVEL, HEADER, decode_expiring, decode_stamps, parse_runs
+from loggos.node.feature_levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, check_level_known, level_not_active_error
+from loggos.node.log_listeners import combine_listeners, flatten_listeners
 
 SNAPSHOT_HEAD: Final = struct.Struct(">BqqqqI")  # level, slot, index, wall_ms, cell_ms, digest
 CHUNK_HEAD: Final = struct.Struct(">B")  # machine
@@ -132,15 +132,21 @@ class StateMachineRegistry:
     levels = KNOWN_LEVELS
 
     def __init__(self, machines: Iterable[StateMachine], mine: Callable[[NodeId, int], bool]) -> None:
-        self.machines: dict[int, StateMachine] = {machine.ID: machine for machine in sorted(machines, key=lambda machine: machine.ID)}
+        self.machines: dict[int, StateMachine] = {
+            machine.ID: machine for machine in sorted(machines, key=lambda machine: machine.ID)
+        }
         self.listeners: dict[int, LogListener] = {}
-        self._event_listeners: dict[int, list[EventListener]] = {}  # those of its followers that want to hear what a machine heard
+        self._event_listeners: dict[
+            int, list[EventListener]
+        ] = {}  # those of its followers that want to hear what a machine heard
         self._fast_paths = {m.ID: m.apply_fast for m in self.machines.values() if isinstance(m, HasFastPath)}
         self.is_mine = mine
         self.slot = Slot(0)
         self.index = Index(0)
         self.stamps = Stamps(0, 0, NO_LEVEL)
-        self.level_has_risen = False  # has a batch of an older level than the one in force been applied here, after the last restore?
+        self.level_has_risen = (
+            False  # has a batch of an older level than the one in force been applied here, after the last restore?
+        )
         self.rolling_digest = 0
         self.has_state = True  # False: a state was given up, and the next one is not there yet
         self.restores = 0
@@ -148,7 +154,9 @@ class StateMachineRegistry:
         self.active: frozenset[int] = frozenset()  # machines that may be proposed for
         self.inactive: dict[int, int] = {}  # the others, each with the feature level that it waits for
         self._consumers: dict[EventType, list[EventConsumer]] = {}  # by the ids of the machines: the order is fixed
-        self._consumed_types: dict[int, list[EventType]] = {}  # what others hear of a machine; of whom nobody hears anything, nothing
+        self._consumed_types: dict[
+            int, list[EventType]
+        ] = {}  # what others hear of a machine; of whom nobody hears anything, nothing
         self._activate_machines(NO_LEVEL)
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
@@ -393,7 +401,9 @@ class StateMachineRegistry:
         return POSITION.pack(self.slot, self.index, *self.stamps)
 
 
-def _restore_machines(chunks: Iterator[bytes], machines: dict[int, StateMachine]) -> Generator[None, None, list[Callable[[], None]]]:
+def _restore_machines(
+    chunks: Iterator[bytes], machines: dict[int, StateMachine]
+) -> Generator[None, None, list[Callable[[], None]]]:
     """The states of all machines, made of chunks that come machine after machine: what puts each in its place."""
     made: dict[int, Callable[[], None]] = {}
     for machine_id, part in groupby(chunks, lambda chunk: chunk[0] if chunk else NO_MACHINE):

@@ -4,8 +4,8 @@ A turn of the loop: hand what services proposed to the engine (leader) or forwar
 Ready: send, persist, apply, answer barriers. Everything that arrives only schedules a turn, so work is per turn, not
 per message. It must not know what a command means, nor how bytes reach a peer or a disk.
 
-Rules it keeps: 2 and 7 (persister.py), 8 (barriers.py), 10 (step down when the others' disks are faster), 12 (outbox.py), 14
-(leading.py), 15 (levels.py), 18 (agreement.py).
+Rules it keeps: 2 and 7 (persister.py), 8 (read_barriers.py), 10 (step down when the others' disks are faster), 12 (outbox.py), 14
+(leader_tracker.py), 15 (feature_levels.py), 18 (consistency_check.py).
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import msgspec
 
 from loggos.base.errors import InternalError, OutOfSpaceError, PeerError
 from loggos.base.ids import NO_NODE, Incarnation, Index, NodeId, Slot, Stamps
+from loggos.base.interfaces import Buffer, Environment, LogListener, Priority
 from loggos.base.limits import (
     BARRIER_TIMEOUT_MS,
     BATCH_BYTES_MAX,
@@ -28,28 +29,27 @@ from loggos.base.limits import (
     TICK_MS,
     TURN_MS_MAX,
 )
-from loggos.base.ports import Buffer, LogListener, Priority, Environment
 from loggos.consensus.codec import decode_message, encode_parts
 from loggos.consensus.types import Entry, EntryKind, Outgoing, Ready, Role, Status
-from loggos.node.agreement import ConsistencyChecker
 from loggos.node.alarm import Alarm
-from loggos.node.barriers import BarrierQueue
-from loggos.node.batch import encode_batch, count_valid_runs
-from loggos.node.gathering import GroupCommit
-from loggos.node.leading import LeaderTracker
-from loggos.node.levels import NO_LEVEL, ClusterLevels
+from loggos.node.batch import count_valid_runs, encode_batch
+from loggos.node.consistency_check import ConsistencyChecker
+from loggos.node.disk_space import DiskSpaceMonitor
+from loggos.node.feature_activation import FeatureActivator
+from loggos.node.feature_levels import NO_LEVEL, ClusterLevels
+from loggos.node.group_commit import GroupCommit
+from loggos.node.leader_tracker import LeaderTracker
+from loggos.node.log_tail import LogTail
 from loggos.node.metrics import Metrics
-from loggos.node.opening import FeatureActivator
 from loggos.node.outbox import Outbox
+from loggos.node.pause_aware_clock import PauseAwareClock
 from loggos.node.peers import PeerMesh
-from loggos.node.persister import Persister, PendingReady
+from loggos.node.persister import PendingReady, Persister
+from loggos.node.read_barriers import BarrierQueue
 from loggos.node.registry import StateMachineRegistry
-from loggos.node.running import PauseAwareClock
-from loggos.node.sizes import StorageSizes
-from loggos.node.snapshots.keeper import SnapshotManager
-from loggos.node.space import DiskSpaceMonitor
-from loggos.node.tail import LogTail
-from loggos.node.wire import EPOCH, HAVE_IDENTITIES, Hello, FrameType, frame
+from loggos.node.snapshots.manager import SnapshotManager
+from loggos.node.storage_sizes import StorageSizes
+from loggos.node.wire import EPOCH, HAVE_IDENTITIES, FrameType, Hello, frame
 from loggos.storage.journal import Journal
 from loggos.storage.snapshots import SnapshotStore
 
@@ -302,7 +302,7 @@ class Replica:
     def write_rejection_reason(self) -> str:
         """Why writes of clients would wait for somebody's help: for people. Empty while they are taken."""
         if self.writes_stopped:
-            return f"{self.writes_stopped}: see docs/GUARANTEES.md, rule 18"
+            return f"{self.writes_stopped}: see docs/reference/guarantees.md, rule 18"
         if self.space.is_cluster_full():
             return f"no voter's disk has room ({self.space.shortage}): free space on one of them, and writes go on by themselves"
         return ""
@@ -425,7 +425,9 @@ class Replica:
                 taken = self.engine.propose(encode_batch(self.stamp(), self.outbox.take(BATCH_BYTES_MAX)))
                 assert taken, "the engine refused what it said it would take"
         elif self.mesh.is_writable(leader):
-            self.engine.set_has_waiters(True)  # before the next tick asks: a heartbeat's answer behind this must not say otherwise
+            self.engine.set_has_waiters(
+                True
+            )  # before the next tick asks: a heartbeat's answer behind this must not say otherwise
             while self.outbox.queue:
                 runs = self.outbox.take(BATCH_BYTES_MAX)
                 self.mesh.post(leader, frame(FrameType.FORWARD, EPOCH.pack(self.outbox.epoch), *runs))

@@ -28,9 +28,9 @@ import msgspec
 from crc32c import crc32c
 
 from loggos.base.errors import PeerError
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import PEER_FRAME_BYTES_MAX
-from loggos.base.ports import Buffer
-from loggos.node.levels import NO_LEVELS
+from loggos.node.feature_levels import NO_LEVELS
 
 HEAD: Final = struct.Struct(">IIB")
 SLOT: Final = struct.Struct(">q")
@@ -56,13 +56,13 @@ class FrameType(IntEnum):
 
 
 class BootstrapState(IntEnum):
-    """How far a node's data directory has come (first start, docs/LOG.md)."""
+    """How far a node's data directory has come (first start, docs/internals/log.md)."""
 
     EMPTY = 0  # no identity: never started, or lost
     FRESH = 1  # an identity, and nothing promised or accepted yet
     ESTABLISHED = 2
     LOST = 3  # no identity, and it had one: not empty, so nobody may begin a cell over it
-    RECOVERED = 4  # like VIRGIN, and holds what its cell begins with (refounding.py)
+    RECOVERED = 4  # like VIRGIN, and holds what its cell begins with (disaster_recovery.py)
 
 
 HAVE_IDENTITIES: Final = (BootstrapState.FRESH, BootstrapState.RECOVERED, BootstrapState.ESTABLISHED)
@@ -79,9 +79,9 @@ class Hello(msgspec.Struct, frozen=True):
     voters: list[int]
     founding: int  # of the cell (storage/identity.py); 0 while EMPTY or LOST
     client: str = ""  # where clients reach it, for who asks after the whole cell; "": it does not say
-    levels: tuple[int, int] = (0, 0)  # feature levels that it knows, both included (levels.py); zeros until it runs
+    levels: tuple[int, int] = (0, 0)  # feature levels that it knows, both included (feature_levels.py); zeros until it runs
     asks: bool = False  # it does not know the other's: say it
-    has_room: bool = True  # its disk has more free than the reserve (space.py)
+    has_room: bool = True  # its disk has more free than the reserve (disk_space.py)
 
     @property
     def known_levels(self) -> range:

@@ -1,12 +1,6 @@
-"""The simulated world: the ports of base/ports.py over virtual time, a faulty network and faulty disks, from one seed.
+"""The deterministic simulator.
 
-    loop.py       the event loop: a virtual clock, no selector, hosts whose callbacks can be dropped or held back
-    world.py      SimWorld and SimHost: what scenarios use
-    network.py    links, partitions, listeners, connections; transport.py: one end of a connection
-    disk.py       the Disk port with faults; inodes.py: which bytes and names survive a power cut
-    trace.py      the running hash of all that happened, counters, recorded lines
-    nemesis.py    schedules of faults from a seed, to be replayed and shrunk
-    bootstrap.py  interposes time and randomness for third-party clients, only while a world is entered
-
-Same seed, same program: same trace hash. Nothing here knows a service.
+- `environment/`: a virtual clock, and a network and disks that fail, all driven by one seed. It depends on no service.
+- `checkers/`: pure functions that find violations in a recorded history.
+- `scenarios/`: whole clusters under a workload and faults, and the explorer behind `loggos sim`.
 """

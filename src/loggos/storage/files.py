@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import Final
 
 from loggos.base.errors import DamageError, OutOfSpaceError, StorageError
+from loggos.base.interfaces import Disk, File
 from loggos.base.limits import JOURNAL_FILL_BYTES
-from loggos.base.ports import Disk, File
 
 _ZEROS: Final = bytes(JOURNAL_FILL_BYTES)
 

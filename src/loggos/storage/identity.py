@@ -24,13 +24,13 @@ from crc32c import crc32c
 
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import Incarnation, NodeId
+from loggos.base.interfaces import Disk
 from loggos.base.limits import SEGMENT_BYTES
-from loggos.base.ports import Disk
 from loggos.storage import files, journal, snapshots
 from loggos.storage.recovery import JournalRecovery
 
 PATH: Final = "identity.json"
-RECOVERED: Final = "recovered"  # a directory that is about to take the place of this one (node/refounding.py)
+RECOVERED: Final = "recovered"  # a directory that is about to take the place of this one (node/disaster_recovery.py)
 DAMAGED: Final = "damaged"
 FORMAT_VERSION: Final = 2
 _CHECKSUM: Final = b'"checksum":'  # the last key, in every format: so damage is told from a newer version

@@ -26,11 +26,11 @@ from typing import Final
 
 from loggos.base.errors import DamageError, LoggosError, OutOfSpaceError, StorageError
 from loggos.base.ids import Ballot, Slot
+from loggos.base.interfaces import Buffer, Disk, File
 from loggos.base.limits import DISK_FULL_RETRY_MS, FIRST_SEGMENT_BYTES, JOURNAL_SECTOR_BYTES, SEGMENT_BYTES
-from loggos.base.ports import Buffer, Disk, File
 from loggos.consensus.types import Entry, HardState
 from loggos.storage import files, records
-from loggos.storage.recovery import NO_SLOT, ScanResult, JournalRecovery, Segment, segment_path
+from loggos.storage.recovery import NO_SLOT, JournalRecovery, ScanResult, Segment, segment_path
 
 DIRECTORY: Final = "journal"
 _ZEROS: Final = bytes(JOURNAL_SECTOR_BYTES)

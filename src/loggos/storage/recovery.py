@@ -28,8 +28,8 @@ from crc32c import crc32c
 
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import NO_BALLOT, Ballot, Slot
+from loggos.base.interfaces import Disk
 from loggos.base.limits import REPLAY_BATCH_BYTES
-from loggos.base.ports import Disk
 from loggos.consensus.types import Entry, HardState
 from loggos.storage import files, records
 

@@ -25,8 +25,8 @@ from crc32c import crc32c
 
 from loggos.base.errors import ConfigError, DamageError, OutOfSpaceError
 from loggos.base.ids import Slot
+from loggos.base.interfaces import Buffer, Disk, File
 from loggos.base.limits import SNAPSHOT_FRAME_BYTES_MAX, SNAPSHOT_SYNC_BYTES, SNAPSHOTS_KEPT
-from loggos.base.ports import Buffer, Disk, File
 from loggos.storage import files
 
 DIRECTORY: Final = "snapshots"

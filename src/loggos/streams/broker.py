@@ -12,26 +12,26 @@ from typing import Any, ClassVar, Protocol
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import NODE_ID_MAX, Index
+from loggos.base.interfaces import Environment
 from loggos.base.limits import LEADER_CHANGE_MS, PARTITION_REVIEW_MS, STREAMS_REMOVE_PARTITIONS
-from loggos.base.machine import Command, Outcome
-from loggos.base.ports import Environment
+from loggos.base.state_machine import Command, Outcome
 from loggos.node.config import NodeConfig
-from loggos.node.followers import BaseLogListener
-from loggos.node.members.machine import MembersStateMachine
+from loggos.node.log_listeners import BaseLogListener
 from loggos.node.members.registration import RegistrationManager
+from loggos.node.members.state_machine import MembersStateMachine
 from loggos.node.remote.client import RemoteLog
-from loggos.streams.errors import Code, KafkaError
+from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.groups.coordinator import GroupCoordinator
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.machine import STREAMS, StreamsMachine
-from loggos.streams.replicas.copy import RemoteReplica
-from loggos.streams.replicas.following import FollowerConnection
+from loggos.streams.replicas.follower import FollowerConnection
 from loggos.streams.replicas.link import ReplicaLink
-from loggos.streams.replicas.pace import ReplicationThrottle, throttle_rates
 from loggos.streams.replicas.partition import LocalReplica
+from loggos.streams.replicas.remote_replica import RemoteReplica
+from loggos.streams.replicas.throttle import ReplicationThrottle, throttle_rates
 from loggos.streams.replicas.wire import PROTOCOL, BrokerHello
-from loggos.streams.topics.defaults import topic_defaults
-from loggos.streams.topics.planning import TopicSpec, plan_topic
+from loggos.streams.topics.broker_settings import topic_defaults
+from loggos.streams.topics.creation import TopicSpec, plan_topic
 from loggos.streams.topics.records import TOPIC_ID_BYTES, PartitionKey, Replica, Topic
 from loggos.streams.topics.rules import DATA, CreateTopic
 from loggos.streams.topics.settings import settings_of
@@ -41,13 +41,13 @@ REPLICAS = "replicas"  # the protocol between brokers, among the addresses of a 
 
 
 class LockBinder(Protocol):
-    """Of coordination (app/locks.py)."""
+    """Of coordination (app/lock_binding.py)."""
 
     def bind(self, path: bytes, token: int, holder: bytes, answer: Callable[[bool | None], None]) -> None: ...
 
 
 class BrokerContext(Protocol):
-    """The data process, as a broker finds it (app/services.py has one)."""
+    """The data process, as a broker finds it (app/services/base.py has one)."""
 
     @property
     def config(self) -> NodeConfig: ...
@@ -272,7 +272,11 @@ class Broker(BaseLogListener):
 
     def _on_replica_flushed(self, replica: Replica, remote: RemoteReplica, end: int) -> None:
         partition = self.partitions.get(remote.partition_id.key)
-        if partition is not None and partition.leader_state is not None and partition.leader_state.epoch == remote.partition_id.epoch:
+        if (
+            partition is not None
+            and partition.leader_state is not None
+            and partition.leader_state.epoch == remote.partition_id.epoch
+        ):
             partition.reached(replica, end)
 
     def _throttle_delay_s(self, node: int, remote: RemoteReplica, size: int) -> float:
@@ -280,7 +284,9 @@ class Broker(BaseLogListener):
         partition = self.partitions.get(remote.partition_id.key)
         if partition is None or node in partition.row.in_sync:
             return 0.0
-        return self._throttle.wait_s(throttle_rates(self.topics, remote.log.settings, partition.row, node), size, self.clock.monotonic())
+        return self._throttle.wait_s(
+            throttle_rates(self.topics, remote.log.settings, partition.row, node), size, self.clock.monotonic()
+        )
 
     def _on_link_status(self, link: ReplicaLink) -> None:
         self._set_disk_full(link.node, is_full=link.is_full)

@@ -10,7 +10,7 @@ from typing import ClassVar
 
 from loggos.base.events import Event, LockBound, LockReleased, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, CommandHandler, TableStateMachine
+from loggos.base.state_machine import Command, CommandHandler, TableStateMachine
 from loggos.streams.groups.rules import Groups
 from loggos.streams.quotas.rules import Quotas
 from loggos.streams.topics.changes import TopicChanges

@@ -9,7 +9,7 @@ With Loggos installed a test asks for one by name:
     def test_fail_over(loggos_cluster):
         loggos_cluster.faults.kill(loggos_cluster.leader())
 
-`three_nodes = cluster_fixture(nodes=3, scope="module")` in a conftest.py makes further fixtures. The manual is docs/TESTING.md.
+`three_nodes = cluster_fixture(nodes=3, scope="module")` in a conftest.py makes further fixtures. The manual is docs/guides/testing.md.
 This module stays cheap to import: what a node needs is loaded by a process of its own.
 """
 

@@ -32,7 +32,7 @@ class Server:
     """The process that starts clusters (`loggos.testing.server`). One serves a whole test run."""
 
     def __init__(self) -> None:
-        from loggos.app.processes import child_environment
+        from loggos.host.processes import child_environment
 
         self._owner = os.getpid()
         self._requests, theirs = socket.socketpair()

@@ -13,7 +13,7 @@ import signal
 import socket
 import sys
 
-from loggos.testing.keeper import ClusterSupervisor
+from loggos.testing.supervisor import ClusterSupervisor
 
 
 def serve(requests: socket.socket) -> None:

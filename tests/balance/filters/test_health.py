@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.balance.filters.filter import FilterChain, Filter
+from loggos.balance.filters.filter import Filter, FilterChain
 from loggos.balance.filters.health import HealthFilter, PanicThreshold
 from loggos.balance.types import Endpoint
 from loggos.base.errors import ConfigError

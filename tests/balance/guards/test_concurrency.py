@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.balance.guards.concurrency import AimdLimit, GradientLimit, ConcurrencyLimit
+from loggos.balance.guards.concurrency import AimdLimit, ConcurrencyLimit, GradientLimit
 from loggos.base.errors import ConfigError
 
 

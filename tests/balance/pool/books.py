@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from loggos.balance import Pool
 from loggos.balance.types import Endpoint, Policy, Report
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
 
 T = TypeVar("T")
 

@@ -8,8 +8,8 @@ import time
 import pytest
 
 from loggos.balance import CallPlan, Pool
-from loggos.balance.guards.budget import RetryBudget
 from loggos.balance.guards.hedging import Hedging
+from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.pool import (
     BudgetExhaustedError,
     DeadlineExceededError,

@@ -1,4 +1,4 @@
-"""docs/BALANCING.md: its examples run as they stand, and every name in it exists."""
+"""docs/guides/balancing.md: its examples run as they stand, and every name in it exists."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ import pytest
 from loggos.balance.middleware import HEADER, PROBE_PATH, parse_report
 from loggos.balance.policies import POLICIES, options
 
-PAGE = (Path(__file__).parents[3] / "docs" / "BALANCING.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs" / "guides" / "balancing.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 
 @pytest.mark.parametrize("block", BLOCKS, ids=[str(number) for number in range(len(BLOCKS))])
 def test_examples_run(block: str) -> None:
-    exec(compile(ast.parse(block), "docs/BALANCING.md", "exec"), {})
+    exec(compile(ast.parse(block), "docs/guides/balancing.md", "exec"), {})
 
 
 def test_there_are_examples() -> None:

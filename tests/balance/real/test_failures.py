@@ -11,7 +11,7 @@ from loggos.balance import CallPlan, HttpCheck, HttpProbe, Pool, TcpCheck
 from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.middleware import HEADER, PROBE_PATH, parse_report
 from loggos.balance.pool import DeadlineExceededError, PoolError, Verdict
-from loggos.balance.pool.http1 import ResponseHead, BadResponseError, HttpGetter
+from loggos.balance.pool.http1 import BadResponseError, HttpGetter, ResponseHead
 from loggos.balance.types import Endpoint, Report
 from loggos.base.errors import ConfigError
 from tests.balance.real.servers import HOST, Backend, free_port

@@ -9,7 +9,7 @@ from contextlib import suppress
 import psutil
 
 from loggos.app.ports import DATA, KAFKA
-from loggos.streams.kafka.caller import Kafka, KafkaFailure
+from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from tests.interop.cluster import HOST, Cluster, Node, eventually
 
 

@@ -20,9 +20,9 @@ from typing import Any, NamedTuple
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 
-from loggos.app import kafka_admin
-from loggos.app.processes import child_environment
-from loggos.streams.kafka.caller import Kafka, KafkaFailure
+from loggos.client import kafka_admin
+from loggos.host.processes import child_environment
+from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from tests.interop.cluster import DEADLINE_S, eventually
 
 TOPIC, COPY = "written", "copied"
@@ -180,7 +180,7 @@ class Copier:
     """A process that copies each record exactly once, however often it is killed."""
 
     def __init__(self, servers: str) -> None:
-        self._command = [sys.executable, "-m", "loggos.app.tour.copier", servers, TOPIC, COPY]
+        self._command = [sys.executable, "-m", "loggos.tour.copier", servers, TOPIC, COPY]
         self.start()
 
     def start(self) -> None:

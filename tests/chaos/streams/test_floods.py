@@ -15,11 +15,11 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 
 from loggos.base.limits import KAFKA_FRAME_BYTES_MAX, KAFKA_HELD_BYTES_MAX, STREAMS_RECENT_BYTES
-from loggos.streams.kafka.codec import writer
-from loggos.streams.kafka.schema import messages
+from loggos.protocols.kafka.codec import writer
+from loggos.protocols.kafka.schema import messages
 from tests.chaos.streams.brokers import Brokers
 from tests.interop.cluster import DEADLINE_S, HOST
-from tests.streams.log.test_incoming import KEYED, batch
+from tests.streams.log.test_batch_validation import KEYED, batch
 
 pytestmark = [pytest.mark.process]
 

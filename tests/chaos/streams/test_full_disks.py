@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
-from loggos.streams.errors import Code
-from loggos.streams.kafka.caller import Kafka
+from loggos.protocols.kafka.client import Kafka
+from loggos.protocols.kafka.errors import Code
 from tests.chaos.streams.brokers import Brokers
 from tests.chaos.streams.load import COPY, QUIET, TOPIC, Place, contents, load, make_topics
 from tests.chaos.volumes import fill, small_volume

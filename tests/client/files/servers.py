@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from loggos.app.bench.hadoop import Hadoop, Hdfs
-from loggos.app.clusters import free_base_port
-from loggos.app.processes import child_environment
+from loggos.bench.clusters import free_base_port
+from loggos.bench.hadoop import Hadoop, Hdfs
 from loggos.client.errors import ConnectError
 from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.host.processes import child_environment
 from loggos.testing import start_cluster
 from loggos.testing.cluster import Cluster
 from tests.interop import maven

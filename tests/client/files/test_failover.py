@@ -12,8 +12,8 @@ import pytest
 
 from loggos.client.errors import OutcomeUnknown
 from loggos.client.files.connections import ConnectionPool
+from loggos.client.files.failover import nearest_first
 from loggos.client.files.filesystem import LoggosFileSystem
-from loggos.client.files.nodes import nearest_first
 from loggos.testing import start_cluster
 from tests.interop.cluster import eventually
 

@@ -1,7 +1,7 @@
 """Runs random operations on `loggos://` and on fsspec's local and memory file systems, and compares results and trees.
 
 The two references disagree in many corners. Where they agree, Loggos must agree with them; elsewhere, with one of them.
-docs/FILESYSTEM.md lists the intended differences, which the rules leave out.
+docs/guides/files.md lists the intended differences, which the rules leave out.
 """
 
 import os

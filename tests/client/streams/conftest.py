@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from loggos.streams.kafka.caller import Kafka
+from loggos.protocols.kafka.client import Kafka
 from loggos.testing import Cluster, start_cluster
 
 

@@ -15,10 +15,9 @@ from typing import Any
 import pytest
 
 import loggos
-from loggos.app import kafka_admin
-from loggos.app.processes import child_environment
-from loggos.client import NotSent
-from loggos.streams.kafka.caller import Kafka
+from loggos.client import NotSent, kafka_admin
+from loggos.host.processes import child_environment
+from loggos.protocols.kafka.client import Kafka
 from loggos.testing import Cluster, start_cluster
 
 confluent_kafka = pytest.importorskip("confluent_kafka")

@@ -12,10 +12,9 @@ from typing import Any
 import pytest
 
 import loggos
-from loggos.app import kafka_admin
 from loggos.base.errors import ClientError
-from loggos.client import TopicError
-from loggos.streams.kafka.caller import Kafka
+from loggos.client import TopicError, kafka_admin
+from loggos.protocols.kafka.client import Kafka
 from loggos.testing import Cluster, start_cluster
 
 pytest.importorskip("confluent_kafka")

@@ -22,21 +22,20 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from loggos.app.simulation.counting import VoterIncarnation, vote_reporting_engine
 from loggos.base.ids import NO_BALLOT, Ballot, Incarnation, NodeId, Slot, ballot_node
 from loggos.consensus.core import EngineLimits
+from loggos.consensus.disk_lag import DiskLag
 from loggos.consensus.election import Campaign, VoterPromise
 from loggos.consensus.engine import Paxos
 from loggos.consensus.leader import Leadership, PeerProgress
 from loggos.consensus.log import SlotLog
-from loggos.consensus.pace import DiskLag
-from loggos.consensus.reads import ReadRound
+from loggos.consensus.read_index import ReadRound
 from loggos.consensus.types import (
     Accept,
     Accepted,
     Entry,
-    HardState,
     EntryKind,
+    HardState,
     Membership,
     Message,
     Prepare,
@@ -46,6 +45,7 @@ from loggos.consensus.types import (
     Role,
     Voter,
 )
+from loggos.sim.scenarios.vote_counting import VoterIncarnation, vote_reporting_engine
 
 LIFE = Incarnation(1)
 PHASES = (Prepare, Promise, Accept, Accepted)
@@ -180,7 +180,9 @@ class Explorer:
         self.sent: list[Packet] = []
         self.ballots: set[Ballot] = set()
         slots = instance.slots
-        self.engine = vote_reporting_engine(type("Bounded", (instance.engine,), {"window_end": lambda self: slots}), self.check_counted)
+        self.engine = vote_reporting_engine(
+            type("Bounded", (instance.engine,), {"window_end": lambda self: slots}), self.check_counted
+        )
         self.before: State | None = None  # before the action that is being taken
         self.opened: Member_ | None = None  # the one that it changes
         self.broken: list[str] = []

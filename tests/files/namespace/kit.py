@@ -7,11 +7,11 @@ import msgspec
 from loggos.base.events import RegistrationLive
 from loggos.base.ids import Stamps
 from loggos.files.blocks import extents
-from loggos.files.commands import AllocateBlock, ChangeBatch, Caller, CommitBlock, CreateOptions, JoinStore
+from loggos.files.commands import AllocateBlock, Caller, ChangeBatch, CommitBlock, CreateOptions, JoinStore
 from loggos.files.ids import ROOT
-from loggos.files.machine import REGISTRATION, FilesStateMachine
 from loggos.files.namespace.records import File, QuotaUsage, prefix_of, usage
 from loggos.files.namespace.tree import InodeTree
+from loggos.files.state_machine import REGISTRATION, FilesStateMachine
 
 SUPER = Caller("root", is_super=True)
 NEW = CreateOptions(0o644, 1, 4, overwrite=True)

@@ -11,10 +11,10 @@ from loggos.base.events import RegistrationFenced, RegistrationLive
 from loggos.files import commands as c
 from loggos.files.blocks import extents
 from loggos.files.errors import ErrorKind
-from loggos.files.machine import REGISTRATION, FilesStateMachine
-from loggos.files.namespace import paths, walks
-from loggos.files.namespace.diff import SnapshotDiff
+from loggos.files.namespace import paths, traversal
 from loggos.files.namespace.records import File, name_of, value_of
+from loggos.files.namespace.snapshot_diff import SnapshotDiff
+from loggos.files.state_machine import REGISTRATION, FilesStateMachine
 from tests.base.machine_suite import CHECKS, it_holds_nothing_at_first
 from tests.files.namespace.kit import NEW, STAMPS, SUPER, Joined
 
@@ -133,7 +133,7 @@ class Run:
         assert {each.path: each.id for each in machine.leases.all} == {at: one.lease for at, one in self.now.items() if one.lease}
         for (top, name), things in {("/", ""): self.now, **self.snapshots}.items():
             folder = machine.snapshots.find(SUPER, paths.child(top, f".snapshot/{name}") if name else top)
-            nodes = walks.descendants(machine.tree, top, folder)
+            nodes = traversal.descendants(machine.tree, top, folder)
             found = {path: (self.read(node.extents) if isinstance(node, File) else None, node.owner) for path, node in nodes}
             assert found == {path: (thing.data, thing.owner) for path, thing in things.items()}
             if top == "/":
@@ -181,5 +181,6 @@ def test_tables(check):
         ]
     commands = [c.SweepDeleted(), *[c.ChangeBatch(1, 1, 1, (msgspec.Raw(change.encoded()),)) for change in changes]]
     check(
-        FilesStateMachine if check is it_holds_nothing_at_first else TakingAll, st.sampled_from([each.encoded() for each in commands])
+        FilesStateMachine if check is it_holds_nothing_at_first else TakingAll,
+        st.sampled_from([each.encoded() for each in commands]),
     )

@@ -4,9 +4,9 @@ from loggos.base.events import LockBound, LockReleased
 from loggos.files import commands as c
 from loggos.files.errors import ErrorKind
 from loggos.files.limits import LEAF_BYTES_MAX, XATTRS_MAX
-from loggos.files.machine import LOCK_HOLDER
+from loggos.files.maintenance import trash
 from loggos.files.namespace.tree import InodeTree
-from loggos.files.upkeep import trash
+from loggos.files.state_machine import LOCK_HOLDER
 from tests.files.namespace.kit import NEW, STAMPS, SUPER, Joined
 
 

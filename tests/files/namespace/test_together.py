@@ -6,8 +6,8 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.files.blocks import extents
-from loggos.files.commands import AllowSnapshots, ChangeBatch, Caller, AcquireLease, SetQuota, TakeSnapshot, WriteFile
-from loggos.files.namespace.contents import FileOps
+from loggos.files.commands import AcquireLease, AllowSnapshots, Caller, ChangeBatch, SetQuota, TakeSnapshot, WriteFile
+from loggos.files.namespace.file_ops import FileOps
 from tests.files.namespace.kit import NEW, STAMPS, SUPER, Joined
 
 
@@ -26,7 +26,9 @@ def batch(chance, content):
     names = [*map(str, range(100)), ".snapshot", ".reserved", "x" * 255, "x" * 256]
     contents = [extents.subrange(content, 0, size) for size in range(30)] + [extents.pack(1, 0, 1)]
     others = [AllowSnapshots(SUPER, "/a", True), TakeSnapshot(SUPER, "/a", chance.choice(names)), SetQuota(SUPER, "/q", 15, 900)]
-    writes = [WriteFile(by, f"{folder}/{chance.choice(names)}", how, chance.choice(contents)) for _ in range(chance.randint(2, 7))]
+    writes = [
+        WriteFile(by, f"{folder}/{chance.choice(names)}", how, chance.choice(contents)) for _ in range(chance.randint(2, 7))
+    ]
     return [*writes, chance.choice(others)]
 
 
@@ -37,7 +39,9 @@ def test_together_is_one_by_one():
         (content,) = {each.stored(each.do(AcquireLease()), 30) for each in (fast, slow)}
         for serial in range(10, 40):
             changes = batch(chance, content)
-            fast.apply(1, STAMPS, ChangeBatch(1, 1, serial, tuple(msgspec.Raw(each.encoded()) for each in changes)).encoded(), True)
+            fast.apply(
+                1, STAMPS, ChangeBatch(1, 1, serial, tuple(msgspec.Raw(each.encoded()) for each in changes)).encoded(), True
+            )
             results = [each if isinstance(each, int) else each[0] for each in fast.receipts[1].results]
             assert results == [slow.do(change) for change in changes]
             assert [list(table) for table in fast.tables[1:]] == [list(table) for table in slow.tables[1:]]

@@ -4,16 +4,16 @@ from msgspec.structs import replace
 
 from loggos.base.events import LockReleased
 from loggos.files.blocks import extents
-from loggos.files.blocks.rules import BlockManager
+from loggos.files.blocks.manager import BlockManager
 from loggos.files.commands import ReplicaCopied
+from loggos.files.maintenance.reconciler import BlockReconciler
 from loggos.files.namespace import paths
-from loggos.files.namespace.contents import FileOps
+from loggos.files.namespace.file_ops import FileOps
 from loggos.files.namespace.leases import LeaseManager
 from loggos.files.namespace.records import name_prefix
-from loggos.files.store.pipeline import WritePipeline, PipelineFactory
-from loggos.files.store.reader import BlockReader
-from loggos.files.store.shelf import BlockStore
-from loggos.files.upkeep.keeper import BlockReconciler
+from loggos.files.store.block_reader import BlockReader
+from loggos.files.store.block_store import BlockStore
+from loggos.files.store.pipeline import PipelineFactory, WritePipeline
 from tests.files.simulation.kit import SmallFiles, SmallMachine, SmallService, SmallTree
 
 

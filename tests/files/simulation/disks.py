@@ -1,8 +1,8 @@
 """A witness who sees the disks, and holds the log to them: every replica that it counts is whole and would outlive a loss of
 power, unless it was damaged on purpose. It does that damage, too, where another replica is good."""
 
-from loggos.app.data import KIND
-from loggos.files.store import pieces
+from loggos.app.data_process import KIND
+from loggos.files.store import block_format
 from tests.files.simulation.kit import shelf_of
 
 
@@ -16,11 +16,11 @@ class Disks:
         return shelf_of(self._cluster.hosts[node - 1]).entries.get(str(block.id))
 
     def is_good(self, node, block):
-        file, count = self.file(node, block), pieces.count(block.length, block.piece)
+        file, count = self.file(node, block), block_format.count(block.length, block.piece)
         if file is None or shelf_of(self._cluster.hosts[node - 1]).durable.get(str(block.id)) is None:
             return False
         is_synced = all(write.offset >= count * block.piece or write.old == write.new for write in file.unsynced)
-        return is_synced and all(pieces.verify(block.id, block.piece, 0, count, bytes(file.data)))
+        return is_synced and all(block_format.verify(block.id, block.piece, 0, count, bytes(file.data)))
 
     def in_use(self):
         machine = self._cluster.machine()

@@ -7,12 +7,12 @@ from urllib.parse import quote, urlencode
 
 import h11
 
-from loggos.app.filing import FilesNodeService
-from loggos.files.machine import FilesStateMachine
+from loggos.app.services.files import FilesNodeService
+from loggos.files.maintenance.reconciler import BlockReconciler
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.service import FileService
-from loggos.files.store.pieces import IoSizes
-from loggos.files.upkeep.keeper import BlockReconciler
+from loggos.files.state_machine import FilesStateMachine
+from loggos.files.store.block_format import IoSizes
 from tests.sim.services.run import ServiceCluster
 
 PORT = 9870

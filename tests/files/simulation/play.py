@@ -6,12 +6,12 @@ import random
 from msgspec.structs import replace
 
 from loggos.app.build import Components
-from loggos.app.data import KIND
-from loggos.app.simulation.recorder import LogRecorder
+from loggos.app.data_process import KIND
 from loggos.files.blocks import extents
 from loggos.files.namespace import paths
-from loggos.node.members.machine import Location
-from loggos.sim.world import SimEnvironment
+from loggos.node.members.state_machine import Location
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.scenarios.recorder import LogRecorder
 from tests.files.simulation.disks import Disks
 from tests.files.simulation.kit import SECTION, Client, FilesCluster, SmallFiles
 

@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import dataclass, field
 
-from loggos.check.history import Violation
+from loggos.sim.checkers.history import Violation
 from tests.files.simulation.disks import Disks
 from tests.files.simulation.kit import Client, FilesCluster, SmallFiles
 from tests.files.simulation.users import SHARED, User, judge_shared
@@ -100,7 +100,11 @@ class Run(ServiceRun):
 
     def _is_quiet(self):
         machine = self.cluster.machine()
-        return machine and all(store.accepts_replicas for store in machine.blocks.stores) and not any(e.file for e in machine.leases.all)
+        return (
+            machine
+            and all(store.accepts_replicas for store in machine.blocks.stores)
+            and not any(e.file for e in machine.leases.all)
+        )
 
 
 @dataclass

@@ -8,8 +8,8 @@ import asyncio
 import re
 import struct
 
-from loggos.app.simulation.cluster import ZOOKEEPER_PORT
 from loggos.coordination.zookeeper.codec import encode_request
+from loggos.sim.scenarios.cluster import ZOOKEEPER_PORT
 from tests.coordination.kit import create, delete
 
 SHARED = "/shared"

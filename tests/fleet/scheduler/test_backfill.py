@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 
 from loggos.fleet.scheduler.events import Event, JobSubmitted, NodeJoined, TaskEnded
 from loggos.fleet.scheduler.plan import Placed
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
-from loggos.fleet.scheduler.values import Job, Node, ResourceRequest
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
+from loggos.fleet.scheduler.specs import Job, Node, ResourceRequest
 from tests.fleet.worlds import job, node
 
 batch_requests = st.one_of(

@@ -7,8 +7,8 @@ import pytest
 from loggos.base.errors import InputError
 from loggos.fleet.scheduler.events import Event, JobSubmitted, JobWithdrawn, NodeJoined, NodeLeft, TaskEnded
 from loggos.fleet.scheduler.plan import FilterFailure
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
-from loggos.fleet.scheduler.values import Affinity, Constraint, Job, Match, Node, ResourceRequest, Spread, TaskId
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
+from loggos.fleet.scheduler.specs import Affinity, Constraint, Job, Match, Node, ResourceRequest, Spread, TaskId
 from tests.fleet.worlds import job, node
 
 
@@ -38,7 +38,9 @@ def test_why_pending_of_gpus() -> None:
     scheduler.step(new, 0.0)
     plan = scheduler.step([JobSubmitted(Job("more", shared)), JobSubmitted(Job("pair", whole))], 1.0)
     by_job = {pending.job: pending.why for pending in plan.pending}
-    assert by_job["more"] is not None and by_job["more"].failures == (FilterFailure("gpu_milli of one device short", 2, 2, "a", 200),)
+    assert by_job["more"] is not None and by_job["more"].failures == (
+        FilterFailure("gpu_milli of one device short", 2, 2, "a", 200),
+    )
     assert by_job["pair"] is not None and by_job["pair"].failures == (FilterFailure("whole GPUs short", 2, 2, "a", 2),)
 
 

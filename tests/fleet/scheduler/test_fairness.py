@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import ConfigError, InputError
 from loggos.fleet.scheduler.events import JobSubmitted, NodeJoined, TaskEnded
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
-from loggos.fleet.scheduler.values import Job, Node, Queue, ResourceRequest, TaskId
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
+from loggos.fleet.scheduler.specs import Job, Node, Queue, ResourceRequest, TaskId
 from tests.fleet.worlds import job, node
 
 Demand = tuple[int, int]

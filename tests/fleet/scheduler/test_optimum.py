@@ -9,8 +9,8 @@ import pytest
 
 from loggos.fleet.scheduler import scores
 from loggos.fleet.scheduler.events import JobSubmitted, NodeJoined
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
-from loggos.fleet.scheduler.values import DEVICE_MILLI, GPU, Job, Node, ResourceRequest
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
+from loggos.fleet.scheduler.specs import DEVICE_MILLI, GPU, Job, Node, ResourceRequest
 
 SHARES = (200, 300, 500, 700)
 

@@ -7,13 +7,13 @@ from itertools import combinations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.fleet.scheduler.bins import NodeState
 from loggos.fleet.scheduler.events import JobSubmitted, NodeJoined
 from loggos.fleet.scheduler.fleet import JobState
+from loggos.fleet.scheduler.node_state import NodeState
 from loggos.fleet.scheduler.plan import Evicted, Placed
 from loggos.fleet.scheduler.preemption import EvictableNodes, select_victims
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
-from loggos.fleet.scheduler.values import TaskId
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
+from loggos.fleet.scheduler.specs import TaskId
 from tests.fleet.worlds import job, jobs, node, nodes
 
 

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from loggos.fleet.scheduler import scores
 from loggos.fleet.scheduler.events import Event, JobSubmitted, JobWithdrawn, NodeJoined, NodeOpened
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
 from tests.fleet.worlds import Ledger, job, jobs, node, nodes
 
 POTENTIALS = ("spread", "fgd", "fill", "fgd_fill")

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 
 from loggos.fleet.scheduler import events, scores
 from loggos.fleet.scheduler.plan import Evicted
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
-from loggos.fleet.scheduler.values import Placement, Queue, TaskId
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
+from loggos.fleet.scheduler.specs import Placement, Queue, TaskId
 from tests.fleet.worlds import Ledger, jobs, nodes
 
 QUEUES = (

@@ -11,9 +11,9 @@ from loggos.fleet.scheduler import scores
 from loggos.fleet.scheduler.candidates import CandidateHeap
 from loggos.fleet.scheduler.events import JobSubmitted, NodeJoined, NodeLeft, NodeOpened
 from loggos.fleet.scheduler.fleet import Fleet
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
 from loggos.fleet.scheduler.scores.fragmentation import Class, Fill, FragmentationGradient
-from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, ResourceRequest
+from loggos.fleet.scheduler.specs import Constraint, Job, Match, Node, ResourceRequest
 from tests.fleet.worlds import jobs, nodes
 
 

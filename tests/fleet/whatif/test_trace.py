@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, ResourceRequest
+from loggos.fleet.scheduler.specs import Constraint, Job, Match, Node, ResourceRequest
 from loggos.fleet.whatif.trace import Pod, read_trace
 from tests.fleet.whatif.worlds import NODES, PODS, write_trace
 

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from loggos.base.ids import NodeId
+from loggos.base.interfaces import Environment
 from loggos.base.limits import REGISTRATION_LEASE_MS
-from loggos.base.machine import TableOutcomeCodec
-from loggos.base.ports import Environment
-from loggos.node.members.judge import FailureDetector
-from loggos.node.members.machine import MEMBERS, Address, MembersStateMachine, Registration, RegistrationState, FenceReason
+from loggos.base.state_machine import TableOutcomeCodec
+from loggos.node.members.failure_detector import FailureDetector
 from loggos.node.members.registration import RegistrationManager
+from loggos.node.members.state_machine import MEMBERS, Address, FenceReason, MembersStateMachine, Registration, RegistrationState
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from loggos.node.remote.server import LogServer

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from loggos.base.interfaces import Environment
 from loggos.base.limits import PROCESS_RESTART_MS_MAX, PROCESS_RESTART_MS_MIN, PROCESS_STEADY_MS
-from loggos.base.ports import Environment
 from loggos.node.members.supervisor import ProcessSupervisor
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
 from tests.node.kit import until
 
 

@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
 from loggos.planner.advise.advice import Advice, ServiceVerdict, advise
-from loggos.planner.advise.needs import USES, Needs, parse
-from loggos.planner.advise.questions import QUESTIONS, needs_from_answers, parse_answer
+from loggos.planner.advise.questionnaire import QUESTIONS, needs_from_answers, parse_answer
+from loggos.planner.advise.requirements import USES, Needs, parse
 from loggos.planner.advise.rules import RULES, USES_BY_SERVICE
 from loggos.planner.advise.sample import SAMPLE_NEEDS, sample_needs
-from loggos.planner.advise.services import SERVICES
+from loggos.planner.advise.service_catalog import SERVICES
 
 
 def verdict(advice: Advice, name: str) -> ServiceVerdict:

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.planner.fit.points import Points, points_from_series, points, rate
+from loggos.planner.fit.points import Points, points, points_from_series, rate
 from loggos.planner.types import Series
 
 

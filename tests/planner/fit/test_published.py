@@ -11,7 +11,7 @@ from loggos.base.errors import InputError
 from loggos.planner.fit.fit import Fit, fit, usl_peak
 from loggos.planner.fit.models import AMDAHL, LINEAR, POWER, USL
 from loggos.planner.fit.points import Points, points
-from loggos.planner.fit.regress import t_multiplier
+from loggos.planner.fit.regression import t_multiplier
 from loggos.planner.maths import usl
 from tests.planner.maths.test_published import assert_printed, printed
 

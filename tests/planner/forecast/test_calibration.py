@@ -12,7 +12,7 @@ from loggos.base.errors import InputError
 from loggos.planner.forecast.bounds import upper_bound
 from loggos.planner.forecast.calibration import MEASURED_COVERAGE, add_drift, raise_record_peaks
 from loggos.planner.forecast.forecast import forecast
-from loggos.planner.forecast.year import YEAR_S
+from loggos.planner.forecast.yearly_seasonality import YEAR_S
 from loggos.planner.observe.findings import FindingKind, FindingLog, Severity
 from loggos.planner.types import Floats, Series
 from tests.planner.forecast.loads import DAY_S, series

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.planner.forecast.forecast import GrowthEvent, Forecast, forecast, estimate_peak
+from loggos.planner.forecast.forecast import Forecast, GrowthEvent, estimate_peak, forecast
 from loggos.planner.forecast.models import NAIVE
 from loggos.planner.observe.findings import FindingKind
 from loggos.planner.types import Estimate, Floats

@@ -57,7 +57,9 @@ def test_a_year_of_minutes_becomes_hours_that_keep_their_peaks() -> None:
     assert history.step_s == HOUR_S and history.highest and history.start_s == START_S
     assert np.allclose(history.values, minutes.reshape(-1, 60).max(axis=1))
     [said] = ledger.findings()
-    assert said.kind is FindingKind.RESAMPLED and "the highest of each 1 h" in said.what and "the mean is 49% higher" in said.advice
+    assert (
+        said.kind is FindingKind.RESAMPLED and "the highest of each 1 h" in said.what and "the mean is 49% higher" in said.advice
+    )
 
 
 def test_60_days_of_minutes_become_steps_that_show_weeks() -> None:

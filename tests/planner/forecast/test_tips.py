@@ -12,7 +12,7 @@ from loggos.base.errors import InputError
 from loggos.planner.forecast.forecast import forecast
 from loggos.planner.forecast.history import prepare_history
 from loggos.planner.observe.findings import FindingLog
-from loggos.planner.observe.load import resample_by_option
+from loggos.planner.observe.request_rate import resample_by_option
 from loggos.planner.types import Series
 from tests.planner.forecast.loads import DAY_S, hourly, series
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from loggos.planner.maths import laws, mva, queues, usl
+from loggos.planner.maths import mva, operational_laws, queues, usl
 from loggos.planner.types import Floats
 
 
@@ -80,7 +80,7 @@ def test_lazowska_closed_with_two_classes() -> None:
     ("nodes", "lost", "digits"), [(3, 1, "0.533"), (5, 1, "0.640"), (5, 2, "0.480"), (9, 1, "0.711"), (9, 2, "0.622")]
 )
 def test_headroom_for_lost_nodes(nodes: int, lost: int, digits: str) -> None:
-    assert printed(laws.headroom(nodes, lost, 0.80), digits)
+    assert printed(operational_laws.headroom(nodes, lost, 0.80), digits)
 
 
 def test_scalability_law_of_a_toy() -> None:

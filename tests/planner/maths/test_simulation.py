@@ -12,10 +12,10 @@ from statistics import fmean, stdev
 import numpy as np
 import pytest
 
-from loggos.des import laws
-from loggos.des.arrivals import schedule_arrivals, poisson
-from loggos.des.kernel import Kernel
-from loggos.des.station import FifoStation, ProcessorSharingStation, Station
+from loggos.lib.event_simulation import distributions
+from loggos.lib.event_simulation.arrivals import poisson, schedule_arrivals
+from loggos.lib.event_simulation.kernel import Kernel
+from loggos.lib.event_simulation.station import FifoStation, ProcessorSharingStation, Station
 from loggos.planner.maths import mva, queues
 from loggos.planner.types import Floats
 
@@ -127,7 +127,7 @@ def station_run(kind: type[Station], utilisation: float, service_cv2: float, roo
     """Mean response in service times and share refused, of Poisson arrivals at a station of the event kernel, 2 servers."""
     kernel, responses = Kernel(), list[float]()
     station = kind(kernel, lambda came_s: responses.append(kernel.now_s - came_s), servers=2, capacity=room)
-    work = laws.from_moments(1.0, service_cv2).sampler(random.Random(f"{seed} work"))
+    work = distributions.from_moments(1.0, service_cv2).sampler(random.Random(f"{seed} work"))
     arrivals = itertools.islice(poisson(utilisation * 2, random.Random(f"{seed} arrivals")), 20_000)
     schedule_arrivals(kernel, arrivals, lambda came_s: station.arrive(work(), came_s))
     kernel.run()

@@ -12,10 +12,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
-from loggos.planner.observe.columns import split_unit
+from loggos.lib.tabular.sheet import BLOCK_ROWS, SAMPLE_BYTES, separator_of
+from loggos.planner.observe.column_detection import split_unit
 from loggos.planner.observe.csvfile import CsvFormat, parse_csv, read_csv
 from loggos.planner.observe.findings import FindingKind, Observation, Severity
-from loggos.tables.sheet import BLOCK_ROWS, SAMPLE_BYTES, separator_of
 
 
 def parse(text: str, wanted: CsvFormat | None = None) -> Observation:

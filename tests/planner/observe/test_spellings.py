@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
 from loggos.planner.observe.csvfile import CsvFormat, parse_csv
-from loggos.planner.observe.files import read_file, parse_csv_options
 from loggos.planner.observe.findings import FindingKind, Observation, Severity
+from loggos.planner.observe.format_detection import parse_csv_options, read_file
 
 BEGIN = datetime(2026, 1, 5, tzinfo=UTC)
 TIMES = [BEGIN + timedelta(hours=6 * step) for step in range(48)]

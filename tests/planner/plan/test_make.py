@@ -10,7 +10,17 @@ from hypothesis import strategies as st
 from loggos.planner.advise.sample import SAMPLE_INTENT
 from loggos.planner.maths.queues import response_quantile
 from loggos.planner.plan.crosschecks import crosschecks
-from loggos.planner.plan.intent import DataIntent, Intent, Interval, NodeType, LoadTestPoints, Scaling, StreamsIntent, VotersIntent, parse
+from loggos.planner.plan.intent import (
+    DataIntent,
+    Intent,
+    Interval,
+    LoadTestPoints,
+    NodeType,
+    Scaling,
+    StreamsIntent,
+    VotersIntent,
+    parse,
+)
 from loggos.planner.plan.make import Plan, Refusal, make_plan, plan_text
 from loggos.planner.plan.sensitivity import sensitivity
 from loggos.planner.types import Estimate

@@ -10,14 +10,15 @@ from html.parser import HTMLParser
 import msgspec
 import pytest
 
-from loggos.draw.page import STYLE
+from loggos.lib.charts.page import STYLE
 from loggos.planner.advise.advice import advise
-from loggos.planner.advise.needs import Needs
+from loggos.planner.advise.requirements import Needs
 from loggos.planner.advise.sample import SAMPLE_INTENT, sample_needs
 from loggos.planner.plan.intent import Interval, Scaling, VotersIntent, parse
 from loggos.planner.plan.make import make_plan, plan_text
-from loggos.planner.plan.quick import quick_intent
-from loggos.planner.report import data, html, markdown, of_advice, of_plan
+from loggos.planner.plan.quick_intent import quick_intent
+from loggos.planner.report import html, markdown, of_advice, of_plan
+from loggos.planner.report import json_output as data
 from loggos.planner.report.blocks import Report, format_interval
 from loggos.planner.report.figures import Outlook, date_ticks, downsample_max
 from loggos.planner.types import Estimate

@@ -9,15 +9,15 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.steps import Steps
 from loggos.coordination import snapshot
 from loggos.coordination.commands import Outcome, TreeEvent
-from loggos.coordination.liveness import SessionTracker
-from loggos.coordination.machine import CoordinationStateMachine
 from loggos.coordination.operations import ApplyContext
 from loggos.coordination.service import CoordinationService
+from loggos.coordination.session_tracker import SessionTracker
 from loggos.coordination.sessions import Session
 from loggos.coordination.snapshot import DigestWalk
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.codec import ConnectRequest
 from loggos.coordination.zookeeper.connection import ZooKeeperConnection
-from loggos.coordination.zookeeper.greeting import Handshake
+from loggos.coordination.zookeeper.handshake import Handshake
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from tests.sim.planted.bug import DIFFERS, LOST, STALE, Bug, node
 
@@ -242,56 +242,89 @@ WATCHES = ("watch-unasked", "watch-wrong", "watch-late", "watch-missed")
 
 BUGS = (
     Bug(
-        "follower-expires", "a follower lets sessions expire by its own clock and view", 13,
-        node(service=ExpiresByFollowers), ("expiry",),
+        "follower-expires",
+        "a follower lets sessions expire by its own clock and view",
+        13,
+        node(service=ExpiresByFollowers),
+        ("expiry",),
     ),
     Bug("no-fresh-lease", "a new leader lets sessions expire at once", 13, node(service=ExpiresAtOnce), ("expiry",)),
     Bug(
-        "touches-not-relayed", "a follower keeps its sessions' touches to itself", 13,
-        node(service=TouchesNotRelayed), ("expiry",),
+        "touches-not-relayed",
+        "a follower keeps its sessions' touches to itself",
+        13,
+        node(service=TouchesNotRelayed),
+        ("expiry",),
     ),
     Bug(
-        "expire-ignores-touch", "an expiry goes through although the session acted since", 13,
-        node(machine=ExpiresActive), ("expiry",),
+        "expire-ignores-touch",
+        "an expiry goes through although the session acted since",
+        13,
+        node(machine=ExpiresActive),
+        ("expiry",),
     ),
     Bug("old-generation-accepted", "a session's former connection can still write", 11, node(machine=AnyGeneration), LOST),
     Bug("sequence-gap-accepted", "a command is taken although one before it is missing", 11, node(machine=TakesGaps), LOST),
     Bug("clock-read-at-apply", "apply reads the node's clock", 14, node(machine=ReadsItsClock), DIFFERS),
     Bug(
-        "scrub-races-log", "what changes under a scrub is not digested as it was", 18,
-        node(machine=ScrubsWhatComesLater), ("digest", "node-stopped"),
+        "scrub-races-log",
+        "what changes under a scrub is not digested as it was",
+        18,
+        node(machine=ScrubsWhatComesLater),
+        ("digest", "node-stopped"),
     ),
     Bug(
-        "stores-for-its-clients", "what a write stores depends on whose client it is", 18,
-        node(machine=StoresForItsClients), ("digest", "node-stopped"),
+        "stores-for-its-clients",
+        "what a write stores depends on whose client it is",
+        18,
+        node(machine=StoresForItsClients),
+        ("digest", "node-stopped"),
     ),
     Bug(
-        "multi-keeps-effects", "what a multi did before it failed stays", 15,
-        node(machine=KeepsFailedMultis), ("log-result", *LOST),
+        "multi-keeps-effects",
+        "what a multi did before it failed stays",
+        15,
+        node(machine=KeepsFailedMultis),
+        ("log-result", *LOST),
     ),
     Bug("multi-fires", "watchers are told of what a failed multi took back", 15, node(machine=TellsFailedMultis), WATCHES),
     Bug(
-        "restore-merges", "a snapshot that is installed takes nothing away", 19,
-        node(machine=RestoreMerges), ("log-result", *LOST),
+        "restore-merges",
+        "a snapshot that is installed takes nothing away",
+        19,
+        node(machine=RestoreMerges),
+        ("log-result", *LOST),
     ),
     Bug("snapshot-forgets-sequences", "a restored session has applied nothing yet", 11, node(machine=ForgetsSequences), LOST),
     Bug(
-        "snapshot-races-log", "what changes under a snapshot in the making is not kept as it was", 19,
-        node(machine=ChangesUnderSnapshot), LOST,
+        "snapshot-races-log",
+        "what changes under a snapshot in the making is not kept as it was",
+        19,
+        node(machine=ChangesUnderSnapshot),
+        LOST,
     ),
     Bug(
-        "event-before-registration", "an event overtakes the reply that registered its watch", 17,
-        node(server=EventBeforeRegistration), WATCHES,
+        "event-before-registration",
+        "an event overtakes the reply that registered its watch",
+        17,
+        node(server=EventBeforeRegistration),
+        WATCHES,
     ),
     Bug("event-after-reply", "an event comes after a reply that shows its change", 17, node(server=EventAfterReplies), WATCHES),
     Bug(
-        "lag-taken-for-history", "a node that lags ends the sessions of clients that have seen more", 8,
-        node(server=EndsWhoIsAhead), ("log-order",),
+        "lag-taken-for-history",
+        "a node that lags ends the sessions of clients that have seen more",
+        8,
+        node(server=EndsWhoIsAhead),
+        ("log-order",),
     ),
     Bug("own-event-late", "a client hears of its own change after the reply to it", 17, node(service=OwnEventLate), WATCHES),
     Bug(
-        "snapshot-skips-events", "clients stay while a snapshot replaces the state under their watches", 17,
-        node(service=SnapshotSkipsEvents), (*WATCHES, *STALE),
+        "snapshot-skips-events",
+        "clients stay while a snapshot replaces the state under their watches",
+        17,
+        node(service=SnapshotSkipsEvents),
+        (*WATCHES, *STALE),
     ),
     Bug("sync-is-local", "a sync is answered from what this node has applied", 8, node(service=SyncIsLocal), STALE),
 )

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from loggos.app.build import Components
-from loggos.app.simulation.scenario import ScenarioRun, RunReport, Scenario, scenario_for
 from loggos.base.errors import DamageError, StorageError
+from loggos.sim.scenarios.scenario import RunReport, Scenario, ScenarioRun, scenario_for
 from tests.sim.planted.bug import Bug
 
 LOOK_EVERY_S = 0.5

@@ -7,14 +7,14 @@ from typing import Any, NamedTuple
 
 from loggos.base.ids import Index, Slot
 from loggos.base.limits import BARRIER_TIMEOUT_MS, DISK_ANSWER_TIMEOUT_MS
-from loggos.node.barriers import BarrierQueue
-from loggos.node.persister import Persister, PendingReady
+from loggos.node.persister import PendingReady, Persister
+from loggos.node.read_barriers import BarrierQueue
 from loggos.node.registry import CHUNK_HEAD, StateMachineRegistry
 from loggos.node.replica import Replica
-from loggos.node.snapshots.keeper import SnapshotManager
-from loggos.node.snapshots.making import SnapshotCreator
+from loggos.node.snapshots.creator import SnapshotCreator
+from loggos.node.snapshots.manager import SnapshotManager
 from loggos.node.snapshots.meta import SnapshotMeta
-from loggos.node.snapshots.sending import SnapshotSender
+from loggos.node.snapshots.sender import SnapshotSender
 from loggos.storage.journal import Journal
 from loggos.storage.snapshots import SnapshotStore
 from tests.sim.planted.bug import LOST, STALE, Bug, member
@@ -108,31 +108,52 @@ class DisksNotJudged(Replica):
 
 BUGS = (
     Bug(
-        "double-apply-after-restart", "a snapshot's state is later than the slot it names", 9,
-        member(registry=StateAfterHead), LOST,
+        "double-apply-after-restart",
+        "a snapshot's state is later than the slot it names",
+        9,
+        member(registry=StateAfterHead),
+        LOST,
     ),
     Bug(
-        "oldest-promise-kept", "of promises that are written together the oldest is kept", 2,
-        member(replica=ForgetsPromises), LOST,
+        "oldest-promise-kept",
+        "of promises that are written together the oldest is kept",
+        2,
+        member(replica=ForgetsPromises),
+        LOST,
     ),
     Bug(
-        "snapshot-placed-late", "a snapshot says that it holds what was applied while it was made", 19,
-        member(replica=PlacesSnapshotsLate), LOST,
+        "snapshot-placed-late",
+        "a snapshot says that it holds what was applied while it was made",
+        19,
+        member(replica=PlacesSnapshotsLate),
+        LOST,
     ),
     Bug(
-        "barrier-before-applied", "a barrier is answered before its slot is applied here", 8,
-        member(replica=AnswersBeforeApplying), STALE,
+        "barrier-before-applied",
+        "a barrier is answered before its slot is applied here",
+        8,
+        member(replica=AnswersBeforeApplying),
+        STALE,
     ),
     Bug(
-        "wall-clock-expires", "deadlines are in wall time: one jump expires everything", 14,
-        member(replica=WallClockCell), ("expiry",),
+        "wall-clock-expires",
+        "deadlines are in wall time: one jump expires everything",
+        14,
+        member(replica=WallClockCell),
+        ("expiry",),
     ),
     Bug(
-        "disks-judged-by-the-clock", "leaders step down where all disks are equally slow", 10,
-        member(replica=DisksJudgedByTheClock), ("pace",),
+        "disks-judged-by-the-clock",
+        "leaders step down where all disks are equally slow",
+        10,
+        member(replica=DisksJudgedByTheClock),
+        ("pace",),
     ),
     Bug(
-        "slow-leader-stays", "a leader stays though its disk alone is slow", 10,
-        member(replica=DisksNotJudged), ("pace",),
+        "slow-leader-stays",
+        "a leader stays though its disk alone is slow",
+        10,
+        member(replica=DisksNotJudged),
+        ("pace",),
     ),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from loggos.app.build import Components
-from loggos.app.simulation.scenario import SCENARIOS
+from loggos.sim.scenarios.scenario import SCENARIOS
 from tests.sim.planted import BUGS
 from tests.sim.planted.hunt import base_seed, hunt, run
 

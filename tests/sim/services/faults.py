@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final, Protocol
 
-from loggos.app.data import KIND
-from loggos.app.simulation.cluster import SimCluster
+from loggos.app.data_process import KIND
 from loggos.base.limits import REGISTRATION_LEASE_MS
-from loggos.sim.trace import RandomStream
-from loggos.sim.world import Main, SimHost, SimEnvironment
+from loggos.sim.environment.hosts import Main, SimEnvironment, SimHost
+from loggos.sim.environment.trace import RandomStream
+from loggos.sim.scenarios.cluster import SimCluster
 
 LEASE_S: Final = REGISTRATION_LEASE_MS / 1000
 LASTING_S: Final = ((0.05, 1.5), (0.6 * LEASE_S, LEASE_S), (LEASE_S, 1.5 * LEASE_S))  # within a lease, about its end, beyond it

@@ -12,13 +12,13 @@ from typing import Any, ClassVar, Final, Self
 import msgspec
 
 from loggos.app.build import Components
-from loggos.app.services import DataService
-from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.recorder import LogRecorder
-from loggos.check.history import Violation
+from loggos.app.services.base import DataService
 from loggos.node.config import NodeConfig
-from loggos.node.members.machine import Location
-from loggos.sim.world import Main, SimHost, SimEnvironment
+from loggos.node.members.state_machine import Location
+from loggos.sim.checkers.history import Violation
+from loggos.sim.environment.hosts import Main, SimEnvironment, SimHost
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
 from tests.sim.services.faults import FAULTS, LASTING_S, LEASE_S, Fault
 
 HEAL_S: Final = 40.0

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from loggos.app.services import DataService
-from loggos.app.simulation.jobs import ProcessCrash, ProcessRunner
+from loggos.app.services.base import DataService
+from loggos.sim.scenarios.process_runner import ProcessCrash, ProcessRunner
 from tests.sim.seeds import CORES
 from tests.sim.services.run import ServiceRun
 

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from loggos.streams.errors import Code
-from loggos.streams.kafka.caller import Kafka, raise_for_error
+from loggos.protocols.kafka.client import Kafka, raise_for_error
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.batch import CODECS, header
 from tests.streams.clients.client import Record, Refused, until
 from tests.streams.clients.conftest import Bench
@@ -128,7 +128,9 @@ def test_brokers_are_told_the_defaults_of_topics_while_they_run(bench: Bench) ->
         def tell(operation: int, value: str | None) -> None:
             change = {"name": "message.max.bytes", "config_operation": operation, "value": value}
             asked = {"resource_type": 4, "resource_name": "", "configs": [change]}
-            raise_for_error(kafka.any().ask("IncrementalAlterConfigs", {"resources": [asked]}).responses[0].error_code, "settings")
+            raise_for_error(
+                kafka.any().ask("IncrementalAlterConfigs", {"resources": [asked]}).responses[0].error_code, "settings"
+            )
             catch_up(bench.client.servers)
 
         tell(0, "1000")
@@ -147,7 +149,9 @@ def test_a_client_over_its_quota_is_told_to_wait(bench: Bench) -> None:
     entity = [{"entity_type": "client-id", "entity_name": bench.topic}]
     change = {"entity": entity, "ops": [{"key": "producer_byte_rate", "value": 10_000.0, "remove": False}]}
     with Kafka(bench.client.servers) as kafka:
-        raise_for_error(kafka.any().ask("AlterClientQuotas", {"entries": [change], "validate_only": False}).entries[0].error_code, "quota")
+        raise_for_error(
+            kafka.any().ask("AlterClientQuotas", {"entries": [change], "validate_only": False}).entries[0].error_code, "quota"
+        )
         told: list[float] = []
         waits = lambda event: told.append(event.throttle_time)
         producer = bench.producer({"client.id": bench.topic, "throttle_cb": waits, "linger.ms": 0})

@@ -14,7 +14,7 @@ from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, Records
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import BrokerResponseError, ProducerFenced, for_code
 
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
 from tests.streams.clients.client import DEADLINE_S, READING, Admin, Client, Consumer, Producer, Record, Refused, Settings
 
 T = TypeVar("T")

@@ -16,7 +16,7 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
 from tests.streams.clients.client import DEADLINE_S, READING, Admin, Client, Consumer, Producer, Record, Refused, Settings, until
 
 T = TypeVar("T")

@@ -6,10 +6,10 @@ from typing import Any, cast
 
 from loggos.base.events import RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, Outcome
-from loggos.streams.errors import Code
-from loggos.streams.groups.asking import JoinRequest, JoinResult, SyncRequest, SyncResult, MemberIdentity
+from loggos.base.state_machine import Command, Outcome
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.classic import ClassicGroup
+from loggos.streams.groups.classic_messages import JoinRequest, JoinResult, MemberIdentity, SyncRequest, SyncResult
 from loggos.streams.machine import StreamsMachine
 from loggos.streams.topics.rules import DATA, CreateTopic
 from tests.base.machine_suite import Driver

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.codec import writer
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.classic import ClassicGroupState
-from loggos.streams.kafka.codec import writer
 from tests.streams.groups.kit import Room
 
 
@@ -119,7 +119,9 @@ def test_a_static_member_comes_back_without_a_rebalance() -> None:
     assert synced is not None and synced.assignment == b"0"
     assert room.beat(first, "i") == Code.FENCED_INSTANCE_ID and room.beat(again, "i") == Code.NONE
     old = room.join("a", instance="i")
-    assert old is not None and (old.skip_assignment, old.leader) == (False, again.member), "it must not take itself for the leader"
+    assert old is not None and (old.skip_assignment, old.leader) == (False, again.member), (
+        "it must not take itself for the leader"
+    )
     changed = room.join("a", instance="i", protocols=(("range", b"other"),))
     assert changed is not None and changed.generation == 2
 

@@ -10,12 +10,19 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from loggos.base.limits import CONSUMER_SESSION_MS
-from loggos.base.machine import Command
-from loggos.streams.errors import Code
+from loggos.base.state_machine import Command
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.consumers.assignors import ASSIGNORS, assign_range, assign_uniform
-from loggos.streams.groups.consumers.group import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH, ConsumerHeartbeat, HeartbeatResult, ConsumerGroup
+from loggos.streams.groups.consumers.group import (
+    JOIN_EPOCH,
+    LEAVE_EPOCH,
+    STATIC_LEAVE_EPOCH,
+    ConsumerGroup,
+    ConsumerHeartbeat,
+    HeartbeatResult,
+)
 from loggos.streams.groups.consumers.patterns import PatternCache
-from loggos.streams.groups.consumers.records import TopicPartitions, partition_keys, group_by_topic
+from loggos.streams.groups.consumers.records import TopicPartitions, group_by_topic, partition_keys
 from loggos.streams.groups.rules import OffsetCommit, PartitionOffset
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.topics.rules import CreateTopic, DropTopic
@@ -245,7 +252,9 @@ def test_uniform_moves_as_little_as_it_can_and_ranges_are_alike_for_all_topics()
 
 def test_shares_are_what_they_were_made_of() -> None:
     given_away = [(OTHER, 1), (TOPIC, 2), (TOPIC, 0)]
-    assert group_by_topic(given_away) == (TopicPartitions(TOPIC, (0, 2)), TopicPartitions(OTHER, (1,))) and {*partition_keys(group_by_topic(given_away))} == {*given_away}
+    assert group_by_topic(given_away) == (TopicPartitions(TOPIC, (0, 2)), TopicPartitions(OTHER, (1,))) and {
+        *partition_keys(group_by_topic(given_away))
+    } == {*given_away}
 
 
 @pytest.mark.parametrize("is_done", [False, True])

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from loggos.base.limits import COMMAND_BYTES_MAX
-from loggos.base.machine import Outcome
-from loggos.streams.errors import Code
+from loggos.base.state_machine import Outcome
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.coordinator import GroupCoordinator
 from loggos.streams.groups.records import Member
-from loggos.streams.groups.rules import AssignPartitions, OffsetCommit, StartGeneration, PartitionOffset
-from loggos.streams.kafka import groups, offsets
+from loggos.streams.groups.rules import AssignPartitions, OffsetCommit, PartitionOffset, StartGeneration
+from loggos.streams.kafka import classic_groups, offsets
 from loggos.streams.kafka.apis import Request
 from tests.streams.groups.kit import TOPIC, driver, machine_of
 
@@ -69,8 +69,8 @@ def test_what_follows_a_commit_does_not_overtake_it(then: str) -> None:
         times = {"session_timeout_ms": 60_000, "rebalance_timeout_ms": 60_000}
         wants = {"protocol_type": "consumer", "protocols": [SimpleNamespace(name="range", metadata=b"")]}
         requests = {
-            "leaves": lambda: broker.ask(groups.leave_group, members=[]),
-            "joins": lambda: broker.ask(groups.join_group, group_instance_id=None, reason="", **times, **wants),
+            "leaves": lambda: broker.ask(classic_groups.leave_group, members=[]),
+            "joins": lambda: broker.ask(classic_groups.join_group, group_instance_id=None, reason="", **times, **wants),
             "asks": lambda: broker.ask(offsets.offset_fetch, topics=None, require_stable=False),
         }
         code, answer = await broker.answers(broker.groups.commit(COMMIT), requests[then]())
@@ -93,7 +93,7 @@ def test_long_names_make_no_command_too_large() -> None:
 def test_a_group_without_members_is_not_kept_in_memory() -> None:
     async def run() -> None:
         broker = Broker()
-        await broker.ask(groups.heartbeat, group_id="gone", generation_id=1, group_instance_id=None)
+        await broker.ask(classic_groups.heartbeat, group_id="gone", generation_id=1, group_instance_id=None)
         (review,) = broker.later
         review()
         assert list(broker.groups.groups) == ["g"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from loggos.base.limits import PATTERN_CHARACTERS_MAX, PATTERN_NAMES
-from loggos.streams.errors import Code, KafkaError
+from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.groups.consumers.patterns import PatternCache, compile_pattern
 from loggos.streams.topics.records import Topic
 from loggos.streams.topics.rules import Topics

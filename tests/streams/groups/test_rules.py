@@ -7,21 +7,21 @@ import random
 import pytest
 from hypothesis import strategies as st
 
-from loggos.base.machine import Command
-from loggos.streams.coordinators import coordinator_for
-from loggos.streams.errors import Code
+from loggos.base.state_machine import Command
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.coordinator_lookup import coordinator_for
 from loggos.streams.groups.consumers.records import ConsumerMember, TopicPartitions
-from loggos.streams.groups.consumers.rules import ResumeStaticMember, BumpGroupEpoch, ReconcileMember, SuspendStaticMember
+from loggos.streams.groups.consumers.rules import BumpGroupEpoch, ReconcileMember, ResumeStaticMember, SuspendStaticMember
 from loggos.streams.groups.records import Member
 from loggos.streams.groups.rules import (
     AssignPartitions,
-    OffsetCommit,
     CommitOffsets,
-    DropGroup,
     DeleteOffsets,
-    StartGeneration,
+    DropGroup,
+    OffsetCommit,
     PartitionOffset,
     ReplaceStaticMember,
+    StartGeneration,
 )
 from loggos.streams.machine import StreamsMachine
 from loggos.streams.topics.rules import CreateTopic, DropTopic
@@ -42,7 +42,9 @@ def commands() -> st.SearchStrategy[bytes]:
         consumers = [ConsumerMember(group, each, instance, topics=("t",)) for each in dict.fromkeys(some("abc"))]
         names = [each.id for each in consumers] if epoch else [name, other]
         pool += [
-            StartGeneration(group, epoch, "why", tuple(Member(group, each, instance) for each in some("abc")), "consumer", "range", name),
+            StartGeneration(
+                group, epoch, "why", tuple(Member(group, each, instance) for each in some("abc")), "consumer", "range", name
+            ),
             StartGeneration(group, epoch, "why"),
             AssignPartitions(group, number, ((name, b"x"),)),
             ReplaceStaticMember(group, number, name, other),
@@ -75,7 +77,9 @@ def test_a_commit_counts_only_from_a_member_of_the_present_generation() -> None:
 
     assert commit(1, "a") == Code.ILLEGAL_GENERATION, "there is no such group"
     assert commit(-1, "") == Code.NONE, "nobody is in it"
-    assert made.run(StartGeneration("g", 0, "a joined", (Member("g", "a", "i"),), "consumer", "range", "a").encoded()).marks == [1]
+    assert made.run(StartGeneration("g", 0, "a joined", (Member("g", "a", "i"),), "consumer", "range", "a").encoded()).marks == [
+        1
+    ]
     assert commit(1, "a") == Code.REBALANCE_IN_PROGRESS, "a does not know yet what it has"
     assert made.run(AssignPartitions("g", 1, ()).encoded()).is_done
     found = [commit(1, "a"), commit(1, "a", "i"), commit(0, "a"), commit(1, "b"), commit(1, "b", "i"), commit(-1, "")]
@@ -116,7 +120,10 @@ def test_offsets_of_a_topic_that_is_gone_are_not_seen_under_its_name() -> None:
     made.run(CreateTopic(bytes(16), "t", ((1,),)).encoded())
     groups = machine_of(made).groups
     assert groups.offsets_in("g") == [] and len(groups.offsets) == 1
-    assert made.run(CommitOffsets((OffsetCommit("g", (PartitionOffset(TOPIC, 1, 7),)),)).encoded()).is_done and len(groups.offsets) == 1
+    assert (
+        made.run(CommitOffsets((OffsetCommit("g", (PartitionOffset(TOPIC, 1, 7),)),)).encoded()).is_done
+        and len(groups.offsets) == 1
+    )
     assert made.run(DropGroup("g").encoded()).is_done and not len(groups.offsets)
 
 
@@ -135,5 +142,8 @@ def test_a_group_with_members_forgets_the_offsets_of_topics_that_are_gone() -> N
 def test_a_commit_is_refused_that_a_former_coordinator_hands_over() -> None:
     machine = machine_of(driver())
     present = coordinator_for("g", machine.topics.brokers)
-    told = [machine.groups.commit_error(OffsetCommit("g", (PartitionOffset(TOPIC, 0, 5),), node=node)) for node in (present, present + 1)]
+    told = [
+        machine.groups.commit_error(OffsetCommit("g", (PartitionOffset(TOPIC, 0, 5),), node=node))
+        for node in (present, present + 1)
+    ]
     assert told == [Code.NONE, Code.NOT_COORDINATOR]

@@ -18,7 +18,7 @@ from kio.index import load_entity_schema
 from kio.serial import entity_reader, entity_writer
 from kio.static.constants import EntityType
 
-from loggos.streams.kafka.schema import Message
+from loggos.protocols.kafka.schema import Message
 
 _SUFFIXES = {"request": "Request", "response": "Response", "data": ""}
 

@@ -7,8 +7,8 @@ import struct
 from types import TracebackType
 from typing import Any
 
-from loggos.streams.kafka.codec import reader, writer
-from loggos.streams.kafka.schema import messages
+from loggos.protocols.kafka.codec import reader, writer
+from loggos.protocols.kafka.schema import messages
 
 PATIENCE_S = 60
 

@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from loggos.app.processes import child_environment
 from loggos.cli.ports import free_base
+from loggos.host.processes import child_environment
 from tests.streams.kafka.raw import Raw
 
 HOST = "127.0.0.1"

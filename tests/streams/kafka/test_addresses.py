@@ -10,15 +10,17 @@ import msgspec
 import pytest
 
 from loggos.app.ports import is_free
-from loggos.app.streaming import Section, StreamsNodeService
+from loggos.app.services.streams import Section, StreamsNodeService
 from loggos.base.errors import NotReadyError
-from loggos.node.members.machine import Address, Registration, Location, RegistrationState
+from loggos.node.members.state_machine import Address, Location, Registration, RegistrationState
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL, BrokerEndpoint, broker_endpoints
-from loggos.streams.kafka.cluster import controller_id, describe_cluster, metadata
+from loggos.streams.kafka.metadata import controller_id, describe_cluster, metadata
 
 
-def part(node: int, at: str, advertised: str = "", state: RegistrationState = RegistrationState.LIVE, place: Location | None = None) -> Registration:
+def part(
+    node: int, at: str, advertised: str = "", state: RegistrationState = RegistrationState.LIVE, place: Location | None = None
+) -> Registration:
     told = (Address(ADVERTISED, advertised),) if advertised else ()
     return Registration(node, "data", node, 1, 1, state, addresses=(Address(PROTOCOL, at), *told), place=place)
 
@@ -42,7 +44,10 @@ def test_a_node_behind_a_forwarded_port_does_not_give_its_own_address_to_the_oth
 
 def test_brokers_of_several_machines_are_where_they_say() -> None:
     racked = part(2, "[fd00::2]:9092", place=Location("r2"))
-    assert found(part(1, "10.0.0.1:9092"), racked) == [BrokerEndpoint(1, "10.0.0.1", 9092, None), BrokerEndpoint(2, "fd00::2", 9092, "r2")]
+    assert found(part(1, "10.0.0.1:9092"), racked) == [
+        BrokerEndpoint(1, "10.0.0.1", 9092, None),
+        BrokerEndpoint(2, "fd00::2", 9092, "r2"),
+    ]
 
 
 def test_what_is_advertised_comes_first() -> None:

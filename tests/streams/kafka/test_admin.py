@@ -25,8 +25,8 @@ from kafka import KafkaAdminClient
 from kafka import TopicPartition as PythonPartition
 from kafka.admin import NewTopic as PythonNewTopic
 
-from loggos.streams.errors import Code
-from loggos.streams.kafka.caller import Kafka
+from loggos.protocols.kafka.client import Kafka
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.topics.settings import KNOWN
 from tests.interop.cluster import eventually
 from tests.streams.kafka.running import catch_up, cluster

@@ -11,8 +11,8 @@ import pytest
 
 from loggos.base.errors import FrameError
 from loggos.base.limits import KAFKA_ITEMS_MAX
-from loggos.streams.kafka.codec import after_tags, put_varint, reader, writer
-from loggos.streams.kafka.schema import Message, messages
+from loggos.protocols.kafka.codec import after_tags, put_varint, reader, writer
+from loggos.protocols.kafka.schema import Message, messages
 from tests.streams.kafka.others import by_kafka_python, by_kio, definition, leaves
 from tests.streams.kafka.values import EVERY, label, record, values_of
 

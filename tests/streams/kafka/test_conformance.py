@@ -9,11 +9,11 @@ from typing import Any
 import cramjam
 import pytest
 
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.batch import TRANSACTIONAL
 from loggos.testing import start_cluster
 from tests.streams.kafka.raw import Raw
-from tests.streams.log.test_incoming import KEYED, batch
+from tests.streams.log.test_batch_validation import KEYED, batch
 
 pytestmark = pytest.mark.process
 SIZE = len(batch())

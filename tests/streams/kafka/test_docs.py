@@ -1,4 +1,4 @@
-"""docs/STREAMS.md names the requests that are answered, and its first examples run."""
+"""docs/guides/streams.md names the requests that are answered, and its first examples run."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from loggos.streams.kafka.door import MODULES
+from loggos.streams.kafka.server import MODULES
 from loggos.testing import start_cluster
 
-PAGE = Path(__file__).parents[3] / "docs" / "STREAMS.md"
+PAGE = Path(__file__).parents[3] / "docs" / "guides" / "streams.md"
 
 
 def offered() -> str:

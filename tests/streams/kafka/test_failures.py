@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from loggos.base.errors import NotReadyError
-from loggos.host.world import HostEnvironment
-from loggos.streams.kafka.apis import Response, Api, Request, Handler
+from loggos.host.environment import HostEnvironment
+from loggos.streams.kafka.apis import Api, Handler, Request, Response
 from loggos.streams.kafka.connection import RawRequest
-from loggos.streams.kafka.door import KafkaServer
+from loggos.streams.kafka.server import KafkaServer
 from loggos.streams.machine import StreamsMachine
 
 HEARTBEAT = bytes.fromhex("00000014 000c 0000 00000001 ffff 0001 67 00000001 0001 6d")

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import FrameError
+from loggos.protocols.kafka.codec import reader, writer
 from loggos.streams.kafka import fetch_codec, produce_codec
-from loggos.streams.kafka.codec import reader, writer
 
 NAMES = st.text("abc-é", max_size=5)
 IDS = st.binary(min_size=16, max_size=16)

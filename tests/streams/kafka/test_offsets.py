@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from loggos.streams.errors import Code
-from loggos.streams.kafka.codec import reader, writer
+from loggos.protocols.kafka.codec import reader, writer
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.kafka.offsets import _topic_error
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from loggos.streams.kafka.schema import UUID_BYTES, Field, Message, messages
+from loggos.protocols.kafka.schema import UUID_BYTES, Field, Message, messages
 from tests.streams.kafka.others import definition
 
 DEFINED = [message for message in messages().values() if definition(message) is not None]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.streams.errors import Code
-from loggos.streams.kafka.caller import Kafka, KafkaFailure
+from loggos.protocols.kafka.client import Kafka, KafkaFailure
+from loggos.protocols.kafka.errors import Code
 from tests.chaos.streams.brokers import Brokers
 from tests.interop.cluster import eventually
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from loggos.streams.kafka.cluster import _await_new_leaders
+from loggos.streams.kafka.metadata import _await_new_leaders
 
 PATIENCE_S = 60
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from loggos.streams.errors import Code, KafkaError
+from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.kafka.validation import Validator
 from loggos.streams.log.batch import header
-from loggos.streams.log.incoming import validate_batch
+from loggos.streams.log.batch_validation import validate_batch
 from loggos.streams.topics.settings import FULL, TopicSettings
-from tests.streams.log.test_incoming import KEYED, PLAIN, batch
-from tests.streams.log.test_times import EARLIER, LATER, timed
+from tests.streams.log.test_batch_validation import KEYED, PLAIN, batch
+from tests.streams.log.test_timestamps import EARLIER, LATER, timed
 
 
 class Connection:

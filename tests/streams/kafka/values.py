@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from loggos.streams.errors import Code
-from loggos.streams.kafka.schema import UUID_BYTES, Field, Message, messages
+from loggos.protocols.kafka.errors import Code
+from loggos.protocols.kafka.schema import UUID_BYTES, Field, Message, messages
 
 _INTEGERS = {"int8": (8, True), "int16": (16, True), "uint16": (16, False), "int32": (32, True), "int64": (64, True)}
 

@@ -10,9 +10,9 @@ from typing import Any
 from crc32c import crc32c
 
 from loggos.base.errors import DamageError
+from loggos.base.interfaces import Environment
 from loggos.base.limits import STREAMS_JOURNAL_BYTES, STREAMS_RECENT_BYTES
-from loggos.base.ports import Environment
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
 from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, BatchHeader, batches, header
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.store import PartitionStore
@@ -76,7 +76,7 @@ def bases(chunks: list[Any]) -> list[int]:
 
 class Lives:
     """`await`s nothing itself: each `run` is one life, which ends as a killed process does unless `survival` says how the power
-    goes (sim/disk.py). `STORE`: the shipped one, or one with a bug."""
+    goes (sim/environment/disk.py). `STORE`: the shipped one, or one with a bug."""
 
     STORE: type[PartitionStore] = PartitionStore
 

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from loggos.base.limits import ABORTED_INLINE_MAX
-from loggos.sim.inodes import all_files
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.environment.inodes import all_files
 from loggos.streams.log.aborted_file import ABORTED
 from loggos.streams.log.batch import header, set_offset_and_epoch
 from loggos.streams.log.recovery import checkpoint_of

@@ -10,12 +10,12 @@ from random import Random
 import pytest
 
 from loggos.base.limits import STREAMS_RETENTION_MS
-from loggos.sim.inodes import all_files
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.environment.inodes import all_files
 from loggos.streams.log.aborted import Aborted, AbortedIndex
 from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, header, write_crc
 from loggos.streams.log.compaction import Compaction
-from loggos.streams.log.learning import rebuild_producers
+from loggos.streams.log.producer_recovery import rebuild_producers
 from loggos.streams.log.segment import CompactionPass
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.topics.settings import TopicSettings

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
-from loggos.sim.inodes import all_files
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.environment.inodes import all_files
 from loggos.streams.log.batch import batches, header, set_offset_and_epoch
 from loggos.streams.log.markers import Marker, marker_batch, marker_of
 from loggos.streams.log.producers import Producers

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 
-from loggos.sim.inodes import all_files
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.environment.inodes import all_files
 from loggos.streams.log.batch import CorruptRecordsError, header, set_offset_and_epoch
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.records import records_of, with_records

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from loggos.sim.disk import SURVIVALS
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.disk import SURVIVALS
+from loggos.sim.environment.hosts import SimEnvironment
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.topics.settings import TopicSettings

@@ -9,16 +9,16 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from loggos.base.ports import Buffer
+from loggos.base.interfaces import Buffer
 from loggos.node.wire import frame
-from loggos.sim.inodes import FileNode, all_files
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.environment.inodes import FileNode, all_files
 from loggos.streams.log.batch import CorruptRecordsError
 from loggos.streams.log.store import PartitionStore
-from loggos.streams.replicas.copy import RemoteReplica
-from loggos.streams.replicas.following import FollowerConnection
+from loggos.streams.replicas.follower import FollowerConnection
 from loggos.streams.replicas.link import ReplicaLink
 from loggos.streams.replicas.partition import LocalReplica
+from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.wire import PartitionId, ReplicaFrame, encode_follows, encode_leader_log
 from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica

@@ -9,10 +9,10 @@ from typing import Any, cast
 import pytest
 
 from loggos.base.errors import OutOfSpaceError
-from loggos.sim.world import SimEnvironment
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
+from loggos.sim.environment.hosts import SimEnvironment
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.segments import SegmentManager
+from loggos.streams.log.segment_manager import SegmentManager
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.replicas.partition import ACKS_ALL, AppendResult, LocalReplica
 from loggos.streams.topics.records import PartitionRow as Row

@@ -3,7 +3,7 @@ each key stays."""
 
 from __future__ import annotations
 
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
 from loggos.streams.log.compaction import Compaction
 from loggos.streams.log.segment import Segment
 from loggos.streams.log.store import PartitionStore

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from loggos.sim.inodes import all_files
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.environment.inodes import all_files
 from loggos.streams.log.batch import CorruptRecordsError
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.replicas.rules import LeaderEpoch

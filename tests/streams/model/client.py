@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from loggos.streams.errors import Code
-from loggos.streams.kafka.codec import reader, writer
-from loggos.streams.kafka.schema import messages
+from loggos.protocols.kafka.codec import reader, writer
+from loggos.protocols.kafka.errors import Code
+from loggos.protocols.kafka.schema import messages
 from tests.streams.model.cluster import Cluster, Connection
 
 LOADING = {Code.COORDINATOR_LOAD_IN_PROGRESS, Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR, Code.CONCURRENT_TRANSACTIONS}

@@ -1,4 +1,4 @@
-"""Where Loggos and Apache Kafka answer differently on purpose. Each text is also in docs/STREAMS.md."""
+"""Where Loggos and Apache Kafka answer differently on purpose. Each text is also in docs/guides/streams.md."""
 
 from __future__ import annotations
 

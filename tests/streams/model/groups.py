@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
 from tests.streams.model import steps
 from tests.streams.model.client import expect, expect_code
 from tests.streams.model.state import Model

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
 from tests.streams.model import steps
 from tests.streams.model.batches import ABORT_KEY, CONTROL, Fetched, decode
 from tests.streams.model.client import Exchange, Mismatch, expect, expect_code

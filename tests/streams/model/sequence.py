@@ -13,7 +13,7 @@ from zlib import crc32
 
 import msgspec
 
-from loggos.streams.kafka.schema import requests
+from loggos.protocols.kafka.schema import requests
 from tests.streams.model import groups, reads, steps, topics, transactions, writes
 from tests.streams.model.client import Client, Exchange, Mismatch, expect
 from tests.streams.model.cluster import Cluster

@@ -7,13 +7,13 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from loggos.app.build import Node, Components
-from loggos.app.services import DataServiceContext
-from loggos.app.streaming import StreamsNodeService
+from loggos.app.build import Components, Node
+from loggos.app.services.base import DataServiceContext
+from loggos.app.services.streams import StreamsNodeService
+from loggos.base.interfaces import Environment
 from loggos.base.limits import STREAMS_RETENTION_MS
-from loggos.base.ports import Environment
 from loggos.node.config import NodeConfig, Ports
-from loggos.sim.world import SimHost, SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment, SimHost
 from loggos.streams.broker import Broker
 from loggos.streams.log.store import PartitionStore
 from tests.streams.model.cluster import BACKGROUND_MS

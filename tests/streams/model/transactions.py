@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
 from tests.streams.model import steps
 from tests.streams.model.batches import ABORT_KEY, COMMIT_KEY, Identity, Record
 from tests.streams.model.client import NoResponse, expect, expect_code

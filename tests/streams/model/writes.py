@@ -8,7 +8,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
 from tests.streams.model import steps, transactions
 from tests.streams.model.batches import CODECS, ZSTD, Identity, Record, encode
 from tests.streams.model.client import expect, expect_code

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from loggos.base.events import RegistrationLive
-from loggos.base.machine import Command, Outcome
+from loggos.base.state_machine import Command, Outcome
 from loggos.streams.log.batch import header
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.replicas.copy import RemoteReplica
 from loggos.streams.replicas.link import ReplicaLink
 from loggos.streams.replicas.partition import ACKS_ALL, AppendResult, LocalReplica
+from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica, Topic
 from loggos.streams.topics.rules import DATA, Topics

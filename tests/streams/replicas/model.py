@@ -16,10 +16,10 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from loggos.base.events import Event, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import CommandRejectedError
-from loggos.streams.replicas.leading import LeaderState
+from loggos.base.state_machine import CommandRejectedError
+from loggos.streams.replicas.leader_state import LeaderState
 from loggos.streams.replicas.rules import LeaderEpoch, truncation_offset
-from loggos.streams.topics.changes import ElectUnclean, TopicChanges, ReassignPartition
+from loggos.streams.topics.changes import ElectUnclean, ReassignPartition, TopicChanges
 from loggos.streams.topics.records import BrokerRow, PartitionRow, Replica, Topic
 from loggos.streams.topics.rules import DATA, IN_MEMORY, ChangeIsr, ElectLeaders, ReportLogEnd, Topics
 from tests.streams.replicas.search import Broken

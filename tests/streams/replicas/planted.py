@@ -6,7 +6,7 @@ from collections.abc import Collection, Container, Sequence
 
 from msgspec.structs import replace
 
-from loggos.streams.replicas.leading import LeaderState
+from loggos.streams.replicas.leader_state import LeaderState
 from loggos.streams.replicas.rules import LeaderEpoch
 from loggos.streams.topics.records import PartitionRow, Replica, Topic
 from loggos.streams.topics.rules import ChangeIsr, Topics

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from loggos.node.wire import frame
-from loggos.sim.world import SimEnvironment
+from loggos.sim.environment.hosts import SimEnvironment
 from loggos.streams.log.batch import header, set_offset_and_epoch
-from loggos.streams.replicas.following import FollowerConnection
+from loggos.streams.replicas.follower import FollowerConnection
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.rules import LeaderEpoch, truncation_offset
 from loggos.streams.replicas.wire import LeaderLog, PartitionId, ReplicaFrame, encode_follows, encode_leader_log

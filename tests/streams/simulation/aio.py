@@ -11,8 +11,8 @@ from typing import Any, Final
 import aiokafka  # type: ignore[import-untyped]
 from aiokafka.errors import KafkaError, OutOfOrderSequenceNumber  # type: ignore[import-untyped]
 
-from loggos.base.ports import Environment
-from loggos.check.history import Violation
+from loggos.base.interfaces import Environment
+from loggos.sim.checkers.history import Violation
 from tests.streams.simulation.client import PORT, Read
 from tests.streams.simulation.copies import Committed
 from tests.streams.simulation.judge import Acked

@@ -5,14 +5,14 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from loggos.app.services import DataServiceContext
-from loggos.app.streaming import StreamsNodeService
+from loggos.app.services.base import DataServiceContext
+from loggos.app.services.streams import StreamsNodeService
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker, BrokerContext
-from loggos.streams.errors import Code
-from loggos.streams.groups.rules import OffsetCommit, Groups
+from loggos.streams.groups.rules import Groups, OffsetCommit
 from loggos.streams.machine import StreamsMachine
-from loggos.streams.replicas.leading import LeaderState
-from loggos.streams.replicas.partition import ACKS_ALL, AppendResult, LocalReplica, AppendCallback
+from loggos.streams.replicas.leader_state import LeaderState
+from loggos.streams.replicas.partition import ACKS_ALL, AppendCallback, AppendResult, LocalReplica
 from loggos.streams.topics.records import PartitionRow as Row
 from tests.streams.replicas import planted
 from tests.streams.simulation.copying import CopyRun

@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple, cast
 
 from crc32c import crc32c
 
-from loggos.base.ports import Environment
-from loggos.streams.kafka.codec import reader, writer
-from loggos.streams.kafka.schema import messages
+from loggos.base.interfaces import Environment
+from loggos.protocols.kafka.codec import reader, writer
+from loggos.protocols.kafka.schema import messages
 from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, batches
 from loggos.streams.log.records import records_of as records_in
 

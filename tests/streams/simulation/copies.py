@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from loggos.check.history import Violation
+from loggos.sim.checkers.history import Violation
 from tests.streams.simulation.client import Read
 
 

@@ -11,11 +11,11 @@ from typing import Any, Final
 import aiokafka  # type: ignore[import-untyped]
 from aiokafka.errors import KafkaError  # type: ignore[import-untyped]
 
-from loggos.app.simulation.cluster import ZOOKEEPER_PORT
-from loggos.base.ports import Environment
-from loggos.check.history import Violation
+from loggos.base.interfaces import Environment
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
 from loggos.client.recipes.lock import AsyncLock
+from loggos.sim.checkers.history import Violation
+from loggos.sim.scenarios.cluster import ZOOKEEPER_PORT
 from tests.client.simulated import make_ground
 from tests.sim.services.faults import WITH_CLIENTS
 from tests.streams.simulation.aio import PLACES, AioRun, opened, started

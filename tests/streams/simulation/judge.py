@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from loggos.check.history import Violation
+from loggos.sim.checkers.history import Violation
 from tests.streams.simulation.client import Read
 
 

@@ -10,8 +10,8 @@ from typing import Any, Final
 import aiokafka  # type: ignore[import-untyped]
 from aiokafka.errors import IllegalStateError, KafkaError  # type: ignore[import-untyped]
 
-from loggos.base.ports import Environment
-from loggos.check.history import Violation
+from loggos.base.interfaces import Environment
+from loggos.sim.checkers.history import Violation
 from tests.sim.services.faults import WITH_CLIENTS
 from tests.streams.simulation.aio import AioRun, opened
 from tests.streams.simulation.copies import Committed, falling

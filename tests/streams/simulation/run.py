@@ -7,12 +7,12 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
-from loggos.app.streaming import StreamsNodeService
-from loggos.base.ports import Environment
-from loggos.check.history import Violation
-from loggos.sim.trace import RandomStream
-from loggos.sim.world import SimHost
-from loggos.streams.errors import Code
+from loggos.app.services.streams import StreamsNodeService
+from loggos.base.interfaces import Environment
+from loggos.protocols.kafka.errors import Code
+from loggos.sim.checkers.history import Violation
+from loggos.sim.environment.hosts import SimHost
+from loggos.sim.environment.trace import RandomStream
 from loggos.streams.machine import StreamsMachine
 from tests.sim.services.run import ServiceCluster, ServiceRun
 from tests.streams.simulation.client import PORT, Client, Read, batch, records_of

@@ -13,18 +13,18 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.app.build import Components
-from loggos.app.simulation.cluster import SimCluster
-from loggos.app.simulation.recorder import LogRecorder
-from loggos.app.streaming import StreamsNodeService
+from loggos.app.services.streams import StreamsNodeService
 from loggos.base.limits import PEER_FRAME_BYTES_MAX, STREAMS_RETENTION_MS
-from loggos.sim.world import SimEnvironment
-from loggos.streams import why
+from loggos.protocols.kafka.errors import Code
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
+from loggos.streams import diagnostics
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code
-from loggos.streams.kafka.replicas import alter_reassignments
+from loggos.streams.kafka.partition_admin import alter_reassignments
 from loggos.streams.replicas.partition import ACKS_ALL
 from loggos.streams.topics.changes import DeleteBefore
-from loggos.streams.topics.planning import TopicSpec, plan_partitions
+from loggos.streams.topics.creation import TopicSpec, plan_partitions
 from loggos.streams.topics.rules import DropTopic
 from tests.streams.log.test_compaction import batch_of
 from tests.streams.simulation.client import PORT
@@ -93,7 +93,7 @@ class Scene:
         return sorted(self.replica(1).row.in_sync)
 
     def why(self):
-        return "\n".join(why.explain_partition(self.brokers[2].machine, "t", 0))
+        return "\n".join(diagnostics.explain_partition(self.brokers[2].machine, "t", 0))
 
     async def produce(self, pairs, age_ms=0):
         answers = []
@@ -180,7 +180,9 @@ def test_a_follower_catches_up_from_a_start_offset_inside_a_batch(is_old_release
             scene.brokers[3].hello = lambda: replace(hello(), starts_inside_batches=False)
         unblock = scene.block_replica_port(3, Closing)
         await scene.produce([("key", "value")] * 10)
-        await scene.brokers[1].execute([DeleteBefore(*scene.key, scene.replica(1).leader_state.epoch, 5)], Code.NOT_LEADER_OR_FOLLOWER)
+        await scene.brokers[1].execute(
+            [DeleteBefore(*scene.key, scene.replica(1).leader_state.epoch, 5)], Code.NOT_LEADER_OR_FOLLOWER
+        )
         unblock()
         await until(lambda: scene.in_sync() == [1, 2, 3])
         assert (scene.replica(3).log.start, scene.replica(3).log.flushed) == (5, 10)

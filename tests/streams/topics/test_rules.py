@@ -8,21 +8,21 @@ from hypothesis import strategies as st
 from loggos.base.events import RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, NodeId, Stamps
 from loggos.base.limits import LEADERS_REVIEW_MS
-from loggos.base.machine import Command, Outcome
-from loggos.node.levels import NEWEST_LEVEL
+from loggos.base.state_machine import Command, Outcome
+from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.streams.machine import StreamsMachine
+from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.changes import (
-    ElectUnclean,
     AddPartitions,
     ChangeBrokerSettings,
     ChangeSettings,
     DeleteBefore,
-    ReassignPartition,
     ElectPreferred,
+    ElectUnclean,
+    ReassignPartition,
     ReportStalls,
 )
 from loggos.streams.topics.controller import LeaderBalancer, elections
-from loggos.streams.topics.defaults import topic_defaults
 from loggos.streams.topics.records import BrokerRow, PartitionRow, Setting, Stall
 from loggos.streams.topics.rules import DATA, IN_MEMORY, UNCLEAN, ChangeIsr, CreateTopic, DropTopic, ElectLeaders, ReportLogEnd
 from tests.base.machine_suite import CHECKS, Check, it_holds_nothing_at_first
@@ -57,7 +57,9 @@ class Cell:
     def start_together(self, *nodes: int, directory: int = 0) -> None:
         for node in nodes:
             self.index += 1
-            self.machine.handle_event(Index(self.index), self._stamps(), RegistrationLive(NodeId(node), DATA, self.index, directory or node))
+            self.machine.handle_event(
+                Index(self.index), self._stamps(), RegistrationLive(NodeId(node), DATA, self.index, directory or node)
+            )
         self.elect()
 
     def drain(self, node: int) -> None:
@@ -386,7 +388,10 @@ def test_brokers_settings_are_changed_by_who_knows_them() -> None:
     cell, told = Cell(), (Setting("log.retention.ms", "5"),)
     cell.must(ChangeBrokerSettings(2, (), told))
     assert not cell.run(ChangeBrokerSettings(2, (), ())).is_done
-    assert topic_defaults(cell.topics.broker_settings, 2) == (Setting("retention.ms", "5"),) and topic_defaults(cell.topics.broker_settings, 1) == ()
+    assert (
+        topic_defaults(cell.topics.broker_settings, 2) == (Setting("retention.ms", "5"),)
+        and topic_defaults(cell.topics.broker_settings, 1) == ()
+    )
     cell.must(ChangeBrokerSettings(2, told, ()))
     assert len(cell.topics.broker_settings) == 0
 

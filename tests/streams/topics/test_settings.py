@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 
 from loggos.streams.topics.records import Setting
-from loggos.streams.topics.settings import KNOWN, InvalidSettingError, TopicSettings, check_settings, parse_value, settings_of, format_value
+from loggos.streams.topics.settings import (
+    KNOWN,
+    InvalidSettingError,
+    TopicSettings,
+    check_settings,
+    format_value,
+    parse_value,
+    settings_of,
+)
 
 
 def test_a_topic_that_was_told_nothing_has_the_defaults() -> None:

@@ -12,12 +12,22 @@ from typing import Any, NamedTuple
 
 from loggos.base.events import LockBound, LockReleased
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command
-from loggos.streams.groups.rules import OffsetCommit, Groups, PartitionOffset
+from loggos.base.state_machine import Command
+from loggos.streams.groups.rules import Groups, OffsetCommit, PartitionOffset
 from loggos.streams.topics.records import PartitionRow, Topic
 from loggos.streams.topics.rules import Topics
 from loggos.streams.transactions.records import ProducerIdentity, TransactionState
-from loggos.streams.transactions.rules import LOCK_HOLDER, LOCK_PREFIX, EndTxn, InitProducer, AddToTxn, MarkersWritten, TxnOffsetCommit, Transactions, unpack_identity
+from loggos.streams.transactions.rules import (
+    LOCK_HOLDER,
+    LOCK_PREFIX,
+    AddToTxn,
+    EndTxn,
+    InitProducer,
+    MarkersWritten,
+    Transactions,
+    TxnOffsetCommit,
+    unpack_identity,
+)
 from tests.streams.replicas.search import Broken
 
 SOURCE, COPY = bytes(16), b"\1" * 16

@@ -15,7 +15,7 @@ from loggos.streams.log.markers import MARKER_NUMBERS, Marker, marker_batch, mar
 from loggos.streams.log.producers import Aborted, Producers
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.records import ProducerIdentity, TransactionState
-from loggos.streams.transactions.rules import EndTxn, AddToTxn, MarkersWritten, AbortTimedOut
+from loggos.streams.transactions.rules import AbortTimedOut, AddToTxn, EndTxn, MarkersWritten
 from tests.streams.transactions.test_rules import P0, P1, Log
 
 PLACES: Final = (P0, P1)
@@ -81,7 +81,11 @@ class Fight:
 
     def write(self, client: Client, key: PartitionKey) -> None:
         identity = client.identity
-        if identity is None or self.log.ask(AddToTxn("x", identity, (key,))) or not self.log.transactions.may_write(*key, identity):
+        if (
+            identity is None
+            or self.log.ask(AddToTxn("x", identity, (key,)))
+            or not self.log.transactions.may_write(*key, identity)
+        ):
             return
         place, sequence = self.places[key], client.sequences[key]
         batch = BatchHeader(0, 100, 0, 2, 0, TRANSACTIONAL, 0, 0, 0, identity.producer, identity.epoch, sequence, 1)

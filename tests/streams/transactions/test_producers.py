@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.sim.world import SimEnvironment
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
+from loggos.sim.environment.hosts import SimEnvironment
 from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, TRANSACTIONAL, BatchHeader, header, write_crc
-from loggos.streams.log.learning import rebuild_producers
-from loggos.streams.log.producers import BatchMetadata, SequenceError, Producers
+from loggos.streams.log.producer_recovery import rebuild_producers
+from loggos.streams.log.producers import BatchMetadata, Producers, SequenceError
 from loggos.streams.log.store import PartitionStore
 from tests.streams.log.lives import TOPIC, Lives, flushed
 

@@ -10,28 +10,28 @@ from hypothesis import strategies as st
 from loggos.base.events import Event, LockBound, LockReleased, RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import TRANSACTION_OFFSETS_MAX, TRANSACTIONAL_ID_IDLE_MS
-from loggos.base.machine import Command
-from loggos.streams.errors import Code
+from loggos.base.state_machine import Command
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.consumers.records import ConsumerMember
 from loggos.streams.groups.consumers.rules import BumpGroupEpoch
 from loggos.streams.groups.rules import OffsetCommit, PartitionOffset
 from loggos.streams.machine import StreamsMachine
 from loggos.streams.topics.rules import DATA, CreateTopic, DropTopic
 from loggos.streams.transactions.controller import overdue
-from loggos.streams.transactions.records import ProducerIdentity, ConnectionId, TransactionState, TransactionRow
+from loggos.streams.transactions.records import ConnectionId, ProducerIdentity, TransactionRow, TransactionState
 from loggos.streams.transactions.rules import (
     ABORTED_FIRST,
     EPOCH_LAST,
     LOCK_HOLDER,
     STALE_CONNECTION,
+    AbortTimedOut,
+    AddToTxn,
     EndTxn,
     ExpireTransactionalIds,
     InitProducer,
-    AddToTxn,
     MarkersWritten,
-    AbortTimedOut,
-    TxnOffsetCommit,
     Transactions,
+    TxnOffsetCommit,
     unpack_identity,
 )
 from tests.base.machine_suite import CHECKS, Check
@@ -85,7 +85,9 @@ class Log:
         assert outcome.is_done, outcome
         return outcome.marks[0]
 
-    def begin(self, expected: ProducerIdentity | None = None, speaker: ConnectionId | None = None, token: int = 0) -> ProducerIdentity | int:
+    def begin(
+        self, expected: ProducerIdentity | None = None, speaker: ConnectionId | None = None, token: int = 0
+    ) -> ProducerIdentity | int:
         self.fresh += 1
         mark = self.ask(InitProducer("x", 60_000, self.fresh, expected, speaker, token))
         return unpack_identity(mark) if mark > 0 else mark
@@ -186,7 +188,9 @@ def test_offsets_count_when_their_transaction_is_committed() -> None:
         assert log.state is (TransactionState.COMMITTED if is_commit else TransactionState.ABORTED)
         assert log.transactions.offsets_for.count(("g", *P0)) == 0
     assert [row.offset for row in groups.offsets_in("g")] == [6]
-    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", (PartitionOffset(TOPIC, 0, 8),), 3, "a"))) == -Code.INVALID_TXN_STATE
+    assert (
+        log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", (PartitionOffset(TOPIC, 0, 8),), 3, "a"))) == -Code.INVALID_TXN_STATE
+    )
 
 
 def test_what_takes_too_long_is_ended_and_its_producer_fenced() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.batch import CONTROL, HEADER, HEADER_BYTES, LENGTH_AT, MAGIC, TRANSACTIONAL, write_crc
 from loggos.testing import Cluster
 from tests.streams.kafka.raw import PATIENCE_S, Raw

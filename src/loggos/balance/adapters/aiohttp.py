@@ -35,7 +35,7 @@ try:
 
     from loggos.balance.adapters.aiohttp_request import RequestContext, WebSocketContext
     from loggos.balance.adapters.aiohttp_route import route_session
-    from loggos.balance.adapters.aiohttp_socket import discard_handshake, classify_handshake, open_socket
+    from loggos.balance.adapters.aiohttp_websocket import classify_handshake, discard_handshake, open_socket
 except ImportError as error:
     raise ConfigError(MISSING.format(library="aiohttp", module=__name__)) from error
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 import aiohttp
 from yarl import URL
 
-from loggos.balance.pool.members import split_address
+from loggos.balance.pool.discovery import split_address
 from loggos.base.limits import POOL_ENDPOINTS_MAX
 
 if TYPE_CHECKING:

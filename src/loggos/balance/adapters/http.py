@@ -35,9 +35,7 @@ def planned(plan: CallPlan, method: str, replayable: bool, unsent: tuple[type[Ba
     return replace(plan, idempotent=idempotent, unsent=unsent if replayable else ())
 
 
-def verdict(
-    status: int, headers: Mapping[str, str] | str | None = None, *, may_repeat: bool, load: str | None = None
-) -> Verdict:
+def verdict(status: int, headers: Mapping[str, str] | str | None = None, *, may_repeat: bool, load: str | None = None) -> Verdict:
     """Judge an end point by its response. `headers` are looked up in lower case.
 
     In their place a caller may pass only the value of the header HEADER, or None, by position or as `load`.

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import httpx
 
-from loggos.balance.pool.members import split_address
+from loggos.balance.pool.discovery import split_address
 from loggos.base.errors import ConfigError
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from loggos.balance.filters.filter import FilterChain, Filter
-from loggos.balance.policies.checks import check_between
+from loggos.balance.filters.filter import Filter, FilterChain
+from loggos.balance.policies.validation import check_between
 from loggos.balance.types import Endpoint
 
 

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from math import inf, sqrt
 
 from loggos.balance.filters.filter import Filter
-from loggos.balance.policies.checks import check_above, check_at_least, check_integer, check_between
+from loggos.balance.policies.validation import check_above, check_at_least, check_between, check_integer
 from loggos.balance.types import Endpoint
 
 

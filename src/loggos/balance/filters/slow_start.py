@@ -14,7 +14,7 @@ from dataclasses import replace
 from math import inf
 
 from loggos.balance.filters.filter import Filter
-from loggos.balance.policies.checks import check_above, check_integer, check_between
+from loggos.balance.policies.validation import check_above, check_between, check_integer
 from loggos.balance.types import Endpoint
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from loggos.balance.policies.checks import check_at_least, check_integer
+from loggos.balance.policies.validation import check_at_least, check_integer
 from loggos.balance.types import Endpoint
 
 ROUNDING: Final = 1e-9  # a zone that lacks less than this of its demand lacks nothing

@@ -17,7 +17,7 @@ from collections import deque
 from enum import Enum
 from math import inf
 
-from loggos.balance.policies.checks import check_above, check_at_least, check_integer, check_between
+from loggos.balance.policies.validation import check_above, check_at_least, check_between, check_integer
 
 
 class BreakerState(Enum):

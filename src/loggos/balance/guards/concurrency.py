@@ -17,7 +17,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from math import inf, sqrt
 
-from loggos.balance.policies.checks import check_above, check_at_least, check_integer, check_between
+from loggos.balance.policies.validation import check_above, check_at_least, check_between, check_integer
 from loggos.base import limits
 
 

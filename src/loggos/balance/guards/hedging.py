@@ -9,9 +9,9 @@ Source: Dean, Barroso, "The tail at scale", CACM 2013, "Hedged requests".
 
 from __future__ import annotations
 
-from loggos.balance.guards.budget import RetryBudget
-from loggos.balance.policies.checks import check_at_least, check_integer, check_between
+from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies.quantile import WindowQuantile
+from loggos.balance.policies.validation import check_at_least, check_between, check_integer
 from loggos.base import limits
 
 

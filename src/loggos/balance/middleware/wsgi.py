@@ -69,7 +69,9 @@ class ReportLoadWSGI:
         except BaseException:
             self._finished(ticket, 0.0)
             raise
-        return _wrap_response(body, environ.get("wsgi.file_wrapper"), lambda waited_s: self._finished(ticket, waited_s), self._clock)
+        return _wrap_response(
+            body, environ.get("wsgi.file_wrapper"), lambda waited_s: self._finished(ticket, waited_s), self._clock
+        )
 
     def _finished(self, ticket: RequestTicket, waited_s: float) -> None:
         with self._lock:

@@ -1,13 +1,13 @@
 """Who gets the next request. Pure: time is an argument, chance comes from dice that are handed in.
 
-    rotation.py     round robin, smooth weighted round robin
-    sampling.py     random, weighted random
+    round_robin.py     round robin, smooth weighted round robin
+    random_choice.py     random, weighted random
     least_load.py   power of d choices, least request
     peak_ewma.py    peak EWMA
     prequal.py      Prequal
     hashing.py      stable hashes, bounded load; ring.py, maglev.py, rendezvous.py
     subset.py       any of these among a subset of the end points
-    views.py        what policies keep per view and per end point; quantile.py, checks.py: small things they share
+    views.py        what policies keep per view and per end point; quantile.py, validation.py: small things they share
 
 `make` builds one by name; `POLICIES` says which there are.
 """
@@ -21,10 +21,10 @@ from loggos.balance.policies.least_load import LeastRequest, PowerOfTwoChoices
 from loggos.balance.policies.maglev import Maglev
 from loggos.balance.policies.peak_ewma import PeakEwma
 from loggos.balance.policies.prequal import Prequal
+from loggos.balance.policies.random_choice import Random, WeightedRandom
 from loggos.balance.policies.rendezvous import Rendezvous
 from loggos.balance.policies.ring import RingHash
-from loggos.balance.policies.rotation import RoundRobin, SmoothWeightedRoundRobin
-from loggos.balance.policies.sampling import Random, WeightedRandom
+from loggos.balance.policies.round_robin import RoundRobin, SmoothWeightedRoundRobin
 from loggos.balance.types import Dice, Policy
 from loggos.base.errors import ConfigError
 

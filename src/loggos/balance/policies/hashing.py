@@ -18,8 +18,8 @@ from collections.abc import Iterable, Sequence
 from math import ceil
 from typing import Final
 
-from loggos.balance.policies.checks import check_above
-from loggos.balance.policies.views import LoadTable, Load, ViewCache
+from loggos.balance.policies.validation import check_above
+from loggos.balance.policies.views import Load, LoadTable, ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy, Report
 
 MASK: Final = (1 << 64) - 1

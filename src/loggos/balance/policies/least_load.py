@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from math import exp
 from typing import Generic
 
-from loggos.balance.policies.checks import check_above, check_one_of
-from loggos.balance.policies.sampling import check_choices, cumulative_weights, draw_some
-from loggos.balance.policies.views import AnyLoad, LoadTable, Load, ViewCache
+from loggos.balance.policies.random_choice import check_choices, cumulative_weights, draw_some
+from loggos.balance.policies.validation import check_above, check_one_of
+from loggos.balance.policies.views import AnyLoad, Load, LoadTable, ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy, Report
 
 View = tuple[list[AnyLoad], list[float] | None]

@@ -16,8 +16,8 @@ from __future__ import annotations
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
 
-from loggos.balance.policies.checks import check_integer
 from loggos.balance.policies.hashing import HashingPolicy, stable_hash
+from loggos.balance.policies.validation import check_integer
 from loggos.balance.types import Dice, Endpoint
 from loggos.base import limits
 from loggos.base.errors import ConfigError

@@ -17,9 +17,9 @@ from bisect import bisect_left
 from math import exp
 from typing import Final
 
-from loggos.balance.policies.checks import check_above
 from loggos.balance.policies.least_load import PowerOfChoices
-from loggos.balance.policies.views import LoadTable, Load
+from loggos.balance.policies.validation import check_above
+from loggos.balance.policies.views import Load, LoadTable
 from loggos.balance.types import Dice, Report
 
 UNTRIED_S: Final = 1e6  # latency assumed of an end point whose first answer is still awaited: it gets no second request meanwhile

@@ -21,9 +21,9 @@ from collections.abc import Sequence
 from math import inf
 from typing import Final
 
-from loggos.balance.policies.checks import check_above, check_at_least, check_integer, check_between
 from loggos.balance.policies.quantile import WindowQuantile
-from loggos.balance.policies.sampling import draw_some
+from loggos.balance.policies.random_choice import draw_some
+from loggos.balance.policies.validation import check_above, check_at_least, check_between, check_integer
 from loggos.balance.policies.views import ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy, Report
 from loggos.base import limits

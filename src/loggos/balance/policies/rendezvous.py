@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from math import log
 
 from loggos.balance.policies.hashing import mix, stable_hash
-from loggos.balance.policies.sampling import cumulative_weights
+from loggos.balance.policies.random_choice import cumulative_weights
 from loggos.balance.policies.views import ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy
 

@@ -15,8 +15,8 @@ from itertools import chain
 from struct import Struct
 from typing import Final
 
-from loggos.balance.policies.checks import check_integer
 from loggos.balance.policies.hashing import HashingPolicy
+from loggos.balance.policies.validation import check_integer
 from loggos.balance.types import Dice, Endpoint
 from loggos.base import limits
 from loggos.base.errors import ConfigError

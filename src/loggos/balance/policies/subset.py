@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from loggos.balance.policies.checks import check_integer
 from loggos.balance.policies.hashing import mix, stable_hash
 from loggos.balance.policies.rendezvous import score
+from loggos.balance.policies.validation import check_integer
 from loggos.balance.policies.views import ViewCache
 from loggos.balance.types import Endpoint, Policy, Report
 

@@ -269,7 +269,9 @@ class AsyncCall(Generic[T]):
             attempt.classify(self._classify)
             self._retry_state.note_retry_after(attempt)
         except Exception as error:  # the caller's function: its error is judged, and raised if it is the last
-            attempt.error = self._retry_state.timeout_error(lease, limit_s, error) if timer is not None and timer.expired() else error
+            attempt.error = (
+                self._retry_state.timeout_error(lease, limit_s, error) if timer is not None and timer.expired() else error
+            )
             lease.close(attempt.error)
         except BaseException as error:
             lease.close(error)

@@ -125,7 +125,9 @@ class PoolCore:
             self._balancer.started(endpoint.name, now_s, is_repeat=is_repeat)
             counters = self._counters[endpoint.name]
             counters.in_flight += 1
-            return Assignment(self._by_name[endpoint.name], now_s, counters)  # as it was given: a filter may have changed its weight
+            return Assignment(
+                self._by_name[endpoint.name], now_s, counters
+            )  # as it was given: a filter may have changed its weight
 
     def release(self, assignment: Assignment, ok: bool | None, report: Report | None) -> None:
         """The request is over: well, not well, or (None) given up."""
@@ -218,7 +220,9 @@ class PoolCore:
     def _usable(self, now_s: float) -> dict[str, None]:
         return {endpoint.name: None for split in self._balancer.splits(now_s) for endpoint in split.endpoints}
 
-    def _rejection_error(self, rejection: SendRejection, now_s: float, deadline: Deadline | None) -> LimitedError | DeadlineExceededError:
+    def _rejection_error(
+        self, rejection: SendRejection, now_s: float, deadline: Deadline | None
+    ) -> LimitedError | DeadlineExceededError:
         if rejection is SendRejection.OVER_LIMIT:
             return LimitedError(
                 f"pool {self.name}: {self._balancer.in_flight} requests are on their way, and its concurrency limit lets no more "

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import h11
 
-from loggos.balance.pool.members import split_address
+from loggos.balance.pool.discovery import split_address
 from loggos.base.errors import ConfigError
 from loggos.base.limits import PROBE_BODY_BYTES_MAX, PROBE_CONNECTIONS_KEPT_MAX, PROBE_READ_BYTES
 

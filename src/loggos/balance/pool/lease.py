@@ -3,7 +3,7 @@
     async with pool.lease() as endpoint: ...          with pool.lease() as endpoint: ...
 
 The outcome is what the block did: it ended (well), it raised (the end point failed, unless the error shows that it is not to
-blame: see blame.py), it was cancelled (given up: no verdict). `failed`, `succeeded`, `given_up` and `report` say it explicitly.
+blame: see error_attribution.py), it was cancelled (given up: no verdict). `failed`, `succeeded`, `given_up` and `report` say it explicitly.
 A lease is used once, by one task or thread, and is given back exactly once; one that is dropped while it is open is found by the
 garbage collector and given back without a verdict.
 """
@@ -117,9 +117,7 @@ class Lease:
             await self._pool.upkeep.begin()
         return self._acquire(in_loop=True)
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close(error)
 
     def _mark_used(self) -> None:

@@ -6,7 +6,7 @@
     answer = await pool.call(fetch, idempotent=True, deadline_s=2.0)    # retries, deadlines, hedging: calls.py
 
 A pool decides in core.py, under one lock, so tasks and threads may share it. What it does on its own (asking a source for
-members, health checks, probes: upkeep.py) runs only if there is any. Nothing is started before the first use; `async with pool:`,
+members, health checks, probes: maintenance.py) runs only if there is any. Nothing is started before the first use; `async with pool:`,
 `with pool:`, `aclose` or `close` end it. After a fork make a new one.
 Must not know: HTTP clients (adapters/ do), how policies choose.
 """
@@ -25,18 +25,18 @@ from loggos.balance.filters.breakers import Breakers
 from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.filters.slow_start import SlowStart
 from loggos.balance.filters.zone import ZoneAware
-from loggos.balance.guards.budget import RetryBudget
 from loggos.balance.guards.concurrency import ConcurrencyLimit
 from loggos.balance.guards.hedging import Hedging
+from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies import make
-from loggos.balance.pool.blame import blames
 from loggos.balance.pool.calls import AsyncCall, CallPlan, Classifier, run_in_thread
-from loggos.balance.pool.checks import Check, Probe
-from loggos.balance.pool.core import PoolCore, EndpointStatus
+from loggos.balance.pool.core import EndpointStatus, PoolCore
+from loggos.balance.pool.discovery import EndpointList, EndpointSource, parse_endpoints
+from loggos.balance.pool.error_attribution import blames
 from loggos.balance.pool.errors import PoolClosedError
+from loggos.balance.pool.health_checks import Check, Probe
 from loggos.balance.pool.lease import Lease
-from loggos.balance.pool.members import EndpointList, EndpointSource, parse_endpoints
-from loggos.balance.pool.upkeep import PoolMaintenance
+from loggos.balance.pool.maintenance import PoolMaintenance
 from loggos.balance.types import Endpoint, Policy
 from loggos.base.errors import ConfigError
 from loggos.base.limits import POOL_REFRESH_S
@@ -47,7 +47,7 @@ T = TypeVar("T")
 class Pool:
     """End points, and which of them gets the next request.
 
-    endpoints   addresses, `Endpoint`s, or a source of them (members.py)
+    endpoints   addresses, `Endpoint`s, or a source of them (discovery.py)
     policy      the name of a policy (loggos.balance.policies.POLICIES), or a Policy that nobody else uses
     options     of the policy, where it is given by name
     plan        what calls do unless told otherwise (`CallPlan`)
@@ -139,9 +139,7 @@ class Pool:
         lease.close()
         return result
 
-    def call_in_thread(
-        self, send: Callable[[Endpoint], T], *, judge: Classifier[T] | None = None, **differences: Any
-    ) -> T:
+    def call_in_thread(self, send: Callable[[Endpoint], T], *, judge: Classifier[T] | None = None, **differences: Any) -> T:
         """`call` for threads. A thread cannot be interrupted: give your client its own timeout for a try."""
         plan = replace(self.plan, **differences) if differences else self.plan
         result, lease = run_in_thread(self, lambda lease: send(lease.endpoint), plan, judge)
@@ -186,9 +184,7 @@ class Pool:
         await self.upkeep.begin()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self.aclose()
 
     def _open(self) -> None:

@@ -6,7 +6,9 @@ import re
 import sys
 from typing import Final
 
-from loggos.cli.fs import changing, copying, looking, operating  # noqa: F401 (they bring the verbs)
+from loggos.cli.fs import (
+    admin_commands,  # noqa: F401 (they bring the verbs)
+)
 from loggos.cli.fs.shell import VERBS, FsShell
 
 _HADOOP_ALIASES: Final = {

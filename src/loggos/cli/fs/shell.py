@@ -15,10 +15,10 @@ from glob import has_magic
 from typing import Any, Final, NamedTuple
 
 from loggos.base.errors import ConfigError
-from loggos.base.listings import glob_entries
+from loggos.base.fs_glob import glob_entries
+from loggos.client.files.errors import os_error, printable
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.patterns import as_pattern
-from loggos.client.files.refusals import os_error, printable
 from loggos.client.files.webhdfs import FileStatus
 
 PathStatus = tuple[str, FileStatus]

@@ -16,8 +16,8 @@ from fsspec.callbacks import Callback
 
 from loggos.base.errors import ConfigError
 from loggos.cli.fs.shell import FsShell, parse_number
+from loggos.client.files.errors import printable
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
-from loggos.client.files.refusals import printable
 
 _THREADS_MAX: Final = 256
 CopyFile = Callable[[Any], object]  # is given a callback of fsspec's

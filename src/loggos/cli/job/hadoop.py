@@ -16,7 +16,7 @@ from loggos import __version__
 from loggos.base.errors import ConfigError
 
 if TYPE_CHECKING:
-    from loggos.jobs.ledger.entries import LedgerEntry, JobState
+    from loggos.jobs.ledger.entries import JobState, LedgerEntry
 
 VERSION: Final = "3.5.0"  # whose behaviour it has
 USAGE: Final = "usage: loggos hadoop version | fs … | jar hadoop-streaming.jar … | install FOLDER"
@@ -45,8 +45,8 @@ def _log_progress(entry: LedgerEntry, state: JobState) -> None:
 
 
 def _run_streaming(words: list[str]) -> int:
+    from loggos.jobs.hadoop_streaming import parse_streaming_args, to_cluster_url
     from loggos.jobs.records import JobError
-    from loggos.jobs.streaming import to_cluster_url, parse_streaming_args
 
     try:
         job, inputs, output, settings = parse_streaming_args(words)

@@ -55,16 +55,18 @@ def run(
     as_json: Json = False,
 ) -> None:
     """Run a job to its end."""
-    from loggos.jobs.engines.choosing import create_engine
+    from loggos.jobs.engines.factory import create_engine
 
     side = {name or os.path.basename(url): url for url, _, name in (each.partition("#") for each in side_file or ())}
     params = {name: value for name, _, value in (each.partition("=") for each in param or ())}
-    settings = _job_settings(format=format, reducers=reducers, side_files=side, params=params, snapshot=snapshot, speculate=speculate)
+    settings = _job_settings(
+        format=format, reducers=reducers, side_files=side, params=params, snapshot=snapshot, speculate=speculate
+    )
     settings |= _job_settings(attempts=attempts, skip=skip, timeout_s=timeout, memory_mb=memory_mb, encoding=encoding)
     settings |= _job_settings(split_mb=split_mb, spill_mb=spill_mb, id=id, cluster=cluster)
     with closing(create_engine(engine, workers)) as started:
-        from loggos.cli.job.watching import run_with_progress
-        from loggos.jobs.loading import load_job
+        from loggos.cli.job.progress import run_with_progress
+        from loggos.jobs.loader import load_job
 
         gc.freeze()  # or all that is imported is searched for garbage at the exit
         raise typer.Exit(run_with_progress(load_job([job]), input, output, {**settings, "engine": started}, as_json))
@@ -75,11 +77,13 @@ def stream(
     context: typer.Context, engine: Engine = "local", workers: Workers = 0, cluster: Cluster = "", as_json: Json = False
 ) -> None:
     """Commands as a job: -input PATH -output FOLDER -mapper CMD -combiner CMD -reducer CMD, and more of Hadoop Streaming's."""
-    from loggos.cli.job.watching import run_with_progress
-    from loggos.jobs.streaming import parse_streaming_args
+    from loggos.cli.job.progress import run_with_progress
+    from loggos.jobs.hadoop_streaming import parse_streaming_args
 
     job, inputs, output, settings = parse_streaming_args(context.args)
-    raise typer.Exit(run_with_progress(job, inputs, output, settings | _job_settings(cluster=cluster, engine=engine, workers=workers), as_json))
+    raise typer.Exit(
+        run_with_progress(job, inputs, output, settings | _job_settings(cluster=cluster, engine=engine, workers=workers), as_json)
+    )
 
 
 @job_app.command()
@@ -96,9 +100,9 @@ def retry(
     as_json: Json = False,
 ) -> None:
     """Go on with a job that failed or was interrupted, with its code as it is by now."""
-    from loggos.cli.job.keeping import enter_directory, open_ledger
-    from loggos.cli.job.watching import run_with_progress
-    from loggos.jobs.loading import load_job
+    from loggos.cli.job.management import enter_directory, open_ledger
+    from loggos.cli.job.progress import run_with_progress
+    from loggos.jobs.loader import load_job
 
     with open_ledger(id, cluster, is_trusted=True) as ledger:
         spec, cluster = ledger.state.spec, ledger.backend.cluster
@@ -113,46 +117,46 @@ def replay(
     id: Id, task: str, pdb: Annotated[bool, Option("--pdb", help="Debug where it raises")] = False, cluster: Cluster = ""
 ) -> None:
     """Run one task in this process, and keep nothing of it."""
-    from loggos.cli.job import keeping
+    from loggos.cli.job import management
 
-    raise typer.Exit(keeping.replay(id, cluster, task, pdb))
+    raise typer.Exit(management.replay(id, cluster, task, pdb))
 
 
 @job_app.command()
 def ls(cluster: Cluster = "", as_json: Json = False) -> None:
     """The jobs of this machine, and of the cluster that is named or was used last."""
-    from loggos.cli.job import keeping
+    from loggos.cli.job import management
 
-    keeping.list_jobs(cluster, as_json)
+    management.list_jobs(cluster, as_json)
 
 
 @job_app.command()
 def show(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
     """Steps, failures, skipped records, warnings and the stderr of commands."""
-    from loggos.cli.job import keeping
+    from loggos.cli.job import management
 
-    keeping.show_job(id, cluster, as_json)
+    management.show_job(id, cluster, as_json)
 
 
 @job_app.command()
 def counters(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
     """Of the tasks that are committed."""
-    from loggos.cli.job import keeping
+    from loggos.cli.job import management
 
-    keeping.show_counters(id, cluster, as_json)
+    management.show_counters(id, cluster, as_json)
 
 
 @job_app.command()
 def kill(id: Id, cluster: Cluster = "") -> None:
     """End a job for good: it will have no output."""
-    from loggos.cli.job import keeping
+    from loggos.cli.job import management
 
-    keeping.kill_job(id, cluster)
+    management.kill_job(id, cluster)
 
 
 @job_app.command()
 def rm(id: Id, cluster: Cluster = "") -> None:
     """Forget a job that does not run, and remove its own folder. Its output stays."""
-    from loggos.cli.job import keeping
+    from loggos.cli.job import management
 
-    keeping.remove_job(id, cluster)
+    management.remove_job(id, cluster)

@@ -14,7 +14,7 @@ from collections.abc import Coroutine
 from concurrent.futures import Future
 from typing import Any
 
-from loggos.client.connection.in_loop import AsyncDriver
+from loggos.client.connection.async_driver import AsyncDriver
 from loggos.client.connection.session import ClientSession
 
 _LOGGER = logging.getLogger("loggos.client")

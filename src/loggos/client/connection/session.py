@@ -31,10 +31,10 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.states import KazooState
 
 from loggos.base.limits import CLOSE_S
-from loggos.client.connection.line import PROBE_SHARE, FailoverHandler
-from loggos.client.connection.outages import SessionLogger
+from loggos.client.connection.handler import PROBE_SHARE, FailoverHandler
+from loggos.client.connection.outage_log import SessionLogger
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.times import now_s as now_s
+from loggos.client.timeouts import now_s as now_s
 
 T = TypeVar("T")
 UNKNOWN_OUTCOMES = (
@@ -55,7 +55,9 @@ class ClientSession:
 
     def __init__(self, client: KazooClient, requested_s: float, operation_timeout_s: float, logger: SessionLogger) -> None:
         self.client = client
-        self._handler: FailoverHandler | None = client.handler if isinstance(client.handler, FailoverHandler) else None  # None: the caller's own handler
+        self._handler: FailoverHandler | None = (
+            client.handler if isinstance(client.handler, FailoverHandler) else None
+        )  # None: the caller's own handler
         self.operation_timeout_s = operation_timeout_s
         self.changed = threading.Condition()
         self.epoch = 0  # sessions that have ended

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 
 from loggos.client.errors import OutcomeUnknown
+from loggos.client.files.errors import RetriableError
 from loggos.client.files.limits import BUFFERED_BYTES, CONNECT_TIMEOUT_S, IDLE_CONNECTIONS_MAX, IDLE_S, TCP_TIMEOUT_S
-from loggos.client.files.refusals import RetriableError
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,17 +29,17 @@ from fsspec.utils import isfilelike, stringify_path
 
 from loggos.base.errors import ClientError
 from loggos.base.users import hadoop_user
-from loggos.client.files.draft import AtomicUpload, body_of, is_temporary, atomic_local_file
+from loggos.client.files.atomic_write import AtomicUpload, atomic_local_file, body_of, is_temporary
+from loggos.client.files.errors import os_error
+from loggos.client.files.failover import NodeSelector
 from loggos.client.files.limits import CLUSTERS_KEPT, PART_BYTES, PIECE_BYTES, TIMEOUT_S
-from loggos.client.files.nodes import NodeSelector
-from loggos.client.files.opened import Appender, CompressingWriter, Reader, TextWriter, Writer
+from loggos.client.files.open_files import Appender, CompressingWriter, Reader, TextWriter, Writer
 from loggos.client.files.patterns import Glob, as_pattern, copy_plan, expand_paths, move_plan
-from loggos.client.files.refusals import os_error
 from loggos.client.files.webhdfs import FileStatus, WebHdfs
-from loggos.client.times import is_number
+from loggos.client.timeouts import is_number
 
 if TYPE_CHECKING:
-    from loggos.client.holding.held import BaseHeld
+    from loggos.client.locking.held import BaseHeld
 
 _shared_nodes = lru_cache(CLUSTERS_KEPT)(NodeSelector)
 

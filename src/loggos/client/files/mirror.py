@@ -24,11 +24,11 @@ from crc32c import crc32c
 from fsspec.implementations.local import LocalFileSystem
 
 from loggos.base.errors import ClientError
-from loggos.base.listings import ANY_DEPTH, glob_entries
-from loggos.client.files.draft import is_temporary
+from loggos.base.fs_glob import ANY_DEPTH, glob_entries
+from loggos.client.files.atomic_write import is_temporary
+from loggos.client.files.errors import os_error
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.limits import PIECE_BYTES
-from loggos.client.files.refusals import os_error
 
 _DRAFT = "._MIRRORING_"
 _DRAFT_NAME = re.compile(rf"\.[0-9a-f]{{24}}{re.escape(_DRAFT)}")
@@ -159,7 +159,9 @@ class DirectoryMirror:
             raise ClientError(f"{overlap}, through a mount or a symbolic link: name folders that are apart")
         self._aliases = self._find_aliases(in_source, in_target)
         self.sizes = {name: info["size"] for name, info in self._entries.items() if info["type"] == "file"}
-        self.surplus = [name for name, info in self._target_entries.items() if info["type"] == "file" and name not in self._entries]
+        self.surplus = [
+            name for name, info in self._target_entries.items() if info["type"] == "file" and name not in self._entries
+        ]
 
     def _writable_directories(self, in_target: dict[str, _Inode]) -> dict[str, _Inode]:
         """Returns the target's folders without its links or, if it does not exist, the folder in which it will be created."""
@@ -231,7 +233,9 @@ class DirectoryMirror:
         conflicts |= self._aliases
         self._aliases = set()
         doomed = [
-            name for name in self._target_entries if name in conflicts or conflicts.intersection(map(str, PurePosixPath(name).parents))
+            name
+            for name in self._target_entries
+            if name in conflicts or conflicts.intersection(map(str, PurePosixPath(name).parents))
         ]
         count = len([name for name in doomed if self._target_entries[name]["type"] == "file"])
         for name in reversed(doomed):
@@ -255,7 +259,9 @@ class DirectoryMirror:
 
     def missing_directories(self) -> list[str]:
         directories = [name for name, info in self._entries.items() if info["type"] == "directory"]
-        return [name for name in directories if self._target_entries.get(name, {}).get("type") != "directory" or name in self._aliases]
+        return [
+            name for name in directories if self._target_entries.get(name, {}).get("type") != "directory" or name in self._aliases
+        ]
 
     def make_directory(self, name: str) -> None:
         self._check_not_alias(name)

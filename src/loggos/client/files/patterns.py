@@ -15,8 +15,8 @@ from typing import Any
 
 from fsspec.utils import glob_translate, other_paths
 
-from loggos.base.listings import ANY_DEPTH, FileInfo, name_of
-from loggos.client.files.refusals import os_error
+from loggos.base.fs_glob import ANY_DEPTH, FileInfo, name_of
+from loggos.client.files.errors import os_error
 
 
 def as_pattern(fs: Any, path: str) -> str | None:

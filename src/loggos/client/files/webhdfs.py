@@ -19,9 +19,9 @@ from typing import Any, Final
 
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
 from loggos.client.files.connections import RequestBody
+from loggos.client.files.errors import UnencodableName, os_error
+from loggos.client.files.failover import NodeSelector, WebHdfsRequest, read_all
 from loggos.client.files.limits import LOST_RESPONSES_MAX, PIECE_BYTES, SCAN_TIMEOUTS, UPLOAD_TIMEOUTS
-from loggos.client.files.nodes import NodeSelector, WebHdfsRequest, read_all
-from loggos.client.files.refusals import UnencodableName, os_error
 
 FileStatus = dict[str, Any]  # the protocol's FileStatus
 
@@ -39,7 +39,9 @@ class WebHdfs:
     user: str
     lock: tuple[str, int] | None = None
 
-    def _request(self, method: str, op: str, path: str, options: dict[str, Any], body: RequestBody | None = None) -> WebHdfsRequest:
+    def _request(
+        self, method: str, op: str, path: str, options: dict[str, Any], body: RequestBody | None = None
+    ) -> WebHdfsRequest:
         query: dict[str, Any] = {"op": op, "user.name": self.user, **options}
         if op in _LOGGOS_ONLY and not self.nodes.is_loggos:
             raise os_error(errno.ENOTSUP, path, f"only Loggos answers {op}, and this server is another: use its own tools")
@@ -129,7 +131,9 @@ class WebHdfs:
         status = self.version(path)
         was_truncated = status["length"] < length or status.get("truncations", 0) > version.get("truncations", float("inf"))
         if status["fileId"] != version["fileId"] or was_truncated:
-            raise os_error(errno.ESTALE, path, "it was replaced or cut while it was being read: open it again, or read a snapshot")
+            raise os_error(
+                errno.ESTALE, path, "it was replaced or cut while it was being read: open it again, or read a snapshot"
+            )
 
     # --- changing --------------------------------------------------------------------------------------------------------------
 

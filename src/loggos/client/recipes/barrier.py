@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from kazoo.exceptions import NodeExistsError, NoNodeError
 
-from loggos.client.connection.patient import with_retry
-from loggos.client.connection.steps import run_sync
-from loggos.client.holding.ground import RecipeContext
-from loggos.client.times import now_s, parse_timeout, accepts_timeout_s
+from loggos.client.connection.driver import run_sync
+from loggos.client.connection.retry import with_retry
+from loggos.client.locking.context import RecipeContext
+from loggos.client.timeouts import accepts_timeout_s, now_s, parse_timeout
 
 
 class BaseBarrier:

@@ -1,4 +1,4 @@
-"""A shared integer that counts exactly: every `add` that returned was applied once, in spite of lost replies (ticket.py).
+"""A shared integer that counts exactly: every `add` that returned was applied once, in spite of lost replies (exactly_once.py).
 
 The znode's data is the number in decimal, as kazoo's Counter writes it; its children are tickets.
 Not kazoo's Counter: it repeats after a lost connection, and then counts twice.
@@ -9,12 +9,12 @@ from __future__ import annotations
 from kazoo.exceptions import BadVersionError, KazooException, NodeExistsError, NoNodeError
 
 from loggos.base.errors import ClientError
-from loggos.client.connection.patient import read_with_retry
-from loggos.client.connection.refusals import explain_write_error
-from loggos.client.connection.steps import Driver, run_sync
+from loggos.client.connection.driver import Driver, run_sync
+from loggos.client.connection.retry import read_with_retry
+from loggos.client.connection.server_errors import explain_write_error
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.recipes.ticket import WriteMarker
-from loggos.client.times import now_s, parse_timeout, accepts_timeout_s
+from loggos.client.recipes.exactly_once import WriteMarker
+from loggos.client.timeouts import accepts_timeout_s, now_s, parse_timeout
 
 
 class BaseCounter:

@@ -17,16 +17,16 @@ from kazoo.exceptions import BadVersionError, NoNodeError
 
 from loggos.base.errors import ClientError
 from loggos.base.limits import BARRIER_PARTIES_MAX
-from loggos.client.connection.patient import with_retry
-from loggos.client.connection.steps import Driver, run_sync
+from loggos.client.connection.driver import Driver, run_sync
+from loggos.client.connection.retry import with_retry
 from loggos.client.errors import BarrierTimeout, LockLost, OutcomeUnknown
-from loggos.client.holding.contenders import NodeNaming
-from loggos.client.holding.contest import LockQueue
-from loggos.client.holding.entering import BlockTracker
-from loggos.client.holding.ground import RecipeContext
-from loggos.client.holding.held import BaseHeld
-from loggos.client.holding.place import LockNode, QueueWaiter, child_path
-from loggos.client.times import now_s, parse_timeout, accepts_timeout_s
+from loggos.client.locking.acquisition import LockQueue
+from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.held import BaseHeld
+from loggos.client.locking.lock_node import LockNode, QueueWaiter, child_path
+from loggos.client.locking.node_names import NodeNaming
+from loggos.client.locking.with_blocks import BlockTracker
+from loggos.client.timeouts import accepts_timeout_s, now_s, parse_timeout
 
 _PARTY: Final = NodeNaming("a party of a barrier", "__party__", (), names="kazoo", is_lock_queue=False)
 
@@ -123,9 +123,7 @@ class BaseDoubleBarrier:
         """Leave, and wait until nobody of this round is there."""
         seconds = self.timeout if timeout_s is None else parse_timeout(timeout_s)
         deadline_s = None if seconds is None else now_s() + seconds
-        parties = await with_retry(
-            self._driver, self.path, self._read_round, f"the barrier at {self.path} could not be read"
-        )
+        parties = await with_retry(self._driver, self.path, self._read_round, f"the barrier at {self.path} could not be read")
         await self._remove_own_node(hold)
         mine = hold.path.rpartition("/")[2]
         start = parties.index(mine) + 1 if mine in parties else 0

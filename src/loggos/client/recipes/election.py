@@ -14,13 +14,13 @@ from typing import TypeVar
 from kazoo.exceptions import NotReadOnlyCallError
 
 from loggos.base.limits import FOLLOW_RETRY_S
-from loggos.client.connection.opening import AwaitableContext
+from loggos.client.connection.awaitable_context import AwaitableContext
+from loggos.client.connection.driver import run_sync
 from loggos.client.connection.session import UNKNOWN_OUTCOMES
-from loggos.client.connection.steps import run_sync
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
-from loggos.client.holding.held import AsyncHeld, Held
-from loggos.client.recipes.lock import AsyncLock, Contender, Lock, BaseLock
-from loggos.client.times import now_s, accepts_timeout_s
+from loggos.client.locking.held import AsyncHeld, Held
+from loggos.client.recipes.lock import AsyncLock, BaseLock, Contender, Lock
+from loggos.client.timeouts import accepts_timeout_s, now_s
 
 T = TypeVar("T")
 _LOGGER = logging.getLogger("loggos.client")

@@ -14,9 +14,9 @@ import msgspec
 from kazoo.exceptions import BadVersionError, NodeExistsError, NoNodeError
 
 from loggos.base.errors import ClientError
-from loggos.client.connection.patient import with_retry
-from loggos.client.connection.steps import run_sync
-from loggos.client.holding.ground import RecipeContext
+from loggos.client.connection.driver import run_sync
+from loggos.client.connection.retry import with_retry
+from loggos.client.locking.context import RecipeContext
 
 
 class _LeaseRecord(msgspec.Struct):

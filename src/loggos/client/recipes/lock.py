@@ -1,22 +1,22 @@
 """An exclusive, fair, fenced lock; with the naming of readers, one that many readers hold at once.
 
-Rules: first come, first served (by the order of the log); not re-entrant (reentrant.py is): a thread that enters a lock it is in
+Rules: first come, first served (by the order of the log); not re-entrant (reentrant_lock.py is): a thread that enters a lock it is in
 gets an error instead of waiting for itself; an acquisition that fails, times out or is interrupted leaves nothing behind. A Lock
 object holds no state of its own: any number of threads may use one, each acquisition stands for itself.
 """
 
 from __future__ import annotations
 
-from loggos.client.connection.opening import AwaitableContext
-from loggos.client.connection.patient import read_with_retry
-from loggos.client.connection.steps import run_sync
-from loggos.client.holding.contenders import KAZOO, NodeNaming
-from loggos.client.holding.contest import Contender as Contender
-from loggos.client.holding.contest import LockQueue
-from loggos.client.holding.entering import AsyncAcquirable, SyncAcquirable
-from loggos.client.holding.ground import RecipeContext
-from loggos.client.holding.held import AsyncHeld, Held
-from loggos.client.times import parse_acquire_timeout, parse_timeout, accepts_timeout_s
+from loggos.client.connection.awaitable_context import AwaitableContext
+from loggos.client.connection.driver import run_sync
+from loggos.client.connection.retry import read_with_retry
+from loggos.client.locking.acquisition import Contender as Contender
+from loggos.client.locking.acquisition import LockQueue
+from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.held import AsyncHeld, Held
+from loggos.client.locking.node_names import KAZOO, NodeNaming
+from loggos.client.locking.with_blocks import AsyncAcquirable, SyncAcquirable
+from loggos.client.timeouts import accepts_timeout_s, parse_acquire_timeout, parse_timeout
 
 
 class BaseLock:

@@ -2,7 +2,7 @@
 
 How: entries are numbered nodes in one folder, so the order is that of the log, within a priority. Who takes one writes it anew,
 over the version at which nobody was on it, and makes an ephemeral node of its own in a second folder, in one multi: so of two who
-try, one succeeds. The version counts how often it was taken. Entries are put once in spite of lost answers (ticket.py).
+try, one succeeds. The version counts how often it was taken. Entries are put once in spite of lost answers (exactly_once.py).
 Consumers choose among what they saw in their last look, a little apart from each other where there are many, and look again when
 that is used up. Those who find nothing stand in line, so that a new entry wakes one of them, not all.
 Not kazoo's LockingQueue: it may delete an entry that another has taken over.
@@ -22,22 +22,22 @@ from kazoo.exceptions import BadVersionError, KazooException, NoNodeError
 
 from loggos.base.errors import ClientError, LoggosError
 from loggos.base.limits import QUEUE_CANDIDATES_MAX, QUEUE_SPREAD_MAX
-from loggos.client.connection.opening import AwaitableContext
-from loggos.client.connection.patient import with_retry
-from loggos.client.connection.refusals import explain_write_error, explain_error
-from loggos.client.connection.steps import Wakeup, run_sync
+from loggos.client.connection.awaitable_context import AwaitableContext
+from loggos.client.connection.driver import Wakeup, run_sync
+from loggos.client.connection.retry import with_retry
+from loggos.client.connection.server_errors import explain_error, explain_write_error
 from loggos.client.errors import ConnectError, LockTimeout, OutcomeUnknown, Unreachable
-from loggos.client.holding.contenders import KAZOO, NodeNaming
-from loggos.client.holding.contest import LockQueue
-from loggos.client.holding.ground import RecipeContext
-from loggos.client.holding.guarded import first_failure, oversize_reason
-from loggos.client.holding.held import BaseHeld
-from loggos.client.holding.parents import ensure_container
-from loggos.client.holding.place import LockNode
-from loggos.client.recipes.taken import AsyncItem, Item, ItemFactory
-from loggos.client.recipes.ticket import WriteMarker
-from loggos.client.times import parse_acquire_timeout, now_s, accepts_timeout_s
-from loggos.client.values import ValueCodec
+from loggos.client.locking.acquisition import LockQueue
+from loggos.client.locking.containers import ensure_container
+from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.guarded import first_failure, oversize_reason
+from loggos.client.locking.held import BaseHeld
+from loggos.client.locking.lock_node import LockNode
+from loggos.client.locking.node_names import KAZOO, NodeNaming
+from loggos.client.recipes.exactly_once import WriteMarker
+from loggos.client.recipes.queue_item import AsyncItem, Item, ItemFactory
+from loggos.client.timeouts import accepts_timeout_s, now_s, parse_acquire_timeout
+from loggos.client.value_codec import ValueCodec
 
 T = TypeVar("T")
 _LOGGER = logging.getLogger("loggos.client")
@@ -92,7 +92,10 @@ class BaseQueue(Generic[T]):
                     return
                 if isinstance(rejection.cause, NoNodeError):
                     await with_retry(
-                        self._driver, self._entries, lambda: ensure_container(self._driver, self._entries), f"{failure} was not put"
+                        self._driver,
+                        self._entries,
+                        lambda: ensure_container(self._driver, self._entries),
+                        f"{failure} was not put",
                     )
                 elif rejection.cause is not None:
                     raise await explain_write_error(self._driver, self._entries, rejection.cause) from rejection.cause
@@ -161,7 +164,9 @@ class BaseQueue(Generic[T]):
                         f"the queue at {self.path} is out of reach: no server answers; check the cluster"
                     ) from None
             except KazooException as error:
-                raise await explain_error(self._driver, self.path, error, f"nothing was taken from the queue at {self.path}") from None
+                raise await explain_error(
+                    self._driver, self.path, error, f"nothing was taken from the queue at {self.path}"
+                ) from None
 
     def _choose(self) -> str | None:
         """One of the first, all of one priority."""
@@ -236,7 +241,9 @@ class BaseQueue(Generic[T]):
                 raise await explain_write_error(self._driver, self._taken, failed[1]) from failed[1]
             return await self._driver.wait_for_reply(seen)
         except OutcomeUnknown:
-            return await with_retry(self._driver, mine, lambda: self._synced_stat(mine), f"it is not known whether {entry} was taken")
+            return await with_retry(
+                self._driver, mine, lambda: self._synced_stat(mine), f"it is not known whether {entry} was taken"
+            )
 
     async def _synced_stat(self, path: str) -> Any:
         await self._driver.call(self._client.sync_async, path)

@@ -16,17 +16,17 @@ from typing import Final, NamedTuple, TypeVar
 from kazoo.exceptions import NoNodeError
 
 from loggos.base.errors import ClientError
-from loggos.client.connection.opening import AwaitableContext
-from loggos.client.connection.patient import read_with_retry
-from loggos.client.connection.steps import Driver, run_sync
+from loggos.client.connection.awaitable_context import AwaitableContext
+from loggos.client.connection.driver import Driver, run_sync
+from loggos.client.connection.retry import read_with_retry
 from loggos.client.errors import LockTimeout, Unreachable
-from loggos.client.holding.contenders import CURATOR, KAZOO, NodeNaming, is_ahead
-from loggos.client.holding.contest import Contender, LockQueue
-from loggos.client.holding.entering import AsyncAcquirable, SyncAcquirable
-from loggos.client.holding.ground import RecipeContext
-from loggos.client.holding.held import AsyncHeld, Held, BaseHeld
-from loggos.client.holding.place import LockNode, QueueWaiter
-from loggos.client.times import parse_acquire_timeout, now_s, parse_timeout, accepts_timeout_s
+from loggos.client.locking.acquisition import Contender, LockQueue
+from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.held import AsyncHeld, BaseHeld, Held
+from loggos.client.locking.lock_node import LockNode, QueueWaiter
+from loggos.client.locking.node_names import CURATOR, KAZOO, NodeNaming, is_ahead
+from loggos.client.locking.with_blocks import AsyncAcquirable, SyncAcquirable
+from loggos.client.timeouts import accepts_timeout_s, now_s, parse_acquire_timeout, parse_timeout
 
 H = TypeVar("H")
 _LEASE: Final = re.compile(r"lease(?:-|__)(-?\d{10})$")
@@ -43,7 +43,9 @@ class SemaphoreLayout(NamedTuple):
 
 LAYOUTS: Final = {
     "kazoo": SemaphoreLayout("-__lock__", KAZOO, "", NodeNaming("a lease", "__lease__", (), names="kazoo", is_lock_queue=False)),
-    "curator": SemaphoreLayout("/locks", CURATOR, "/leases", NodeNaming("a lease", "lease-", (), names="curator", is_lock_queue=False)),
+    "curator": SemaphoreLayout(
+        "/locks", CURATOR, "/leases", NodeNaming("a lease", "lease-", (), names="curator", is_lock_queue=False)
+    ),
 }
 
 

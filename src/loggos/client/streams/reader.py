@@ -31,9 +31,9 @@ from loggos.client.streams.librdkafka import (
     TopicPartition,
     new_client,
 )
-from loggos.client.streams.lookup import LOOKUP_S, TopicLookup, LookupTimeout, TopicState
+from loggos.client.streams.lookup import LOOKUP_S, LookupTimeout, TopicLookup, TopicState
 from loggos.client.streams.records import Record, TopicError
-from loggos.client.values import ValueCodec
+from loggos.client.value_codec import ValueCodec
 
 T = TypeVar("T")
 STARTS: Final = {"earliest": OFFSET_BEGINNING, "latest": OFFSET_END}
@@ -149,7 +149,9 @@ class TopicReader(Generic[T]):
         Silence does not mean the end: librdkafka pauses fetching for a second whenever its queue is full.
         """
         for position in self._consumer.position(self._consumer.assignment()):
-            if position.offset > self._end_offsets.get(position.partition, -1):  # an open transaction ends below the high watermark
+            if position.offset > self._end_offsets.get(
+                position.partition, -1
+            ):  # an open transaction ends below the high watermark
                 _, high_watermark = self._consumer.get_watermark_offsets(position, cached=True)
                 if position.offset < high_watermark:
                     return True

@@ -22,7 +22,7 @@ from typing import Any, Final
 from loggos.base.errors import LoggosError
 from loggos.client.streams.delivery import Delivery
 from loggos.client.streams.librdkafka import BATCH_BYTES, RECORD_BYTES_MAX, KafkaError, KafkaException, Producer, new_client
-from loggos.client.streams.lookup import TopicLookup, LookupTimeout
+from loggos.client.streams.lookup import LookupTimeout, TopicLookup
 from loggos.client.streams.records import NotSent, Sent, TopicError
 
 POLL_S: Final = 0.1

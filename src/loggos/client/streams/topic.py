@@ -22,9 +22,9 @@ from loggos.base.limits import TOPIC_IN_FLIGHT_MAX
 from loggos.client.streams.delivery import Delivery
 from loggos.client.streams.reader import IDLE_CHECK_S, TopicReader
 from loggos.client.streams.records import NotSent, Record, Sent, TopicError
-from loggos.client.streams.sender import FLUSH_S, TopicRoute, RecordSender
-from loggos.client.times import parse_timeout, accepts_timeout_s
-from loggos.client.values import ValueCodec
+from loggos.client.streams.sender import FLUSH_S, RecordSender, TopicRoute
+from loggos.client.timeouts import accepts_timeout_s, parse_timeout
+from loggos.client.value_codec import ValueCodec
 
 T = TypeVar("T")
 Key = str | bytes

@@ -34,23 +34,33 @@ from loggos.base.limits import (
 from loggos.coordination.commands import Attached, Outcome, encode_single_request
 from loggos.coordination.zookeeper import reads, requests
 from loggos.coordination.zookeeper.codec import (
+    BATCHED_WRITES,
     INT32,
     OP_CLOSE_SESSION,
     OP_GET_ALL_CHILDREN_NUMBER,
     OP_SYNC,
-    BATCHED_WRITES,
     REQUEST_HEAD,
     WRITE_OPS,
     encode_event,
     encode_request,
 )
-from loggos.coordination.zookeeper.greeting import NO_NONCE, Handshake
+from loggos.coordination.zookeeper.connection_stats import ConnectionStats
+from loggos.coordination.zookeeper.handshake import NO_NONCE, Handshake
 from loggos.coordination.zookeeper.input import BLOCKED, BUDGET, LOG_FULL, OUTPUT, PIPELINE, InputBuffer
 from loggos.coordination.zookeeper.output import OutputQueue
-from loggos.coordination.zookeeper.runs import RUN_BYTES_MAX, WriteBatcher
-from loggos.coordination.zookeeper.states import ATTACHING, BAD_FRAME, CLOSED, DISCONNECTED, ENDING, CONNECTING, LIVE, NO_EVENT, REFUSED
-from loggos.coordination.zookeeper.tally import ConnectionStats
-from loggos.coordination.zookeeper.waiting import QueuedRead
+from loggos.coordination.zookeeper.queued_read import QueuedRead
+from loggos.coordination.zookeeper.states import (
+    ATTACHING,
+    BAD_FRAME,
+    CLOSED,
+    CONNECTING,
+    DISCONNECTED,
+    ENDING,
+    LIVE,
+    NO_EVENT,
+    REFUSED,
+)
+from loggos.coordination.zookeeper.write_batching import RUN_BYTES_MAX, WriteBatcher
 
 if TYPE_CHECKING:
     from loggos.coordination.zookeeper.server import ZooKeeperServer
@@ -85,7 +95,9 @@ class ZooKeeperConnection(asyncio.Protocol):
         self._pending_bytes = 0  # of all that is not answered yet
         self.sequence = 0  # of the last write taken from the input
         self.answered_to = 0  # of the last write whose reply is queued
-        self._reply_overrides: dict[int, bytes] = {}  # by sequence, writes of our own making: this is sent instead of their replies
+        self._reply_overrides: dict[
+            int, bytes
+        ] = {}  # by sequence, writes of our own making: this is sent instead of their replies
         self._waiting: list[QueuedRead] = []  # reads behind writes
         self.syncs = 0
 

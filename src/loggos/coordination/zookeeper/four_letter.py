@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from loggos.coordination.zookeeper import codec
-from loggos.coordination.zookeeper.tally import ConnectionStats
+from loggos.coordination.zookeeper.connection_stats import ConnectionStats
 
 if TYPE_CHECKING:
     from loggos.coordination.zookeeper.connection import ZooKeeperConnection

@@ -154,7 +154,9 @@ def _watch(client: ReadingClient, path: bytes, mode: int) -> None:
     service = client.service
     watches_max = service.options.watches_per_connection_max
     if service.watches.count_of(client) >= watches_max:
-        reason = f"a connection has at most {watches_max:,} watches: watch a subtree with one (addWatch), or use several connections"
+        reason = (
+            f"a connection has at most {watches_max:,} watches: watch a subtree with one (addWatch), or use several connections"
+        )
         logger.warning("limit reached", {"session": f"{client.session:#x}", "why": reason})
         raise ReadError(QUOTA_EXCEEDED)
     service.watches.add(client, path, mode)

@@ -16,6 +16,7 @@ from loggos.coordination.acl import DIGEST, IP, SUPER
 from loggos.coordination.zookeeper import reads
 from loggos.coordination.zookeeper.codec import (
     AUTH_FAILED,
+    BATCHED_WRITES,
     MARSHALLING_ERROR,
     NOT_READ_ONLY,
     OP_AUTH,
@@ -25,7 +26,6 @@ from loggos.coordination.zookeeper.codec import (
     OP_SASL,
     OP_SYNC,
     OPERATION_TIMEOUT,
-    BATCHED_WRITES,
     RECONFIG_DISABLED,
     UNIMPLEMENTED,
     XID_PING,

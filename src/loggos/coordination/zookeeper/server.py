@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Callable
 from itertools import islice
 
+from loggos.base.interfaces import Network, Server
 from loggos.base.limits import CATCH_UP_WAIT_MS, CATCH_UP_WAIT_MS_MAX, CONNECT_DEADLINE_MS, IDLE_CONNECTION_SCAN_MAX
-from loggos.base.ports import Network, Server
 from loggos.coordination.service import CoordinationService
 from loggos.coordination.zookeeper.connection import ZooKeeperConnection
 from loggos.coordination.zookeeper.states import CONNECTING, NO_EVENT, REFUSED

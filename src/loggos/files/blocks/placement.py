@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
 
-from loggos.files.blocks.records import Block, AdminState, DataNode, DataNodes
+from loggos.files.blocks.records import AdminState, Block, DataNode, DataNodes
 
 
 def _rank(seed: int, node: int) -> bytes:
@@ -49,7 +49,11 @@ def replication_target(block: Block, stores: DataNodes, gone: Collection[int]) -
         return None
     holders = [stores[node] for node in block.holders]
     one_leaves = any(store.mode is AdminState.DECOMMISSION for store in holders)  # which it may only when enough others serve
-    racks = [store.rack for store in holders if _counts_as_replica(store, gone) and (store.mode is AdminState.SERVICE or not one_leaves)]
+    racks = [
+        store.rack
+        for store in holders
+        if _counts_as_replica(store, gone) and (store.mode is AdminState.SERVICE or not one_leaves)
+    ]
     if len(racks) >= block.target_replication and any(store.is_in_service for store in holders):
         if block.move is not None and is_moving(block, stores) and block.move[1] not in block.holders:
             return block.move[1]

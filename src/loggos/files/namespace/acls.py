@@ -47,7 +47,10 @@ def _full_acl(node: Inode) -> tuple[AclEntries, AclEntries]:
 def _to_stored(access: AclEntries, default: AclEntries, sticky: int) -> StoredAcl:
     in_mode = OWNER, MASK if MASK in access else GROUP, OTHER
     mode = sticky | access[OWNER] << 6 | access[in_mode[1]] << 3 | access[OTHER]
-    return mode, (*_format({principal: bits for principal, bits in access.items() if principal not in in_mode}), *_format(default, _DEFAULT))
+    return mode, (
+        *_format({principal: bits for principal, bits in access.items() if principal not in in_mode}),
+        *_format(default, _DEFAULT),
+    )
 
 
 def allows(node: Inode, by: Caller, wanted: int) -> bool:

@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 from loggos.files.commands import (
-    UserChange,
     Caller,
-    EditAcl,
-    ChangeOrigin,
-    RemoveXattr,
     ChangeHandlers,
+    ChangeOrigin,
+    EditAcl,
+    RemoveXattr,
     SetOwner,
     SetPermission,
     SetQuota,
     SetTimes,
     SetXattr,
+    UserChange,
 )
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import XATTRS_MAX
 from loggos.files.namespace import acls, checks
 from loggos.files.namespace.records import STICKY, Directory, Inode
-from loggos.files.namespace.tree import ResolvedPath, InodeTree
+from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
 
 def may_access_xattr(by: Caller, xattr: str) -> bool:

@@ -8,8 +8,8 @@ from loggos.files.commands import Caller
 from loggos.files.errors import ErrorKind, FilesError, file_not_found
 from loggos.files.limits import CHILDREN_MAX, NAME_BYTES_MAX
 from loggos.files.namespace import acls, paths
-from loggos.files.namespace.records import STICKY, File, Directory, Inode
-from loggos.files.namespace.tree import ResolvedPath, InodeTree
+from loggos.files.namespace.records import STICKY, Directory, File, Inode
+from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
 READ, WRITE, EXECUTE = 4, 2, 1
 _ACTIONS: Final = ("NONE", "EXECUTE", "WRITE", "WRITE_EXECUTE", "READ", "READ_EXECUTE", "READ_WRITE", "ALL")
@@ -24,7 +24,10 @@ def _describe_inode(node: Inode, path: str) -> str:
 
 def check_access(by: Caller, node: Inode, path: str, wanted: int) -> None:
     if not by.is_super and not acls.allows(node, by, wanted):
-        raise FilesError(ErrorKind.ACCESS_DENIED, f"Permission denied: user={by.user}, access={_ACTIONS[wanted]}, inode={_describe_inode(node, path)}")
+        raise FilesError(
+            ErrorKind.ACCESS_DENIED,
+            f"Permission denied: user={by.user}, access={_ACTIONS[wanted]}, inode={_describe_inode(node, path)}",
+        )
 
 
 def check_owner(by: Caller, node: Inode, path: str) -> None:
@@ -34,7 +37,10 @@ def check_owner(by: Caller, node: Inode, path: str) -> None:
 
 def check_superuser(by: Caller, operation: str) -> None:
     if not by.is_super:
-        raise FilesError(ErrorKind.ACCESS_DENIED, f"Access denied for user {by.user}. Superuser privilege is required for operation {operation}")
+        raise FilesError(
+            ErrorKind.ACCESS_DENIED,
+            f"Access denied for user {by.user}. Superuser privilege is required for operation {operation}",
+        )
 
 
 def check_traverse(by: Caller, resolved: ResolvedPath) -> None:

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from loggos.base.table import Record, Table
+from loggos.files.blocks.manager import BlockManager
 from loggos.files.blocks.records import Block
-from loggos.files.blocks.rules import BlockManager
-from loggos.files.commands import AllocateBlock, ChangeOrigin, ReleaseLease, AcquireLease, ChangeHandlers
+from loggos.files.commands import AcquireLease, AllocateBlock, ChangeHandlers, ChangeOrigin, ReleaseLease
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.ids import IdAllocator
 from loggos.files.namespace import paths

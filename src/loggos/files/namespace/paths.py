@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.limits import PATH_DEPTH_MAX, PATH_CHARS_MAX
+from loggos.files.limits import PATH_CHARS_MAX, PATH_DEPTH_MAX
 
 SNAPSHOTS: Final = ".snapshot"
 RESERVED: Final = ".reserved"

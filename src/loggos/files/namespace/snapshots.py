@@ -7,9 +7,18 @@ from bisect import bisect_right
 from msgspec.structs import replace
 
 from loggos.base.table import Record, Table
-from loggos.files.commands import AllowSnapshots, UserChange, Caller, DropSnapshot, ChangeOrigin, RenameSnapshot, ChangeHandlers, TakeSnapshot
+from loggos.files.commands import (
+    AllowSnapshots,
+    Caller,
+    ChangeHandlers,
+    ChangeOrigin,
+    DropSnapshot,
+    RenameSnapshot,
+    TakeSnapshot,
+    UserChange,
+)
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.limits import SNAPSHOTTABLE_DIRECTORIES_MAX, SNAPSHOTS_MAX
+from loggos.files.limits import SNAPSHOTS_MAX, SNAPSHOTTABLE_DIRECTORIES_MAX
 from loggos.files.namespace import checks, paths
 from loggos.files.namespace.records import Directory, Inode
 from loggos.files.namespace.tree import InodeTree
@@ -33,7 +42,9 @@ class SnapshotManager:
     def __init__(self, tree: InodeTree) -> None:
         self._tree = tree
         self.snapshottable: Table[int, Snapshottable] = Table(Snapshottable, lambda snapshottable: snapshottable.folder)
-        self.all: Table[tuple[int, str], DirectorySnapshot] = Table(DirectorySnapshot, lambda snapshot: (snapshot.folder, snapshot.name))
+        self.all: Table[tuple[int, str], DirectorySnapshot] = Table(
+            DirectorySnapshot, lambda snapshot: (snapshot.folder, snapshot.name)
+        )
         self.by_directory = self.all.group(lambda snapshot: snapshot.folder)
         self.handlers: ChangeHandlers = {
             AllowSnapshots: self.allow, TakeSnapshot: self.take, RenameSnapshot: self.rename, DropSnapshot: self.drop
@@ -53,7 +64,9 @@ class SnapshotManager:
                 return None
             if at + 1 == len(names):
                 count = self.by_directory.count(directory.id)
-                return Directory(0, directory.id, directory.owner, directory.group, directory.mode, 0, acl=directory.acl, children=count)
+                return Directory(
+                    0, directory.id, directory.owner, directory.group, directory.mode, 0, acl=directory.acl, children=count
+                )
             if (snapshot := self.all.get((directory.id, names[at + 1]))) is None:
                 return None
             resolved = self._tree.resolve(names[at + 2 :], snapshot.key)
@@ -118,7 +131,9 @@ class SnapshotManager:
         elif len(self.snapshottable) < SNAPSHOTTABLE_DIRECTORIES_MAX:
             self.snapshottable.put(Snapshottable(directory.id, change.path))
         else:
-            raise FilesError(ErrorKind.SNAPSHOT, f"{SNAPSHOTTABLE_DIRECTORIES_MAX} directories allow snapshots, and no more may: disallow one")
+            raise FilesError(
+                ErrorKind.SNAPSHOT, f"{SNAPSHOTTABLE_DIRECTORIES_MAX} directories allow snapshots, and no more may: disallow one"
+            )
         return 0
 
     def take(self, change: TakeSnapshot, origin: ChangeOrigin) -> int:
@@ -127,7 +142,9 @@ class SnapshotManager:
             reason = f'there is already a snapshot with the same name "{change.name}".'
             raise FilesError(ErrorKind.SNAPSHOT, f"Failed to add snapshot: {reason}")
         if self.by_directory.count(directory.id) >= SNAPSHOTS_MAX:
-            raise FilesError(ErrorKind.SNAPSHOT, f"Failed to add snapshot: {change.path} has {SNAPSHOTS_MAX}, the limit: delete one")
+            raise FilesError(
+                ErrorKind.SNAPSHOT, f"Failed to add snapshot: {change.path} has {SNAPSHOTS_MAX}, the limit: delete one"
+            )
         self.all.put(DirectorySnapshot(directory.id, change.name, self._tree.clone(directory).key, origin.now_ms))
         return 0
 

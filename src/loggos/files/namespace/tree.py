@@ -18,11 +18,22 @@ from msgspec.structs import replace
 
 from loggos.base.table import Record, Table
 from loggos.files.blocks import extents
-from loggos.files.blocks.rules import BlockManager
+from loggos.files.blocks.manager import BlockManager
 from loggos.files.ids import ROOT, IdAllocator
 from loggos.files.limits import LEAF_BYTES_MAX, LEAF_ENTRIES_MAX, SWEEP_ITEMS
 from loggos.files.namespace import paths
-from loggos.files.namespace.records import File, Directory, Leaf, Inode, encode_entry, name_of, name_prefix, prefix_of, usage, value_of
+from loggos.files.namespace.records import (
+    Directory,
+    File,
+    Inode,
+    Leaf,
+    encode_entry,
+    name_of,
+    name_prefix,
+    prefix_of,
+    usage,
+    value_of,
+)
 
 Item = TypeVar("Item")
 
@@ -205,7 +216,11 @@ class InodeTree:
     def _without_leaf(self, directory: Directory, position: int) -> Directory:
         self.leaves.drop(directory.leaves[position])
         bound = max(position - 1, 0)
-        return replace(directory, leaves=_spliced(directory.leaves, position, position + 1), bounds=_spliced(directory.bounds, bound, bound + 1))
+        return replace(
+            directory,
+            leaves=_spliced(directory.leaves, position, position + 1),
+            bounds=_spliced(directory.bounds, bound, bound + 1),
+        )
 
     def _add_leaf(self, entries: tuple[bytes, ...]) -> int:
         key = self._ids.next()

@@ -12,23 +12,25 @@ from collections.abc import Sequence
 from functools import partial
 from typing import ClassVar
 
-from loggos.base.ports import Buffer
+from loggos.base.interfaces import Buffer
 from loggos.files.blocks import placement
 from loggos.files.blocks.records import AdminState
+from loggos.files.change_sender import ChangeSender
 from loggos.files.commands import AllocateBlock, CommitBlock
+from loggos.files.context import BLOCKS, FilesContext, address_of
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.limits import MIN_REPLICATION, JOIN_WAIT_MS, PACKETS_MAX, PIPELINE_PACKETS, PLACEMENT_TIMEOUT_MS, RETRY_MS
-from loggos.files.sender import ChangeSender
-from loggos.files.site import BLOCKS, FilesContext, address_of
-from loggos.files.store import pieces
-from loggos.files.store.nodes import BlockPeers
-from loggos.files.store.wire import DISK_FULL, BlockResponse, BlockRequest, BlockRequestError, FrameType
+from loggos.files.limits import JOIN_WAIT_MS, MIN_REPLICATION, PACKETS_MAX, PIPELINE_PACKETS, PLACEMENT_TIMEOUT_MS, RETRY_MS
+from loggos.files.store import block_format
+from loggos.files.store.peers import BlockPeers
+from loggos.files.store.transfer_protocol import DISK_FULL, BlockRequest, BlockRequestError, BlockResponse, FrameType
 
 
 class WritePipeline:
     """`holders`: those that have failed in nothing. `room`: for packets, shared by the process."""
 
-    def __init__(self, peers: BlockPeers, packet_slots: asyncio.Semaphore, block: int, piece: int, holders: Sequence[int]) -> None:
+    def __init__(
+        self, peers: BlockPeers, packet_slots: asyncio.Semaphore, block: int, piece: int, holders: Sequence[int]
+    ) -> None:
         self._peers, self._packet_slots, self.block, self._piece = peers, packet_slots, block, piece
         self.holders, self.is_intact = list(holders), True
         self.length = 0
@@ -39,11 +41,13 @@ class WritePipeline:
     async def write(self, chunks: Sequence[Buffer], size: int, bypasses_cache: bool = False) -> int:
         """From the next piece on. Gives where they begin; they are durable after `flush`."""
         await self.flush(PIPELINE_PACKETS - 1)
-        first = pieces.count(self.length, self._piece)
-        start = first * (self._piece - pieces.SUM_BYTES)
+        first = block_format.count(self.length, self._piece)
+        start = first * (self._piece - block_format.SUM_BYTES)
         self.length = start + size
-        framed = pieces.encode(self.block, self._piece, first, chunks, self._peers.allocate_buffer)
-        await self.call(BlockRequest(FrameType.WRITE, self.block, first * self._piece, 0, (framed,), bypasses_cache, self.uses_reserve))
+        framed = block_format.encode(self.block, self._piece, first, chunks, self._peers.allocate_buffer)
+        await self.call(
+            BlockRequest(FrameType.WRITE, self.block, first * self._piece, 0, (framed,), bypasses_cache, self.uses_reserve)
+        )
         return start
 
     async def call(self, call: BlockRequest) -> None:
@@ -114,7 +118,9 @@ class PipelineFactory:
             able = [store for store in self._stores if store.accepts_replicas and not self._peers.is_excluded(store.node)]
             is_early = len(able) < replication and waited_ms < JOIN_WAIT_MS and self._joining()
             if len(able) >= self.min_replicas(replication) and not is_early and waited_ms < 4 * PLACEMENT_TIMEOUT_MS:
-                holders = placement.choose_nodes(able, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,))
+                holders = placement.choose_nodes(
+                    able, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,)
+                )
                 block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
                 pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
                 await pipeline.call(BlockRequest(FrameType.CREATE, block))
@@ -144,7 +150,9 @@ class PipelineFactory:
         reason = {node: failure for node, failure in self._peers.failures.items() if self._peers.is_excluded(node)}
         reason |= {store.node: DISK_FULL for store in self._stores if store.is_full}
         reason |= {store.node: "it is down" for store in self._stores if not store.is_live}
-        reason |= {store.node: f"it is in {store.mode.name.lower()}" for store in self._stores if store.mode is not AdminState.SERVICE}
+        reason |= {
+            store.node: f"it is in {store.mode.name.lower()}" for store in self._stores if store.mode is not AdminState.SERVICE
+        }
         return reason
 
     def not_enough_nodes(self, replication: int) -> FilesError:

@@ -10,13 +10,13 @@ from typing import Final
 
 import msgspec
 
-from loggos.files.commands import AclEdit, UserChange, EditAcl, RemoveXattr, SetOwner, SetPermission, SetQuota, SetTimes, SetXattr
+from loggos.files.commands import AclEdit, EditAcl, RemoveXattr, SetOwner, SetPermission, SetQuota, SetTimes, SetXattr, UserChange
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import NAME_BYTES_MAX, XATTR_BYTES_MAX
 from loggos.files.namespace import checks
 from loggos.files.namespace.attributes import check_xattr, may_access_xattr
 from loggos.files.namespace.records import STICKY
-from loggos.files.webhdfs.call import EMPTY, LONG_MAX, WebHdfsCall, Operations, invalid_parameter, json, outside_domain
+from loggos.files.webhdfs.call import EMPTY, LONG_MAX, Operations, WebHdfsCall, invalid_parameter, json, outside_domain
 from loggos.files.webhdfs.http import HttpResponse
 
 _ACL_ENTRY: Final = re.compile(r"(default:)?(user|group|mask|other):[A-Za-z0-9._-]{0,255}:([r-][w-][x-])?")
@@ -67,7 +67,10 @@ def _acl(edit: AclEdit, call: WebHdfsCall) -> UserChange:
         if not _ACL_ENTRY.fullmatch(entry):
             raise outside_domain("aclspec", spec, f"^{_ACL_DOMAIN}(,{_ACL_DOMAIN})*$")
         if entry.endswith(":") != (edit is AclEdit.REMOVE):
-            raise FilesError(ErrorKind.HADOOP_ARGUMENT, f"Invalid <aclSpec> : {entry}: entries that are removed have no permission, others have")
+            raise FilesError(
+                ErrorKind.HADOOP_ARGUMENT,
+                f"Invalid <aclSpec> : {entry}: entries that are removed have no permission, others have",
+            )
     return EditAcl(call.by, call.path, edit, entries)
 
 
@@ -93,7 +96,9 @@ def _xattr_value(text: str) -> bytes:
         if text[:2].lower() == "0s":
             return base64.b64decode(text[2:].replace(" ", "+") + "==", "-_")
     except ValueError:
-        raise invalid_parameter("xattr.value", f"What follows {text[:2]} cannot be decoded: put text into quotation marks.") from None
+        raise invalid_parameter(
+            "xattr.value", f"What follows {text[:2]} cannot be decoded: put text into quotation marks."
+        ) from None
     return (text[1:-1] if len(text) > 1 and text[0] == text[-1] == '"' else text).encode()
 
 

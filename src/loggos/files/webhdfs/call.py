@@ -19,7 +19,7 @@ from loggos.files.limits import HTTP_PARSE_CACHE_SIZE
 from loggos.files.namespace import paths
 from loggos.files.namespace.records import Inode
 from loggos.files.service import FileService
-from loggos.files.webhdfs.http import HttpResponse, HttpRequest
+from loggos.files.webhdfs.http import HttpRequest, HttpResponse
 
 PREFIX: Final = "/webhdfs/v1"
 JSON: Final = "application/json;charset=utf-8"
@@ -105,7 +105,9 @@ class WebHdfsCall:
         if text in ("", "null"):
             return default
         if not _NUMBERS[radix].fullmatch(text):
-            raise invalid_parameter(name, f'Failed to parse "{text}" as a radix-{radix} {"long" if maximum > SHORT_MAX else "short"} integer.')
+            raise invalid_parameter(
+                name, f'Failed to parse "{text}" as a radix-{radix} {"long" if maximum > SHORT_MAX else "short"} integer.'
+            )
         if not minimum <= (value := int(text, radix)) <= maximum:
             bound = f"< {minimum}" if value < minimum else f"> {maximum:{'o' if radix == 8 else 'd'}}"
             raise invalid_parameter(name, f"Invalid parameter range: {name} = {text} {bound}")

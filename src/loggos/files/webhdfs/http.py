@@ -16,9 +16,9 @@ from http import HTTPStatus
 from typing import Final, NamedTuple, cast
 
 from loggos.base.errors import ClientError, FrameError
-from loggos.base.ports import Buffer, Environment
-from loggos.files.limits import HTTP_READ_AHEAD_BYTES, HTTP_CHUNKS_MAX, HTTP_PARSE_CACHE_SIZE, HTTP_HEAD_BYTES_MAX
-from loggos.files.site import resolve_future
+from loggos.base.interfaces import Buffer, Environment
+from loggos.files.context import resolve_future
+from loggos.files.limits import HTTP_CHUNKS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PARSE_CACHE_SIZE, HTTP_READ_AHEAD_BYTES
 
 OCTETS: Final = "application/octet-stream"
 _LINE: Final = re.compile(r"(?:\r\n)?([A-Z]+) ([^\x00-\x20\x7f]+) HTTP/1\.([01])")
@@ -325,4 +325,6 @@ def _head(reply: HttpResponse, closes: bool, is_chunked: bool = False) -> bytes:
     size = sum(map(len, reply.body)) if reply.rest is None else reply.size
     framing = "Transfer-Encoding: chunked\r\n" if is_chunked else "" if size is None else f"Content-Length: {size}\r\n"
     ending = "Connection: close\r\n\r\n" if closes else "\r\n"
-    return f"{_STATUS_LINES[reply.status]}{reply.headers}Content-Type: {reply.content_type}\r\n{framing}{ending}".encode("latin-1")
+    return f"{_STATUS_LINES[reply.status]}{reply.headers}Content-Type: {reply.content_type}\r\n{framing}{ending}".encode(
+        "latin-1"
+    )

@@ -5,14 +5,14 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from loggos.files.commands import AllowSnapshots, DropSnapshot, RenameSnapshot, TakeSnapshot
+from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import LISTING_ENTRIES, NAME_BYTES_MAX, SNAPSHOTS_MAX
-from loggos.files.namespace import checks, paths, walks
-from loggos.files.namespace.diff import SnapshotDiff
+from loggos.files.namespace import checks, paths, traversal
 from loggos.files.namespace.records import Directory
-from loggos.files.site import paced
-from loggos.files.webhdfs import shapes
-from loggos.files.webhdfs.call import EMPTY, WebHdfsCall, Operations, json
+from loggos.files.namespace.snapshot_diff import SnapshotDiff
+from loggos.files.webhdfs import json_objects
+from loggos.files.webhdfs.call import EMPTY, Operations, WebHdfsCall, json
 from loggos.files.webhdfs.http import HttpResponse
 
 
@@ -58,10 +58,10 @@ async def _snapshottable_directory(call: WebHdfsCall) -> Directory:
 
 async def list_snapshots(call: WebHdfsCall) -> HttpResponse:
     """Page by page, each behind a barrier of its own."""
-    found, after = list[shapes.JsonObject](), ""
+    found, after = list[json_objects.JsonObject](), ""
     while page := call.machine.snapshots.page(await _snapshottable_directory(call), after, LISTING_ENTRIES):
         found += [
-            {"deletionStatus": "ACTIVE", "dirStatus": shapes.status(each, name), "fullPath": _path(call, name)}
+            {"deletionStatus": "ACTIVE", "dirStatus": json_objects.status(each, name), "fullPath": _path(call, name)}
             | {"snapshotID": each.key % (1 << 31)}  # an int for Java
             for name, each in page
         ]
@@ -76,7 +76,7 @@ async def list_snapshottable(call: WebHdfsCall) -> HttpResponse:
     for path in sorted(allowed.path for allowed in snapshots.snapshottable):
         directory = checks.require_directory(call.machine.tree.resolve(paths.split(path)))
         if call.by.is_super or directory.owner == call.by.user:
-            shape = {"dirStatus": shapes.status(directory, path.rpartition("/")[2]), "parentFullPath": paths.parent(path)}
+            shape = {"dirStatus": json_objects.status(directory, path.rpartition("/")[2]), "parentFullPath": paths.parent(path)}
             found.append({**shape, "snapshotNumber": snapshots.by_directory.count(directory.id), "snapshotQuota": SNAPSHOTS_MAX})
     return json({"SnapshottableDirectoryList": found})
 
@@ -95,7 +95,7 @@ async def snapshot_diff(call: WebHdfsCall) -> HttpResponse:
     tree, names = call.machine.tree, (call.text("oldsnapshotname"), call.text("snapshotname"))
     states = [_state(call, name) for name in names]
     for state in () if call.by.is_super else states:
-        async for path, node in paced(walks.descendants(tree, call.path, state, directories_only=True)):
+        async for path, node in paced(traversal.descendants(tree, call.path, state, directories_only=True)):
             if isinstance(node, Directory):
                 checks.check_access(call.by, node, path, checks.READ)
     diff = SnapshotDiff(tree, *states)

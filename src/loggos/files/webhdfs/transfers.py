@@ -11,7 +11,7 @@ from functools import lru_cache, partial
 from typing import Final
 from urllib.parse import quote
 
-from loggos.base.ports import Buffer
+from loggos.base.interfaces import Buffer
 from loggos.files.blocks import extents
 from loggos.files.commands import CreateOptions
 from loggos.files.errors import ErrorKind, FilesError
@@ -19,10 +19,10 @@ from loggos.files.limits import BLOCK_BYTES_MIN, HTTP_PARSE_CACHE_SIZE
 from loggos.files.namespace import checks
 from loggos.files.namespace.records import File
 from loggos.files.uploads import Upload
-from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SHORT_MAX, WebHdfsCall, Operations, json, parameters
-from loggos.files.webhdfs.changing import replication
+from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SHORT_MAX, Operations, WebHdfsCall, json, parameters
 from loggos.files.webhdfs.checksum import CHUNK_BYTES, FileChecksum
 from loggos.files.webhdfs.http import HttpResponse
+from loggos.files.webhdfs.writes import replication
 
 SECOND_STEP: Final = "namenoderpcaddress"
 _CREATE_FLAGS: Final = (
@@ -53,7 +53,9 @@ def _quoted(path: str) -> str:
     return quote(path, safe="/+&=").replace("CREATE", "%43REATE")
 
 
-async def _in_two_steps(check: Callable[[WebHdfsCall], None], second: Callable[[WebHdfsCall], Awaitable[HttpResponse]], call: WebHdfsCall) -> HttpResponse:
+async def _in_two_steps(
+    check: Callable[[WebHdfsCall], None], second: Callable[[WebHdfsCall], Awaitable[HttpResponse]], call: WebHdfsCall
+) -> HttpResponse:
     if SECOND_STEP in call.params or call.flag("data") or not (call.files.context.section.redirects or call.flag("noredirect")):
         return await second(call)
     try:
@@ -101,7 +103,10 @@ def _block_size(call: WebHdfsCall) -> int:
         least = f"dfs.namenode.fs-limits.min-block-size={BLOCK_BYTES_MIN}"
         raise FilesError(ErrorKind.IO, f"Specified block size {size} is less than configured minimum value {least}")
     if size % CHUNK_BYTES:
-        raise FilesError(ErrorKind.HADOOP_ARGUMENT, f"Invalid values: dfs.bytes-per-checksum (={CHUNK_BYTES}) must divide block size (={size}).")
+        raise FilesError(
+            ErrorKind.HADOOP_ARGUMENT,
+            f"Invalid values: dfs.bytes-per-checksum (={CHUNK_BYTES}) must divide block size (={size}).",
+        )
     return size
 
 

@@ -1,8 +1,8 @@
 """Who gets what, where, and why: state and events in, a plan of typed decisions with their reasons out.
 
-    values.py        nodes, requests, jobs, queues: what people write
+    specs.py        nodes, requests, jobs, queues: what people write
     events.py        what happens to a fleet            plan.py       what is decided about it, and the reasons
-    bins.py          what is free on one node           shapes.py     tasks of equal request and equal demands on a node
+    node_state.py          what is free on one node           shapes.py     tasks of equal request and equal demands on a node
     fleet.py         the state: events change it, decisions are carried out on it
     candidates.py    the cheapest node per shape, repaired only where something changed
     scores/          what a placement costs: fits, dot product, packing, fragmentation

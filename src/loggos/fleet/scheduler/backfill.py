@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import NamedTuple
 
-from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
 from loggos.fleet.scheduler.candidates import NodeFilter
 from loggos.fleet.scheduler.fleet import Fleet, JobState
+from loggos.fleet.scheduler.node_state import Devices, FreeResources, NodeState
 from loggos.fleet.scheduler.shapes import TaskShape
 
 
@@ -82,7 +82,9 @@ def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFi
     return None
 
 
-def fitting_slots(node_state: NodeState, free: FreeResources, shape: TaskShape, wanted: int, accept: NodeFilter | None) -> list[Devices]:
+def fitting_slots(
+    node_state: NodeState, free: FreeResources, shape: TaskShape, wanted: int, accept: NodeFilter | None
+) -> list[Devices]:
     """The devices of as many tasks of this shape as fit into `free`, up to `wanted`."""
     slots: list[Devices] = []
     while len(slots) < wanted:
@@ -94,7 +96,9 @@ def fitting_slots(node_state: NodeState, free: FreeResources, shape: TaskShape, 
     return slots
 
 
-def _reserved_nodes(shadows: dict[int, FreeResources], fits: dict[int, list[Devices]], shape: TaskShape, wanted: int) -> Iterator[tuple[int, FreeResources]]:
+def _reserved_nodes(
+    shadows: dict[int, FreeResources], fits: dict[int, list[Devices]], shape: TaskShape, wanted: int
+) -> Iterator[tuple[int, FreeResources]]:
     """The bins that are promised, with what is left beside the promised tasks; those that hold most first."""
     for number in sorted(fits, key=lambda number: (-len(fits[number]), number)):
         free = shadows[number]

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from operator import attrgetter
 from typing import NamedTuple
 
-from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
 from loggos.fleet.scheduler.fleet import Fleet
+from loggos.fleet.scheduler.node_state import Devices, FreeResources, NodeState
 from loggos.fleet.scheduler.scores.score import Score
 from loggos.fleet.scheduler.shapes import TaskShape
 

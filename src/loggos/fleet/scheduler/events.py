@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from loggos.fleet.scheduler.values import Job, Node, TaskId
+from loggos.fleet.scheduler.specs import Job, Node, TaskId
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,17 +8,19 @@ from __future__ import annotations
 
 from loggos.base.limits import FLEET_REASONS_MAX
 from loggos.fleet.scheduler.backfill import BackfillReservation
-from loggos.fleet.scheduler.bins import NodeState
 from loggos.fleet.scheduler.fairness import QueueShare
 from loggos.fleet.scheduler.fleet import Fleet, JobState
+from loggos.fleet.scheduler.node_state import NodeState
 from loggos.fleet.scheduler.plan import FilterFailure, PendingReason
+from loggos.fleet.scheduler.specs import DEVICE_MILLI, GPU
 from loggos.fleet.scheduler.topology import Topology
-from loggos.fleet.scheduler.values import DEVICE_MILLI, GPU
 
 SHORTAGE_SUFFIX = " short"  # ends the name of a test about an amount
 
 
-def explain_pending(fleet: Fleet, topology: Topology, state: JobState, reservation: BackfillReservation | None = None) -> PendingReason:
+def explain_pending(
+    fleet: Fleet, topology: Topology, state: JobState, reservation: BackfillReservation | None = None
+) -> PendingReason:
     """Why the job's next task starts nowhere now."""
     bins = list(fleet.nodes())
     if not bins:

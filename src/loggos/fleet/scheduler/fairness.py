@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from loggos.base.errors import ConfigError, InputError
 from loggos.fleet.scheduler.shapes import TaskShape
-from loggos.fleet.scheduler.values import GPU, Job, Node, Queue
+from loggos.fleet.scheduler.specs import GPU, Job, Node, Queue
 
 
 class QueueShare:

@@ -17,10 +17,21 @@ from typing import NamedTuple
 from loggos.base.errors import InputError
 from loggos.base.limits import FLEET_CHANGES_KEPT
 from loggos.fleet.scheduler import events
-from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
 from loggos.fleet.scheduler.fairness import QueueTree
+from loggos.fleet.scheduler.node_state import Devices, FreeResources, NodeState
 from loggos.fleet.scheduler.shapes import TaskShape
-from loggos.fleet.scheduler.values import DEVICE_MILLI, GPU, Affinity, Constraint, Job, Node, Placement, Queue, ResourceRequest, TaskId
+from loggos.fleet.scheduler.specs import (
+    DEVICE_MILLI,
+    GPU,
+    Affinity,
+    Constraint,
+    Job,
+    Node,
+    Placement,
+    Queue,
+    ResourceRequest,
+    TaskId,
+)
 
 
 class RunningTask(NamedTuple):
@@ -122,7 +133,9 @@ class Fleet:
         """The bins of all nodes, by number."""
         return (node_state for node_state in self.node_states if node_state is not None)
 
-    def shape(self, request: ResourceRequest, constraints: tuple[Constraint, ...] = (), tolerates: tuple[str, ...] = ()) -> TaskShape:
+    def shape(
+        self, request: ResourceRequest, constraints: tuple[Constraint, ...] = (), tolerates: tuple[str, ...] = ()
+    ) -> TaskShape:
         """The shape of such tasks; the same object for equal demands."""
         totals = tuple(request.totals().items())
         key = (totals, request.gpus, request.gpu_milli, constraints, tolerates)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from loggos.fleet.scheduler.bins import NodeState, Devices
 from loggos.fleet.scheduler.fleet import Fleet, RunningTask
+from loggos.fleet.scheduler.node_state import Devices, NodeState
 from loggos.fleet.scheduler.plan import Decision
-from loggos.fleet.scheduler.values import TaskId
+from loggos.fleet.scheduler.specs import TaskId
 
 
 class UndoEntry(NamedTuple):

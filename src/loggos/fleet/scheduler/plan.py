@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from loggos.fleet.scheduler.values import Placement, TaskId
+from loggos.fleet.scheduler.specs import Placement, TaskId
 
 
 class RunnerUp(NamedTuple):

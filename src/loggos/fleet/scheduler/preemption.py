@@ -16,11 +16,11 @@ from itertools import combinations
 from typing import NamedTuple
 
 from loggos.base.limits import FLEET_VICTIM_NODES_MAX, FLEET_VICTIM_SETS_MAX
-from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
 from loggos.fleet.scheduler.candidates import NodeFilter
 from loggos.fleet.scheduler.fleet import Fleet, JobState
+from loggos.fleet.scheduler.node_state import Devices, FreeResources, NodeState
 from loggos.fleet.scheduler.shapes import TaskShape
-from loggos.fleet.scheduler.values import TaskId
+from loggos.fleet.scheduler.specs import TaskId
 
 
 class EvictionUnit(NamedTuple):
@@ -78,7 +78,9 @@ class EvictableNodes:
         return bool(free.device_options(self.shape))
 
 
-def select_victims(fleet: Fleet, state: JobState, accept: NodeFilter | None, budget: int, where: Sequence[NodeState]) -> Victims | None:
+def select_victims(
+    fleet: Fleet, state: JobState, accept: NodeFilter | None, budget: int, where: Sequence[NodeState]
+) -> Victims | None:
     """Who must go for the job's next task, at most `budget` of them; None if nobody may, or it would not help. `where`: the nodes
     that an Evictable of its shape and priority names."""
     options = []
@@ -141,7 +143,9 @@ def _free_after_eviction(fleet: Fleet, node_state: NodeState, units: Sequence[Ev
     return free
 
 
-def _fits(fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None) -> Devices | None:
+def _fits(
+    fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None
+) -> Devices | None:
     """The devices on which the job's next task fits once these have left, as (); or None."""
     options = _free_after_eviction(fleet, node_state, units).device_options(state.shape)
     return next((devices for devices in options if accept is None or accept(node_state, devices)), None)

@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from loggos.fleet.scheduler.bins import NodeState, Devices
 from loggos.fleet.scheduler.candidates import CandidateHeap, NodeChoice
 from loggos.fleet.scheduler.fleet import Fleet, JobState, placement_of
 from loggos.fleet.scheduler.gangs import GangTrial
+from loggos.fleet.scheduler.node_state import Devices, NodeState
 from loggos.fleet.scheduler.plan import Moved
 from loggos.fleet.scheduler.scores.score import Potential
 from loggos.fleet.scheduler.shapes import TaskShape
+from loggos.fleet.scheduler.specs import Placement, TaskId
 from loggos.fleet.scheduler.topology import Topology
-from loggos.fleet.scheduler.values import Placement, TaskId
 
 
 class MoveCandidate(NamedTuple):
@@ -57,7 +57,9 @@ def _move_candidates(fleet: Fleet, score: Potential) -> Iterator[MoveCandidate]:
         for task, devices in node_state.tasks.items():
             state = fleet.jobs[task.job]
             if not state.job.gang:
-                yield MoveCandidate(node_state.node.open, -_relief(score, node_state, state.shape, devices), node_state.number, task)
+                yield MoveCandidate(
+                    node_state.node.open, -_relief(score, node_state, state.shape, devices), node_state.number, task
+                )
 
 
 def _relief(score: Potential, node_state: NodeState, shape: TaskShape, devices: Devices) -> float:

@@ -15,18 +15,18 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from loggos.fleet.scheduler.backfill import TaskEnd, BackfillReservation, expected_ends, reserve
-from loggos.fleet.scheduler.bins import NodeState, Devices
-from loggos.fleet.scheduler.candidates import NodeFilter, CandidateHeap, NodeChoice
+from loggos.fleet.scheduler.backfill import BackfillReservation, TaskEnd, expected_ends, reserve
+from loggos.fleet.scheduler.candidates import CandidateHeap, NodeChoice, NodeFilter
 from loggos.fleet.scheduler.explain import explain_pending, explain_quota
 from loggos.fleet.scheduler.fleet import Fleet, JobState, placement_of
 from loggos.fleet.scheduler.gangs import GangTrial
-from loggos.fleet.scheduler.plan import Decision, Evicted, Pending, Placed, SchedulingPlan, Reserved, RunnerUp, PendingReason
+from loggos.fleet.scheduler.node_state import Devices, NodeState
+from loggos.fleet.scheduler.plan import Decision, Evicted, Pending, PendingReason, Placed, Reserved, RunnerUp, SchedulingPlan
 from loggos.fleet.scheduler.preemption import EvictableNodes, select_victims
 from loggos.fleet.scheduler.scores.score import Score
 from loggos.fleet.scheduler.shapes import TaskShape
+from loggos.fleet.scheduler.specs import Placement, TaskId
 from loggos.fleet.scheduler.topology import Topology
-from loggos.fleet.scheduler.values import Placement, TaskId
 
 if TYPE_CHECKING:
     from loggos.fleet.scheduler.scheduler import SchedulingPolicy
@@ -131,7 +131,9 @@ class JobOrder:
 class SchedulingRound:
     """State of one round."""
 
-    def __init__(self, fleet: Fleet, topology: Topology, policy: SchedulingPolicy, score: Score, cache: SchedulerCache, now_s: float) -> None:
+    def __init__(
+        self, fleet: Fleet, topology: Topology, policy: SchedulingPolicy, score: Score, cache: SchedulerCache, now_s: float
+    ) -> None:
         self.fleet, self.topology, self.policy, self.score = fleet, topology, policy, score
         self.cache, self.now_s = cache, now_s
         previous = cache.reservation
@@ -203,7 +205,9 @@ class SchedulingRound:
         shape, end_s = state.shape, self._end_s(state)
 
         def accepted(node_state: NodeState, devices: Devices) -> bool:
-            return reservation.admits(node_state.number, shape, devices, end_s) and (topology is None or topology(node_state, devices))
+            return reservation.admits(node_state.number, shape, devices, end_s) and (
+                topology is None or topology(node_state, devices)
+            )
 
         return accepted
 
@@ -262,7 +266,11 @@ class SchedulingRound:
         if self._ending:
             self.reservation = reserve(self.fleet, state, self._ending, self.topology.accept(state))
         if self.reservation is not None:
-            names = [node_state.node.name for number in self.reservation.shadows if (node_state := self.fleet.node_states[number]) is not None]
+            names = [
+                node_state.node.name
+                for number in self.reservation.shadows
+                if (node_state := self.fleet.node_states[number]) is not None
+            ]
             self.reserved = Reserved(state.job.name, self.reservation.tasks, self.reservation.start_s, tuple(names))
 
     def _record_pending(self, state: JobState, reason: Callable[[], PendingReason]) -> None:

@@ -19,12 +19,12 @@ from loggos.fleet.scheduler.candidates import CandidateHeap
 from loggos.fleet.scheduler.events import Event, JobSubmitted
 from loggos.fleet.scheduler.explain import explain_pending, explain_quota
 from loggos.fleet.scheduler.fleet import Fleet
-from loggos.fleet.scheduler.plan import SchedulingPlan, PendingReason
+from loggos.fleet.scheduler.plan import PendingReason, SchedulingPlan
 from loggos.fleet.scheduler.rebalance import rebalance
 from loggos.fleet.scheduler.round import SchedulerCache, SchedulingRound
 from loggos.fleet.scheduler.shapes import TaskShape
+from loggos.fleet.scheduler.specs import Job, Queue
 from loggos.fleet.scheduler.topology import Topology
-from loggos.fleet.scheduler.values import Job, Queue
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +100,11 @@ class Scheduler:
 
     def _relearn(self) -> None:
         """The workload is looked at again when twice as many tasks have come as the last time."""
-        if self.policy.score in scores.WORKLOAD_SCORES and not self.policy.workload and self.fleet.tasks_seen >= 2 * self._learnt_at:
+        if (
+            self.policy.score in scores.WORKLOAD_SCORES
+            and not self.policy.workload
+            and self.fleet.tasks_seen >= 2 * self._learnt_at
+        ):
             self._learnt_at = max(1, self.fleet.tasks_seen)
             self.score = scores.make(self.policy.score, self._classes())
             self._cache.forget_candidates()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from loggos.fleet.scheduler.values import DEVICE_MILLI, Constraint, Node
+from loggos.fleet.scheduler.specs import DEVICE_MILLI, Constraint, Node
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from loggos.fleet.scheduler.bins import NodeState, Devices
 from loggos.fleet.scheduler.candidates import NodeFilter
 from loggos.fleet.scheduler.fleet import Fleet, JobState, domain
-from loggos.fleet.scheduler.values import Affinity, Spread
+from loggos.fleet.scheduler.node_state import Devices, NodeState
+from loggos.fleet.scheduler.specs import Affinity, Spread
 
 Rule = Affinity | Spread
 

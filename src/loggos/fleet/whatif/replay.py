@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 from loggos.fleet.scheduler import scores
 from loggos.fleet.scheduler.events import Event, JobSubmitted, JobWithdrawn, NodeJoined, TaskEnded
 from loggos.fleet.scheduler.fleet import Fleet
-from loggos.fleet.scheduler.scheduler import SchedulingPolicy, Scheduler
-from loggos.fleet.scheduler.values import DEVICE_MILLI, GPU, TaskId
+from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
+from loggos.fleet.scheduler.specs import DEVICE_MILLI, GPU, TaskId
 from loggos.fleet.whatif.trace import Trace
 
 SAMPLES: Final = 120  # points of a plot: about one for seven of its pixels
@@ -81,7 +81,9 @@ class UsageSampler:
         fragments = sum(self.measure.fragments_milli(node_state) for node_state in self.fleet.nodes())
         fragmented = fragments / capacity if capacity else 0.0
         waiting = sum(len(state.pending) for state in self.fleet.waiting.values())
-        return UsageSample(at, self.utilization(GPU), self.utilization("cpu_milli"), self.utilization("memory_mib"), fragmented, waiting)
+        return UsageSample(
+            at, self.utilization(GPU), self.utilization("cpu_milli"), self.utilization("memory_mib"), fragmented, waiting
+        )
 
 
 def replay(trace: Trace, score: str, departures: bool = False, foresight: bool = True) -> ReplayOutcome:

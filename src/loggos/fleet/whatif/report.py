@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from html import escape
 from typing import Any, Final, NamedTuple
 
-from loggos.draw.charts import Bar, bar_chart
-from loggos.draw.page import page
-from loggos.draw.plots import Line, line_chart
 from loggos.fleet.whatif.replay import ReplayOutcome, UsageSample
 from loggos.fleet.whatif.trace import Trace
+from loggos.lib.charts.charts import Bar, bar_chart
+from loggos.lib.charts.page import page
+from loggos.lib.charts.plots import Line, line_chart
 
 PLOTTED_MAX: Final = 6  # lines in one plot: as many as the style has colours
 

@@ -17,10 +17,10 @@ from typing import Final
 
 from loggos.base.errors import InputError
 from loggos.base.limits import TRACE_LINE_BYTES_MAX
-from loggos.fleet.scheduler.values import Constraint, Job, Match, Node, ResourceRequest
-from loggos.tables.figures import NumberFormat
-from loggos.tables.sheet import Sheet
-from loggos.tables.text import TextLines
+from loggos.fleet.scheduler.specs import Constraint, Job, Match, Node, ResourceRequest
+from loggos.lib.tabular.number_formats import NumberFormat
+from loggos.lib.tabular.sheet import Sheet
+from loggos.lib.tabular.text import TextLines
 
 NODE_COLUMNS: Final = ("sn", "cpu_milli", "memory_mib", "gpu")
 POD_COLUMNS: Final = ("name", "cpu_milli", "memory_mib", "num_gpu", "gpu_milli")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from abc import ABC, abstractmethod
 
-from loggos.jobs.records import AttemptResult, AttemptFailure, TaskAttempt
-from loggos.jobs.scheduler import FreeSlot, AttemptKey
+from loggos.jobs.records import AttemptFailure, AttemptResult, TaskAttempt
+from loggos.jobs.scheduler import AttemptKey, FreeSlot
 
 EndedAttempts = list[tuple[AttemptKey, AttemptResult | AttemptFailure]]
 

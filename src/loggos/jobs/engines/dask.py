@@ -21,11 +21,11 @@ from distributed.comm import get_address_host
 from msgspec.structs import replace
 
 from loggos.jobs.engines import EndedAttempts, Engine
-from loggos.jobs.engines.guest import run_in_subprocess
+from loggos.jobs.engines.isolation import run_in_subprocess
 from loggos.jobs.limits import CONNECT_S, LOGS_KEPT, SKIPPED_KEPT
-from loggos.jobs.planning import maps_of, reduce_of
-from loggos.jobs.records import WHOLE, AttemptResult, AttemptFailure, JobError, TaskAttempt, sum_counters
-from loggos.jobs.scheduler import FreeSlot, AttemptKey, key_of
+from loggos.jobs.records import WHOLE, AttemptFailure, AttemptResult, JobError, TaskAttempt, sum_counters
+from loggos.jobs.scheduler import AttemptKey, FreeSlot, key_of
+from loggos.jobs.task_planner import maps_of, reduce_of
 
 _RESULT: Final = -1  # in the place of a run's number: the row has its task's result
 _LOST: Final = OSError, CancelledError, distributed.client.ClosedClientError, AttributeError  # the last: it has no scheduler

@@ -7,7 +7,7 @@ import time
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.engines import EndedAttempts, Engine
 from loggos.jobs.records import TaskAttempt
-from loggos.jobs.scheduler import FreeSlot, AttemptKey, key_of
+from loggos.jobs.scheduler import AttemptKey, FreeSlot, key_of
 
 
 class InlineEngine(Engine):

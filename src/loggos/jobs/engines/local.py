@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from loggos.jobs.engines import EndedAttempts, Engine, worker
 from loggos.jobs.limits import CONNECT_S, POLL_INTERVAL_S, TRACE_CHARS
-from loggos.jobs.records import AttemptResult, AttemptFailure, TaskAttempt
-from loggos.jobs.scheduler import FreeSlot, AttemptKey, key_of
+from loggos.jobs.records import AttemptFailure, AttemptResult, TaskAttempt
+from loggos.jobs.scheduler import AttemptKey, FreeSlot, key_of
 
 _SOURCE = __file__.rsplit(os.sep, 4)[0]
 _DEFAULT_ENVIRONMENT = {
@@ -80,7 +80,9 @@ class _Worker:
         self.end()
         blame, status = AttemptFailure("", task.name), self.process.returncode
         with suppress(msgspec.MsgspecError, ValueError):
-            blame = msgspec.msgpack.decode(pulse[worker.HEARTBEAT.size :][: worker.HEARTBEAT.unpack_from(pulse)[1]], type=AttemptFailure)
+            blame = msgspec.msgpack.decode(
+                pulse[worker.HEARTBEAT.size :][: worker.HEARTBEAT.unpack_from(pulse)[1]], type=AttemptFailure
+            )
         how = f"was ended by a signal: {signal.strsignal(-status)}" if status < 0 else f"exited with the status {status}"
         trace = stack.decode(errors="replace").partition(f'  File "{_SOURCE}/loggos/jobs')[0]
         trace = trace if '  File "' in trace else ""  # a heading alone, where none of the frames is the user's

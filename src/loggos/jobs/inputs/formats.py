@@ -14,11 +14,11 @@ import msgspec
 
 from loggos.base.errors import InputError
 from loggos.jobs import frames
+from loggos.jobs.directories import resolve_url
 from loggos.jobs.inputs import text, topics
 from loggos.jobs.limits import BLOCK_BYTES, BLOCK_ROWS, RECORD_BYTES_MAX
-from loggos.jobs.places import resolve_url
-from loggos.jobs.records import JobError, InputRange
-from loggos.tables.records import BadRecord, CsvOptions, RecordReader
+from loggos.jobs.records import InputRange, JobError
+from loggos.lib.tabular.records import BadRecord, CsvOptions, RecordReader
 
 INTERMEDIATE: Final = "passed"  # what the step before has given
 LINES: Final = ("text", "bytes", "jsonl")
@@ -175,7 +175,9 @@ def _parquet(input_range: InputRange) -> Iterator[Any]:
         except invalid as error:
             raise InputError(f"{input_range.path} is no Parquet file, or is cut off: {error}") from None
         count = table.num_row_groups
-        if groups := [group for group in range(count) if input_range.start <= group * input_range.size // count < input_range.end]:
+        if groups := [
+            group for group in range(count) if input_range.start <= group * input_range.size // count < input_range.end
+        ]:
             sizes = [table.metadata.row_group(group) for group in groups]
             row_bytes = max(size.total_byte_size // max(size.num_rows, 1) for size in sizes)
             rows = max(1, min(BLOCK_ROWS, _BATCH_BYTES // max(row_bytes, 1)))

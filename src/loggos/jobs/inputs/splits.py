@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.base.listings import ANY_DEPTH, glob_entries
+from loggos.base.fs_glob import ANY_DEPTH, glob_entries
+from loggos.jobs.directories import FsDirectory, has_protocol, resolve_url
 from loggos.jobs.inputs import formats, text, topics
-from loggos.jobs.inputs.partitions import partition_columns
+from loggos.jobs.inputs.hive_partitions import partition_columns
 from loggos.jobs.limits import FILE_COST_BYTES, HEAD_BYTES, MAPS_MAX, RECORD_BYTES_MAX
-from loggos.jobs.places import FsDirectory, resolve_url, has_protocol
-from loggos.jobs.records import JobError, PartitionColumn, InputRange, JobSpec, Split
+from loggos.jobs.records import InputRange, JobError, JobSpec, PartitionColumn, Split
 
 
 class _File(NamedTuple):

@@ -18,10 +18,10 @@ from typing import IO, Final, NamedTuple
 from fsspec.compression import compr
 
 from loggos.base.errors import InputError
+from loggos.jobs.directories import resolve_url
 from loggos.jobs.limits import BLOCK_BYTES, HEAD_BYTES, RECORD_BYTES_MAX
-from loggos.jobs.places import resolve_url
 from loggos.jobs.records import InputRange
-from loggos.tables.encoding import encoding_of, has_cr_line_ends
+from loggos.lib.tabular.encoding import encoding_of, has_cr_line_ends
 
 _COMPRESSED: Final = re.compile(
     rb"(?P<gzip>\x1f\x8b\x08[\x00-\x1f])|(?P<bz2>BZh[1-9](?:1AY&SY|\x17rE8P))|(?P<xz>\xfd7zXZ\x00)|(?P<zip>PK\x03\x04)"
@@ -65,7 +65,9 @@ def open_decompressed(input_range: InputRange) -> Iterator[tuple[IO[bytes], byte
                 head = file.read(HEAD_BYTES)
             yield file, head
         except (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile) as error:
-            raise InputError(f"{input_range.path} is a {compression} file that is damaged or cut off ({error}): get it again") from None
+            raise InputError(
+                f"{input_range.path} is a {compression} file that is damaged or cut off ({error}): get it again"
+            ) from None
 
 
 def _decompress(file: IO[bytes], compression: str, path: str) -> IO[bytes]:
@@ -112,11 +114,17 @@ def _recoded(blocks: Iterator[bytes], encoding: str, path: str) -> Iterator[byte
         raise InputError(f"{path} is not in {encoding} ({error}): name its encoding with --encoding") from None
 
 
-def _utf8_blocks(file: IO[bytes], head: bytes, input_range: InputRange, layout: TextLayout, *, is_text: bool = True) -> Iterator[bytes]:
+def _utf8_blocks(
+    file: IO[bytes], head: bytes, input_range: InputRange, layout: TextLayout, *, is_text: bool = True
+) -> Iterator[bytes]:
     if layout.is_binary and is_text:
         advice = "name its --format (parquet, records:SIZE, bytes) or its --encoding, or leave it out"
         raise InputError(f"{input_range.path} is no text: {advice}")
-    blocks = _whole(file, head[layout.mark :]) if input_range.end - input_range.start == input_range.size else _cut(file, input_range, layout.mark)
+    blocks = (
+        _whole(file, head[layout.mark :])
+        if input_range.end - input_range.start == input_range.size
+        else _cut(file, input_range, layout.mark)
+    )
     return _recoded(blocks, layout.encoding, input_range.path) if layout.encoding else blocks
 
 
@@ -171,4 +179,6 @@ def fixed_size_records(input_range: InputRange, size: int) -> Iterator[bytes]:
             if whole:
                 yield block[:whole]
         if rest:
-            raise InputError(f"{input_range.path} ends with {len(rest)} bytes of a record of {size}: check the size, and the file")
+            raise InputError(
+                f"{input_range.path} ends with {len(rest)} bytes of a record of {size}: check the size, and the file"
+            )

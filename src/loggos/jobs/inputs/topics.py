@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from loggos.base.errors import InputError
 from loggos.jobs.limits import BLOCK_BYTES, BLOCK_ROWS, CONNECT_S, TOPIC_RECORD_BYTES
-from loggos.jobs.records import JobError, InputRange
+from loggos.jobs.records import InputRange, JobError
 
 
 def is_topic(url: str) -> bool:

@@ -6,7 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
-from loggos.jobs.records import WHOLE, Counters, AttemptResult, AttemptFailure, JobSpec, sum_counters, task_name
+from loggos.jobs.records import WHOLE, AttemptFailure, AttemptResult, Counters, JobSpec, sum_counters, task_name
 
 
 class JobStatus(StrEnum):

@@ -18,7 +18,7 @@ from typing import ClassVar, Final, Protocol
 import msgspec
 
 from loggos.jobs import frames
-from loggos.jobs.ledger.entries import Became, LedgerEntry, JobState, JobStatus
+from loggos.jobs.ledger.entries import Became, JobState, JobStatus, LedgerEntry
 from loggos.jobs.limits import ENTRY_BYTES_MAX
 from loggos.jobs.records import JobError
 
@@ -76,7 +76,12 @@ class Ledger:
     STATE: ClassVar[type[JobState]] = JobState
 
     def __init__(
-        self, backend: LedgerBackend, job: str, *, is_trusted: bool = True, on_entry: Callable[[LedgerEntry, JobState], None] = lambda entry, state: None
+        self,
+        backend: LedgerBackend,
+        job: str,
+        *,
+        is_trusted: bool = True,
+        on_entry: Callable[[LedgerEntry, JobState], None] = lambda entry, state: None,
     ) -> None:
         self.backend, self.job, self._is_trusted, self._on_entry = backend, job, is_trusted, on_entry
         self.secret = hmac.digest(signing_key(), job.encode(), "sha256")

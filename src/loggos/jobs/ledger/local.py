@@ -33,7 +33,9 @@ class LocalBackend:
         return [job for (job,) in self._execute("SELECT job FROM entries WHERE place = 0")]
 
     def read(self, job: str, first: int) -> list[bytes]:
-        return [data for (data,) in self._execute("SELECT data FROM entries WHERE job = ? AND place >= ? ORDER BY place", job, first)]
+        return [
+            data for (data,) in self._execute("SELECT data FROM entries WHERE job = ? AND place >= ? ORDER BY place", job, first)
+        ]
 
     def write(self, job: str, position: int, data: bytes) -> bool:
         return self._execute("INSERT OR IGNORE INTO entries VALUES (?, ?, ?)", job, position, data).rowcount == 1

@@ -19,12 +19,12 @@ from loggos.jobs.attempt import Attempt, Step
 from loggos.jobs.frames import Run
 from loggos.jobs.inputs.formats import slices
 from loggos.jobs.limits import FRAME_VALUES, REDUCERS_MAX
-from loggos.jobs.outputs import ENCODERS, Encoder, plain_lines
+from loggos.jobs.memory_estimates import batches, next_count
+from loggos.jobs.output_formats import ENCODERS, Encoder, plain_lines
 from loggos.jobs.records import MAP, JobError
 from loggos.jobs.shipping import pickle_by_value
-from loggos.jobs.sizes import batches, next_count
-from loggos.jobs.steps.pairs import MapOutputCollector, HotKeys, merge_in_passes, require_pair, stable_key_bytes
-from loggos.tables.records import BadRecord
+from loggos.jobs.steps.pair_shuffle import HotKeys, MapOutputCollector, merge_in_passes, require_pair, stable_key_bytes
+from loggos.lib.tabular.records import BadRecord
 
 _MAPPERS: Final = ("map", "map_keys", "map_block", "map_batch")
 _SHUFFLING: Final = ("map_keys", "combine", "partition", "sort", "reduce", "reducers")

@@ -12,14 +12,18 @@ from loggos.jobs.frames import Run
 from loggos.jobs.inputs.formats import InputReader
 from loggos.jobs.limits import HEAD_BYTES, SORT_SAMPLES
 from loggos.jobs.records import Split
-from loggos.jobs.steps.lines import RecordOrder, concatenate_blocks
+from loggos.jobs.steps.line_shuffle import RecordOrder, concatenate_blocks
 
 
 class SortStep(Step):
     name, format = "sort", "bytes"
 
     def bounds(self, reader: InputReader, all: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
-        ranges, order, sample = [input_range for split in all for input_range in split], RecordOrder(reader.record_bytes), list[bytes]()
+        ranges, order, sample = (
+            [input_range for split in all for input_range in split],
+            RecordOrder(reader.record_bytes),
+            list[bytes](),
+        )
         for input_range in ranges[:: len(ranges) // SORT_SAMPLES + 1] if reducers > 1 else ():
             is_cut = input_range.end - input_range.start < input_range.size
             head = replace(input_range, end=min(input_range.end, input_range.start + HEAD_BYTES)) if is_cut else input_range

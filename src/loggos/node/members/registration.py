@@ -12,14 +12,23 @@ from collections.abc import Callable
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import NO_NODE, Index, NodeId
-from loggos.base.limits import HEARTBEAT_MS, REGISTRATION_LEASE_MS, REGISTRATION_RETRY_MS, HEARTBEATS_PER_LEASE
-from loggos.base.machine import Command
-from loggos.base.ports import Log, Priority, Environment
+from loggos.base.interfaces import Environment, Log, Priority
+from loggos.base.limits import HEARTBEAT_MS, HEARTBEATS_PER_LEASE, REGISTRATION_LEASE_MS, REGISTRATION_RETRY_MS
+from loggos.base.state_machine import Command
 from loggos.node.alarm import Alarm
-from loggos.node.followers import BaseLogListener
-from loggos.node.levels import KNOWN_LEVELS
-from loggos.node.members.machine import MEMBERS, Address, ChangeState, MembersStateMachine, Registration, Location, Register, RegistrationState
-from loggos.node.members.notes import LeaseAck, LeaseHeartbeat, decode, encode
+from loggos.node.feature_levels import KNOWN_LEVELS
+from loggos.node.log_listeners import BaseLogListener
+from loggos.node.members.messages import LeaseAck, LeaseHeartbeat, decode, encode
+from loggos.node.members.state_machine import (
+    MEMBERS,
+    Address,
+    ChangeState,
+    Location,
+    MembersStateMachine,
+    Register,
+    Registration,
+    RegistrationState,
+)
 
 
 class RegistrationManager(BaseLogListener):
@@ -128,7 +137,9 @@ class RegistrationManager(BaseLogListener):
     def _next_command(self, registration: Registration | None, is_known: bool) -> Command | None:
         if registration is None or not is_known:
             levels, former = (KNOWN_LEVELS[0], KNOWN_LEVELS[-1]), registration.epoch if registration is not None else 0
-            return Register(self._node, self._kind, self._incarnation, self._lease_ms, self.directory, self._location, levels, former)
+            return Register(
+                self._node, self._kind, self._incarnation, self._lease_ms, self.directory, self._location, levels, former
+            )
         if self._wanted > registration.state:
             return ChangeState(self._node, self._kind, registration.epoch, self._wanted, self._addresses)
         return None

@@ -9,16 +9,16 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+from loggos.base.interfaces import ChildProcess, Environment, Program
 from loggos.base.limits import (
+    PROCESS_CHECK_MS,
     PROCESS_CRASH_LOOP_EXITS,
     PROCESS_HANG_MS,
-    PROCESS_CHECK_MS,
     PROCESS_RESTART_MS_MAX,
     PROCESS_RESTART_MS_MIN,
     PROCESS_STEADY_MS,
 )
-from loggos.base.ports import ChildProcess, Program, Environment
-from loggos.node.members.judge import FailureDetector
+from loggos.node.members.failure_detector import FailureDetector
 
 
 class ProcessSupervisor:
@@ -33,7 +33,14 @@ class ProcessSupervisor:
         arguments: Callable[[int], bytes],
         log: Callable[..., Any],
     ) -> None:
-        self._env, self._failure_detector, self._kind, self._program, self._arguments, self._log = env, failure_detector, kind, program, arguments, log
+        self._env, self._failure_detector, self._kind, self._program, self._arguments, self._log = (
+            env,
+            failure_detector,
+            kind,
+            program,
+            arguments,
+            log,
+        )
         self._child: ChildProcess | None = None
         self._stopping = False
         self._began_s = 0.0

@@ -22,6 +22,7 @@ import msgspec
 
 from loggos.base.errors import ConfigError, InternalError, LoggosError, PeerError
 from loggos.base.ids import NO_NODE, Index, NodeId, Slot, Stamps
+from loggos.base.interfaces import Buffer, Environment, LogListener, Priority
 from loggos.base.limits import (
     BARRIER_TIMEOUT_MS,
     BATCH_BYTES_MAX,
@@ -34,12 +35,11 @@ from loggos.base.limits import (
     REMOTE_RECONNECT_MS,
     REMOTE_STATE_TURN_MS,
 )
-from loggos.base.ports import Buffer, LogListener, Priority, Environment
 from loggos.node.alarm import Alarm
-from loggos.node.barriers import BarrierQueue
 from loggos.node.batch import EXPIRING_LEVEL
-from loggos.node.levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, level_not_active_error, check_level_known
+from loggos.node.feature_levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, check_level_known, level_not_active_error
 from loggos.node.outbox import Outbox
+from loggos.node.read_barriers import BarrierQueue
 from loggos.node.remote.codec import (
     CONTEXT,
     GRANT,
@@ -55,13 +55,17 @@ from loggos.node.remote.codec import (
     decode_greeting,
     unpack,
 )
-from loggos.node.remote.copies import ChunkBuffer, MirrorSet
 from loggos.node.remote.mirror import FollowedMachine
+from loggos.node.remote.mirror_set import ChunkBuffer, MirrorSet
 from loggos.node.wire import FrameReader, frame
 
 OutcomeCallback = Callable[[Any], None]  # told what became of one command
 
-_AFTER_STATE = (RemoteFrameType.BATCH, RemoteFrameType.LEADER, RemoteFrameType.PEER_MESSAGE)  # kept while the state is not whole yet
+_AFTER_STATE = (
+    RemoteFrameType.BATCH,
+    RemoteFrameType.LEADER,
+    RemoteFrameType.PEER_MESSAGE,
+)  # kept while the state is not whole yet
 
 
 class RemoteLog:
@@ -253,7 +257,9 @@ class RemoteLog:
     def connected(self, stream: _Stream) -> None:
         self._stream = stream
         self._connection = self._epoch = 0
-        stream.send(frame(RemoteFrameType.OPEN, msgspec.json.encode(msgspec.structs.replace(self._open, seen=self._mirrors.index))))
+        stream.send(
+            frame(RemoteFrameType.OPEN, msgspec.json.encode(msgspec.structs.replace(self._open, seen=self._mirrors.index)))
+        )
 
     def disconnected(self, stream: _Stream) -> None:
         if stream is not self._stream:

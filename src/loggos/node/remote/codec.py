@@ -3,7 +3,7 @@
 Frames are those of the peer protocol (node/wire.py) with types of their own. The remote opens and asks:
 
     OPEN       JSON; first, once: version, cell, name, which machines it follows and how, how far it has seen the log
-    PROPOSE    epoch u32 (BEGINs and INTERRUPTEDs seen on this connection), urgency u8 (base/ports.py), then runs (node/batch.py;
+    PROPOSE    epoch u32 (BEGINs and INTERRUPTEDs seen on this connection), urgency u8 (base/interfaces.py), then runs (node/batch.py;
                their origin and epoch do not count)
     BARRIER    context u32
     TELL       node u8, machine u8, then a note for the twins of this service there
@@ -36,7 +36,7 @@ import msgspec
 
 from loggos.base.errors import PeerError
 from loggos.base.ids import Index, Stamps
-from loggos.base.ports import Buffer
+from loggos.base.interfaces import Buffer
 
 PROTOCOL: Final = 4
 PROPOSE: Final = struct.Struct(">IB")  # epoch, urgency

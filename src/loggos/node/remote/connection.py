@@ -13,9 +13,9 @@ import msgspec
 
 from loggos.base.errors import NotReadyError, PeerError
 from loggos.base.ids import Index, NodeId
+from loggos.base.interfaces import Buffer, Priority
 from loggos.base.limits import REMOTE_BARRIERS_MAX, REMOTE_OPEN_DEADLINE_MS, REMOTE_STALL_MS
-from loggos.base.ports import Buffer, Priority
-from loggos.node.batch import EXPIRING, RUN_HEADER, decode_expiring, parse_runs, count_valid_runs
+from loggos.node.batch import EXPIRING, RUN_HEADER, count_valid_runs, decode_expiring, parse_runs
 from loggos.node.remote.codec import (
     CONTEXT,
     GRANT,
@@ -68,7 +68,9 @@ class RemoteConnection(asyncio.Protocol):
         self._writable.set()
         self._barriers = 0
         self.machines: dict[int, Subscription] = {}  # that it follows; none before it has said which
-        self.mirrored: tuple[int, ...] = ()  # of those the ones that it has a copy of; of others it hears what its own commands did
+        self.mirrored: tuple[
+            int, ...
+        ] = ()  # of those the ones that it has a copy of; of others it hears what its own commands did
         self.closed = False
         self.epoch = 0
         self.outstanding_bytes = dict.fromkeys(Priority, 0)  # each urgency has a credit of its own
@@ -214,10 +216,14 @@ class RemoteConnection(asyncio.Protocol):
         """Its copy of the machine must come to the same state as the cell's."""
         event_signatures = self._server.event_signatures.get(subscription.machine)
         if event_signatures is None:
-            raise PeerError(f"it follows machine {subscription.machine}, which this node does not serve: run one version of Loggos")
+            raise PeerError(
+                f"it follows machine {subscription.machine}, which this node does not serve: run one version of Loggos"
+            )
         if subscription.state and subscription.hears != event_signatures:
             differs = sorted({*subscription.hears} ^ {*event_signatures})
-            raise PeerError(f"its machine {subscription.machine} does not hear the events of this node's: {differs}: run one version")
+            raise PeerError(
+                f"its machine {subscription.machine} does not hear the events of this node's: {differs}: run one version"
+            )
 
     def _on_propose(self, body: bytes) -> None:
         epoch, priority = unpack(PROPOSE, body)

@@ -15,7 +15,7 @@ from loggos.base.errors import InternalError
 from loggos.base.events import Event, decoder, signatures
 from loggos.base.ids import Index, Stamps
 from loggos.base.steps import Steps
-from loggos.node.levels import OLDEST_LEVEL
+from loggos.node.feature_levels import OLDEST_LEVEL
 from loggos.node.registry import StateMachine
 from loggos.node.remote.codec import OutcomeCodec, Subscription
 

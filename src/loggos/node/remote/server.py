@@ -26,6 +26,7 @@ from loggos.base.errors import OverloadedError
 from loggos.base.events import Event, signatures
 from loggos.base.events import encode as encode_event
 from loggos.base.ids import Index, NodeId
+from loggos.base.interfaces import Buffer, Environment, Priority, Server
 from loggos.base.limits import (
     REMOTE_BATCH_BYTES,
     REMOTE_CONNECTIONS_MAX,
@@ -34,7 +35,6 @@ from loggos.base.limits import (
     REMOTE_QUEUE_BYTES_MAX,
     REMOTE_STATE_TURN_MS,
 )
-from loggos.base.ports import Buffer, Server, Priority, Environment
 from loggos.node.alarm import Alarm
 from loggos.node.remote.codec import (
     LEADER,
@@ -47,7 +47,7 @@ from loggos.node.remote.codec import (
     encode_item,
     size_of,
 )
-from loggos.node.remote.connection import RemoteCommand, RemoteConnection, RemoteProposal, RejectedConnection
+from loggos.node.remote.connection import RejectedConnection, RemoteCommand, RemoteConnection, RemoteProposal
 from loggos.node.replica import Replica
 from loggos.node.wire import frame
 
@@ -162,7 +162,9 @@ class LogServer:
         self.env, self.replica, self.codecs, self.cluster, self.log = env, replica, dict(codecs), cluster, log
         self.credit_bytes, self.queue_bytes_max = credit_bytes, queue_bytes_max
         self.event_signatures: dict[int, tuple[str, ...]] = {}  # which kinds of events the machines that are served hear
-        self.subscribers: dict[int, RemoteConnection] = {}  # by number: they hear everything, at least what comes after their state
+        self.subscribers: dict[
+            int, RemoteConnection
+        ] = {}  # by number: they hear everything, at least what comes after their state
         # the log was full: tried again when something was applied
         self.held: dict[Priority, deque[tuple[RemoteProposal, RemoteCommand]]] = {priority: deque() for priority in Priority}
         self._sync_queue: deque[RemoteConnection] = deque()  # connections that need the state, in order

@@ -10,11 +10,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from loggos.planner.advise import regions
-from loggos.planner.advise.needs import Needs, check
-from loggos.planner.advise.regions import VoterLayout
+from loggos.planner.advise import voter_layouts
+from loggos.planner.advise.requirements import Needs, check
 from loggos.planner.advise.rules import RULES, USES_BY_SERVICE, RuleContext
-from loggos.planner.advise.services import SERVICES, CatalogEntry
+from loggos.planner.advise.service_catalog import SERVICES, CatalogEntry
+from loggos.planner.advise.voter_layouts import VoterLayout
 
 Answer = Literal["use it", "use it when it is built", "use something else"]
 RULE_KINDS: Final = ("why", "configure", "give up", "limit", "measure")
@@ -66,7 +66,7 @@ class Advice:
                 parts.append(f"{ANSWERS[answer]} {', '.join(names)}")
         text = "; ".join(parts)
         if not self.meets:
-            why = regions.explain_infeasible(self.needs)
+            why = voter_layouts.explain_infeasible(self.needs)
             text += f". {why[:1].upper()}{why[1:]}" if why else ". No layout of voters survives and is available as asked"
             text += "; the layouts below are what nearly does"
         return text[:1].upper() + text[1:] + "."
@@ -82,13 +82,13 @@ ANSWERS: Final[dict[Answer, str]] = {
 def advise(needs: Needs) -> Advice:
     """Advice for these needs; InputError if they contradict themselves."""
     check(needs)
-    found = regions.ranked_layouts(needs)
+    found = voter_layouts.ranked_layouts(needs)
     situation = RuleContext(needs, found[0])
     wanted = [service for service in SERVICES if needs.uses_any(*USES_BY_SERVICE[service.name])]
     verdicts = tuple(evaluate_service(service, situation) for service in wanted)
     needs_cluster = any(v.service.name == "coordination" for v in verdicts)
-    shown = tuple(regions.select_alternatives(needs, found)) if needs_cluster else ()
-    return Advice(needs, verdicts, shown, not needs_cluster or regions.meets_needs(needs, found[0]))
+    shown = tuple(voter_layouts.select_alternatives(needs, found)) if needs_cluster else ()
+    return Advice(needs, verdicts, shown, not needs_cluster or voter_layouts.meets_needs(needs, found[0]))
 
 
 def evaluate_service(service: CatalogEntry, situation: RuleContext) -> ServiceVerdict:

@@ -2,7 +2,7 @@
 
 Rules: a condition looks only at the needs and at the voter layout that leads; words say why in a sentence, with the figure that
 decided. Kinds: why, configure, give up, limit (the need is beyond the service), measure. Pure.
-Sources: Gilbert and Lynch, Brewer's Conjecture (2002), for CAP; Abadi (2012) for PACELC; services.py for measured figures.
+Sources: Gilbert and Lynch, Brewer's Conjecture (2002), for CAP; Abadi (2012) for PACELC; service_catalog.py for measured figures.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Literal, NamedTuple
 
-from loggos.planner.advise import services as s
-from loggos.planner.advise.needs import WAN_MS, Needs, Use
-from loggos.planner.advise.regions import VoterLayout
+from loggos.planner.advise import service_catalog as s
+from loggos.planner.advise.requirements import WAN_MS, Needs, Use
+from loggos.planner.advise.voter_layouts import VoterLayout
 
 RuleKind = Literal["why", "configure", "give up", "limit", "measure"]
 
@@ -85,12 +85,16 @@ def misses_latency_objective(context: RuleContext) -> bool:
 
 
 COORDINATION_RULES: Final = (
-    AdviceRule("coordination", "why", always, constant_text("what is shared is small and precious: it goes through one replicated log")),
+    AdviceRule(
+        "coordination", "why", always, constant_text("what is shared is small and precious: it goes through one replicated log")
+    ),
     AdviceRule(
         "coordination",
         "why",
         lambda context: context.needs.uses_any("locks"),
-        constant_text("locks carry fencing tokens that only grow, so that a holder that was paused cannot overwrite its successor's work"),
+        constant_text(
+            "locks carry fencing tokens that only grow, so that a holder that was paused cannot overwrite its successor's work"
+        ),
     ),
     AdviceRule(
         "coordination",
@@ -108,29 +112,37 @@ COORDINATION_RULES: Final = (
         "coordination",
         "why",
         lambda context: context.needs.writes_per_s <= s.WRITES_PER_S / 2 and context.needs.reads_per_s <= s.READS_PER_S / 2,
-        lambda context: f"{context.needs.writes_per_s:,.0f} writes/s and {context.needs.reads_per_s:,.0f} reads/s are within half of what was"
-        f" measured ({s.WRITES_PER_S:,.0f} and {s.READS_PER_S:,.0f} on 3 nodes of one 2-core machine)",
+        lambda context: (
+            f"{context.needs.writes_per_s:,.0f} writes/s and {context.needs.reads_per_s:,.0f} reads/s are within half of what was"
+            f" measured ({s.WRITES_PER_S:,.0f} and {s.READS_PER_S:,.0f} on 3 nodes of one 2-core machine)"
+        ),
     ),
     AdviceRule("coordination", "configure", always, lambda context: context.best.describe(context.needs.regions)),
     AdviceRule(
         "coordination",
         "configure",
         lambda context: context.needs.consistency == "linearizable",
-        lambda context: f"sync before a read where a stale answer would do harm ({context.best.write_home_ms:.3g} ms of network from"
-        f" {context.needs.home_region}, as a write); other reads are local and quick",
+        lambda context: (
+            f"sync before a read where a stale answer would do harm ({context.best.write_home_ms:.3g} ms of network from"
+            f" {context.needs.home_region}, as a write); other reads are local and quick"
+        ),
     ),
     AdviceRule(
         "coordination",
         "configure",
         lambda context: s.WRITES_PER_S / 2 < context.needs.writes_per_s <= s.WRITES_PIPELINED_PER_S / 2,
-        lambda context: f"pipeline writes (send without waiting for each answer): {s.WRITES_PIPELINED_PER_S:,.0f}/s were measured so,"
-        f" {s.WRITES_PER_S:,.0f}/s one at a time",
+        lambda context: (
+            f"pipeline writes (send without waiting for each answer): {s.WRITES_PIPELINED_PER_S:,.0f}/s were measured so,"
+            f" {s.WRITES_PER_S:,.0f}/s one at a time"
+        ),
     ),
     AdviceRule(
         "coordination",
         "configure",
         spans_regions,
-        constant_text("coordination.tick_ms so that session timeouts are well above the round trips and the pauses of your clients"),
+        constant_text(
+            "coordination.tick_ms so that session timeouts are well above the round trips and the pauses of your clients"
+        ),
     ),
     AdviceRule("coordination", "give up", always, describe_pacelc),
     AdviceRule("coordination", "give up", several_regions, describe_remote_writes),
@@ -138,91 +150,134 @@ COORDINATION_RULES: Final = (
         "coordination",
         "give up",
         lambda context: context.best.total > 3,
-        lambda context: f"every write is sent to {context.best.total - 1} followers: more voters survive more and are never quicker",
+        lambda context: (
+            f"every write is sent to {context.best.total - 1} followers: more voters survive more and are never quicker"
+        ),
     ),
-    AdviceRule("coordination", "give up", always, constant_text("one log, one leader: writes do not get faster with more nodes; reads do")),
+    AdviceRule(
+        "coordination",
+        "give up",
+        always,
+        constant_text("one log, one leader: writes do not get faster with more nodes; reads do"),
+    ),
     AdviceRule(
         "coordination",
         "give up",
         lambda context: context.best.total > 1,
-        constant_text("no TLS yet: nodes on several machines need a private network and --insecure; voters are fixed at the first start"),
+        constant_text(
+            "no TLS yet: nodes on several machines need a private network and --insecure; voters are fixed at the first start"
+        ),
     ),
     AdviceRule(
         "coordination",
         "limit",
         lambda context: context.needs.writes_per_s > s.WRITES_PIPELINED_PER_S / 2,
-        lambda context: f"{context.needs.writes_per_s:,.0f} writes/s are too near the {s.WRITES_PIPELINED_PER_S:,.0f} that were"
-        " measured with deep pipelines: shard the data over several cells, or use a partitioned store (Kafka for events,"
-        " Cassandra for records)",
+        lambda context: (
+            f"{context.needs.writes_per_s:,.0f} writes/s are too near the {s.WRITES_PIPELINED_PER_S:,.0f} that were"
+            " measured with deep pipelines: shard the data over several cells, or use a partitioned store (Kafka for events,"
+            " Cassandra for records)"
+        ),
     ),
     AdviceRule(
         "coordination",
         "limit",
-        lambda context: context.needs.item_kb > s.ITEM_KB_MAX and context.needs.uses_any(*COORDINATION_USES) and tree_gb(context) > 0,
-        lambda context: f"items of {context.needs.item_kb:,.0f} KB: one request is at most {s.ITEM_KB_MAX:,.0f} KB. Keep the bulk in"
-        " files and only its name here",
+        lambda context: (
+            context.needs.item_kb > s.ITEM_KB_MAX and context.needs.uses_any(*COORDINATION_USES) and tree_gb(context) > 0
+        ),
+        lambda context: (
+            f"items of {context.needs.item_kb:,.0f} KB: one request is at most {s.ITEM_KB_MAX:,.0f} KB. Keep the bulk in"
+            " files and only its name here"
+        ),
     ),
     AdviceRule(
         "coordination",
         "limit",
         lambda context: tree_gb(context) > s.TREE_GB_MAX,
-        lambda context: f"{context.needs.data_gb:,.4g} GB: the whole tree is in every node's memory; beyond about {s.TREE_GB_MAX:g} GB"
-        " restarts get slow. Keep the bulk in a database or in files, and coordination for what must be agreed on",
+        lambda context: (
+            f"{context.needs.data_gb:,.4g} GB: the whole tree is in every node's memory; beyond about {s.TREE_GB_MAX:g} GB"
+            " restarts get slow. Keep the bulk in a database or in files, and coordination for what must be agreed on"
+        ),
     ),
     AdviceRule(
         "coordination",
         "limit",
         lambda context: context.needs.clients > s.CLIENTS_MAX,
-        lambda context: f"{context.needs.clients:,} clients: beyond about {s.CLIENTS_MAX:,} sessions put a proxy or local caches between",
+        lambda context: (
+            f"{context.needs.clients:,} clients: beyond about {s.CLIENTS_MAX:,} sessions put a proxy or local caches between"
+        ),
     ),
     AdviceRule(
         "coordination",
         "limit",
         misses_latency_objective,
-        lambda context: f"a write takes {context.best.write_home_ms:.3g} ms of network alone, and {context.needs.latency_ms:g} ms were asked"
-        " for: put all voters in one region and give up its survival, or accept a copy that lags (asynchronous replication)",
+        lambda context: (
+            f"a write takes {context.best.write_home_ms:.3g} ms of network alone, and {context.needs.latency_ms:g} ms were asked"
+            " for: put all voters in one region and give up its survival, or accept a copy that lags (asynchronous replication)"
+        ),
     ),
     AdviceRule(
         "coordination",
         "measure",
         always,
-        constant_text("`loggos bench coordination` on your machines: the figures above are one 2-core machine's, and fdatasync decides"),
+        constant_text(
+            "`loggos bench coordination` on your machines: the figures above are one 2-core machine's, and fdatasync decides"
+        ),
     ),
     AdviceRule(
         "coordination",
         "measure",
         lambda context: bool(context.needs.assumed_rtt_pairs()),
-        lambda context: "the round trips between "
-        + ", ".join(f"{one} and {other}" for one, other in context.needs.assumed_rtt_pairs()[:4])
-        + f": {WAN_MS[1]:g} ms was assumed, {WAN_MS[0]:g} to {WAN_MS[2]:g} ms is usual",
+        lambda context: (
+            "the round trips between "
+            + ", ".join(f"{one} and {other}" for one, other in context.needs.assumed_rtt_pairs()[:4])
+            + f": {WAN_MS[1]:g} ms was assumed, {WAN_MS[0]:g} to {WAN_MS[2]:g} ms is usual"
+        ),
     ),
 )
 
 OTHER_RULES: Final = (
-    AdviceRule("streams", "why", always, constant_text("records are appended, kept in order by key, and read later by several consumers")),
+    AdviceRule(
+        "streams", "why", always, constant_text("records are appended, kept in order by key, and read later by several consumers")
+    ),
     AdviceRule(
         "streams",
         "configure",
         always,
-        lambda context: "replication 3, acks=all, min.insync.replicas 2"
-        + ("; replicas in different zones" if context.needs.zones > 1 else "")
-        + ("; within one region, mirrored to the others" if len(context.needs.regions) > 1 else ""),
+        lambda context: (
+            "replication 3, acks=all, min.insync.replicas 2"
+            + ("; replicas in different zones" if context.needs.zones > 1 else "")
+            + ("; within one region, mirrored to the others" if len(context.needs.regions) > 1 else "")
+        ),
     ),
     AdviceRule(
         "streams",
         "give up",
         lambda context: context.needs.ordering == "total",
-        constant_text("records are in order within a partition only: one order of all needs a single partition, at one node's speed"),
+        constant_text(
+            "records are in order within a partition only: one order of all needs a single partition, at one node's speed"
+        ),
     ),
-    AdviceRule("streams", "give up", always, constant_text("no TLS and no authentication yet: keep its ports in a network that you trust")),
+    AdviceRule(
+        "streams",
+        "give up",
+        always,
+        constant_text("no TLS and no authentication yet: keep its ports in a network that you trust"),
+    ),
     AdviceRule(
         "streams",
         "limit",
         lambda context: context.needs.write_mb_per_s > s.STREAM_MB_PER_S_MAX,
-        lambda context: f"{context.needs.write_mb_per_s:,.4g} MB/s: beyond about {s.STREAM_MB_PER_S_MAX:g} MB/s use Kafka or Redpanda",
+        lambda context: (
+            f"{context.needs.write_mb_per_s:,.4g} MB/s: beyond about {s.STREAM_MB_PER_S_MAX:g} MB/s use Kafka or Redpanda"
+        ),
     ),
     AdviceRule("files", "why", always, constant_text("large objects are written once, replicated whole, and read in sequence")),
-    AdviceRule("files", "configure", always, constant_text("replication 3 over different zones; blocks of 128 MB; small files packed together")),
+    AdviceRule(
+        "files",
+        "configure",
+        always,
+        constant_text("replication 3 over different zones; blocks of 128 MB; small files packed together"),
+    ),
     AdviceRule(
         "files",
         "give up",
@@ -235,9 +290,21 @@ OTHER_RULES: Final = (
         lambda context: context.needs.data_gb > 1000 * s.FILES_TB_MAX,
         lambda context: f"{context.needs.data_gb / 1000:,.4g} TB: beyond about {s.FILES_TB_MAX:g} TB use HDFS or an object store",
     ),
-    AdviceRule("files", "give up", always, constant_text("no TLS and no authentication yet: keep its ports in a network that you trust")),
-    AdviceRule("jobs", "why", always, constant_text("a job is split into tasks that are retried when they fail, and resumes after a crash")),
-    AdviceRule("jobs", "configure", always, constant_text("`--engine local` uses the cores of one machine; for several, `--engine dask://HOST:PORT`")),
+    AdviceRule(
+        "files", "give up", always, constant_text("no TLS and no authentication yet: keep its ports in a network that you trust")
+    ),
+    AdviceRule(
+        "jobs",
+        "why",
+        always,
+        constant_text("a job is split into tasks that are retried when they fail, and resumes after a crash"),
+    ),
+    AdviceRule(
+        "jobs",
+        "configure",
+        always,
+        constant_text("`--engine local` uses the cores of one machine; for several, `--engine dask://HOST:PORT`"),
+    ),
     AdviceRule(
         "jobs",
         "give up",
@@ -257,7 +324,9 @@ OTHER_RULES: Final = (
         "balance",
         "configure",
         lambda context: context.needs.access != "random",
-        constant_text("Prequal with load reported by the servers where they are unequal; power of two choices where they are equal"),
+        constant_text(
+            "Prequal with load reported by the servers where they are unequal; power of two choices where they are equal"
+        ),
     ),
     AdviceRule(
         "balance",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.planner.advise.needs import Needs, parse
+from loggos.planner.advise.requirements import Needs, parse
 
 SAMPLE_NEEDS: Final = """\
 # A shop that takes orders in three regions: one worker at a time closes the day's books of a warehouse,

@@ -19,7 +19,7 @@ import numpy as np
 from loggos.base.errors import InputError
 from loggos.base.limits import PLANNER_FOLDS_MAX
 from loggos.planner.fit import models as known
-from loggos.planner.fit import regress
+from loggos.planner.fit import regression as regress
 from loggos.planner.fit.models import CurveModel
 from loggos.planner.fit.points import Points
 from loggos.planner.maths import usl
@@ -279,7 +279,9 @@ def _explain(
         if candidate.trouble:
             sentences.append(f"{candidate.name} could not be fitted: {candidate.trouble.split(';')[0]}.")
         elif candidate.held_back_error < chosen.held_back_error:
-            sentences.append(f"{candidate.name} missed by {size(candidate.held_back_error)}, no less to speak of, with more parameters.")
+            sentences.append(
+                f"{candidate.name} missed by {size(candidate.held_back_error)}, no less to speak of, with more parameters."
+            )
         else:
             sentences.append(f"{candidate.name} missed by {size(candidate.held_back_error)}.")
     sentences.append(

@@ -2,7 +2,7 @@
 
 Throughput against users, threads or nodes: `USL`, `AMDAHL`, `LINEAR`, `POWER`. Response time against arrivals per second:
 `queue_response` (M/M/c), `general_response` (G/G/c by Allen and Cunneen). Utilisation against throughput: `demand`.
-Source: maths/usl.py, maths/queues.py, maths/laws.py, and what they name.
+Source: maths/usl.py, maths/queues.py, maths/operational_laws.py, and what they name.
 """
 
 from __future__ import annotations

@@ -28,7 +28,9 @@ class Points:
 
     def __post_init__(self) -> None:
         if self.load.ndim != 1 or self.load.shape != self.value.shape:
-            raise InputError(f"{self.message_prefix}{self.load.size} loads and {self.value.size} values: give one value for each load")
+            raise InputError(
+                f"{self.message_prefix}{self.load.size} loads and {self.value.size} values: give one value for each load"
+            )
         for index, (load, value) in enumerate(zip(self.load, self.value, strict=True)):
             for name, number in ((self.load_name, load), (self.value_name, value)):
                 if not np.isfinite(number):

@@ -25,7 +25,17 @@ from numpy.typing import NDArray
 
 from loggos.base.limits import FORECAST_ORIGINS_MAX
 from loggos.planner.forecast.history import History
-from loggos.planner.forecast.models import MODELS, NAIVE, USUAL, ModelFitter, FittedModel, Generator, TrainingData, fit_seasonal_naive, prepare_training
+from loggos.planner.forecast.models import (
+    MODELS,
+    NAIVE,
+    USUAL,
+    FittedModel,
+    Generator,
+    ModelFitter,
+    TrainingData,
+    fit_seasonal_naive,
+    prepare_training,
+)
 from loggos.planner.types import Floats
 
 LEVELS = (0.8, 0.95)
@@ -124,7 +134,9 @@ def _simplest_adequate_model(errors: dict[str, Floats], independent: float) -> s
     return best
 
 
-def _evaluate(fitted: FittedModel, training: TrainingData, actual: Floats, is_measured: NDArray[np.bool_], rng: Generator) -> _OriginResult | None:
+def _evaluate(
+    fitted: FittedModel, training: TrainingData, actual: Floats, is_measured: NDArray[np.bool_], rng: Generator
+) -> _OriginResult | None:
     steps, season = len(actual), training.season
     median = fitted.median(steps)
     paths = fitted.paths(steps, _PATHS, rng)

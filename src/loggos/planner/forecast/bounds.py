@@ -66,7 +66,9 @@ def warn_if_fraction(series: Series, hold: float, given: float | None, finding_l
     is_percent_by_name = given is None and series.unit in ("", "1") and _implied_bound(series) == 100
     if is_percent_by_name and hold > 1 and np.nanmax(series.values) <= 1:
         what = f"{series.name} never exceeded 1, but its forecast does: its name was taken to mean a percentage"
-        finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, advice="if it is a fraction of 1, use `plan forecast --max 1`")
+        finding_log.add(
+            FindingKind.FORMAT, Severity.WARNING, what, advice="if it is a fraction of 1, use `plan forecast --max 1`"
+        )
 
 
 def clip_to_bound(futures: Floats, bound: float, finding_log: FindingLog) -> None:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from loggos.planner.forecast.seasons import phase_levels
+from loggos.planner.forecast.seasonality import phase_levels
 from loggos.planner.types import Floats
 
 _DRIFT_OF_LEVEL = 0.02  # scale of the drift after a time as long as the history, as a share of the level ...

@@ -23,12 +23,12 @@ from loggos.base.limits import FORECAST_SIMULATED_MAX
 from loggos.planner.forecast.backtest import Backtest, Score, backtest
 from loggos.planner.forecast.bounds import clip_to_bound, upper_bound, warn_if_fraction
 from loggos.planner.forecast.calibration import MEASURED_COVERAGE, MeasuredCoverage, add_drift, raise_record_peaks
-from loggos.planner.forecast.check import find_implausibility
+from loggos.planner.forecast.extreme_peaks import extrapolate_peaks
 from loggos.planner.forecast.history import COARSER_S, History, every_option, prepare_history
 from loggos.planner.forecast.models import NAIVE, WHOLE_DAYS, Generator, TrainingData, fit_whole_days, prepare_training
-from loggos.planner.forecast.peaks import extrapolate_peaks
-from loggos.planner.forecast.seasons import find_level_shifts, note_shifts, find_seasons, remove_shifts
-from loggos.planner.forecast.year import YEAR, YEAR_S, repeat_yearly_peaks, yearly_factors
+from loggos.planner.forecast.plausibility import find_implausibility
+from loggos.planner.forecast.seasonality import find_level_shifts, find_seasons, note_shifts, remove_shifts
+from loggos.planner.forecast.yearly_seasonality import YEAR, YEAR_S, repeat_yearly_peaks, yearly_factors
 from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Severity, format_duration, format_time
 from loggos.planner.types import Estimate, Floats, Series
 
@@ -264,7 +264,9 @@ def _event_multipliers(event: GrowthEvent, times: Floats, count: int, rng: Gener
     return growth
 
 
-def _detect_seasons_and_shifts(history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog) -> tuple[tuple[int, ...], History]:
+def _detect_seasons_and_shifts(
+    history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog
+) -> tuple[tuple[int, ...], History]:
     """The seasons, and the history as if it had always had today's level: no model can know a step before it comes, so none is
     judged on that. A step may hide a season, so where there was one they are looked for again."""
     season_log = FindingLog()
@@ -280,7 +282,13 @@ def _detect_seasons_and_shifts(history: History, wanted: Sequence[str | float] |
 
 
 def _simulate_best_model(
-    tested: Backtest, training: TrainingData, steps: int, count: int, rng: Generator, allow_negative: bool, finding_log: FindingLog
+    tested: Backtest,
+    training: TrainingData,
+    steps: int,
+    count: int,
+    rng: Generator,
+    allow_negative: bool,
+    finding_log: FindingLog,
 ) -> tuple[str, Floats, Floats]:
     """The best model on all of the history whose futures are like that, its median and its paths; whole days where none is."""
     rejected: dict[str, str] = {}

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from loggos.base.errors import InputError
 from loggos.base.limits import FORECAST_FINE_POINTS_MAX, FORECAST_PERIOD_MAX, FORECAST_POINTS_MAX
-from loggos.planner.observe.findings import FindingKind, FindingLog, Severity, series_label, format_duration, format_time
+from loggos.planner.observe.findings import FindingKind, FindingLog, Severity, format_duration, format_time, series_label
 from loggos.planner.types import Floats, Series
 
 POINTS_MIN = 12

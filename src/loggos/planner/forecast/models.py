@@ -26,7 +26,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import median_filter
 
-from loggos.planner.forecast.seasons import robust_std, moving_average, phase_levels, phase_medians
+from loggos.planner.forecast.seasonality import moving_average, phase_levels, phase_medians, robust_std
 from loggos.planner.types import Floats
 
 Generator = np.random.Generator

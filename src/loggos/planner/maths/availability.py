@@ -116,7 +116,9 @@ def _up_distribution(members: tuple[FailureDomain | float, ...]) -> Floats:
     if not members:
         raise InputError("a group without nodes: name at least one node in every zone")
     if _node_count(members) > PLANNER_MEMBERS_MAX:
-        raise InputError(f"{_node_count(members):,} nodes: more than the {PLANNER_MEMBERS_MAX:,} that can be computed; split them")
+        raise InputError(
+            f"{_node_count(members):,} nodes: more than the {PLANNER_MEMBERS_MAX:,} that can be computed; split them"
+        )
     shares = np.ones(1)
     for member in members:
         if isinstance(member, FailureDomain):

@@ -161,7 +161,9 @@ def _solve_each_population(
         yield build_solution(np.array([throughput]), residence[None, :], demands[None, :], counts)
 
 
-def _apply_arrival_theorem(demands: Floats, think_times: Floats, vector: tuple[int, ...], queue_lengths: Floats, queues: Floats) -> tuple[Floats, Floats]:
+def _apply_arrival_theorem(
+    demands: Floats, think_times: Floats, vector: tuple[int, ...], queue_lengths: Floats, queues: Floats
+) -> tuple[Floats, Floats]:
     """Residence times and throughputs for one population vector: an arrival sees the network without itself."""
     residence, throughput = np.zeros_like(demands), np.zeros(len(vector))
     for index, number in enumerate(vector):

@@ -290,7 +290,9 @@ def _response_tail(waits: float, load: float, servers: int, response: float) -> 
     return (1 - waits) * math.exp(-response) + waits * waited
 
 
-def _lossless(arrival_per_s: float, service_s: float, servers: int, waits: float, wait_s: float, empty: float | None) -> QueueMetrics:
+def _lossless(
+    arrival_per_s: float, service_s: float, servers: int, waits: float, wait_s: float, empty: float | None
+) -> QueueMetrics:
     """A result in which all that arrives is served; the numbers inside by Little's law."""
     response_s = wait_s + service_s
     return QueueMetrics(

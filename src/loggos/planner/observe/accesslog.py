@@ -17,10 +17,10 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
+from loggos.lib.tabular.text import TextLines
 from loggos.planner.observe.dates import parse_timestamp
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
-from loggos.planner.observe.requests import RequestAggregator
-from loggos.tables.text import TextLines
+from loggos.planner.observe.request_aggregation import RequestAggregator
 
 STEP_S: Final = 60.0
 _TIME: Final = re.compile(r"\[(\d{1,2}/[A-Za-z]{3}/\d{4}:\d{2}:\d{2}:\d{2}(?:\.\d+)?(?: [+-]\d{4})?)\]", re.ASCII)

@@ -1,4 +1,4 @@
-"""A table of measurements to series. Where the table lies and how it is written is found out (loggos.tables, columns.py,
+"""A table of measurements to series. Where the table lies and how it is written is found out (loggos.lib.tabular, column_detection.py,
 dates.py) or said in `CsvFormat`; what was taken is said in findings.
 
 Rules: every column of numbers is a series, and each value of the labels has its own. A cell that cannot be read is left out
@@ -19,17 +19,17 @@ from numpy.typing import NDArray
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_LINE_BYTES_MAX, OBSERVE_POINTS_MAX, OBSERVE_SERIES_MAX
-from loggos.planner.observe.bulk import parse_plain_columns
-from loggos.planner.observe.columns import ColumnDetector, ColumnLayout, RequestedColumns, split_unit
+from loggos.lib.tabular import number_formats
+from loggos.lib.tabular.sheet import CsvHints, PlainRows, RowBlock, Sheet
+from loggos.lib.tabular.text import TextLines
+from loggos.planner.observe.column_detection import ColumnDetector, ColumnLayout, RequestedColumns, split_unit
+from loggos.planner.observe.csv_fast_path import parse_plain_columns
 from loggos.planner.observe.dates import DateOrder
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity, series_label
-from loggos.planner.observe.gather import VALUE_MAX, Duplicates, Labels, note_gaps, sort_and_deduplicate
-from loggos.planner.observe.moments import UNIT_SECONDS
+from loggos.planner.observe.series_builder import VALUE_MAX, Duplicates, Labels, note_gaps, sort_and_deduplicate
 from loggos.planner.observe.timecolumn import TimeColumnParser
+from loggos.planner.observe.timestamps import UNIT_SECONDS
 from loggos.planner.types import Floats, Series
-from loggos.tables import figures
-from loggos.tables.sheet import RowBlock, PlainRows, CsvHints, Sheet
-from loggos.tables.text import TextLines
 
 _BAD_SHARE_MAX = 0.5
 _Number = TypeVar("_Number", bound=np.generic)
@@ -194,7 +194,7 @@ class _CsvReader:
         """Which labels each row has, by the cells that tell the rows apart."""
         for cells in dict.fromkeys(label_cells):
             if cells not in self.cells_known:
-                labels = tuple((name, figures.normalize(cell).strip()) for name, cell in zip(names, cells, strict=True))
+                labels = tuple((name, number_formats.normalize(cell).strip()) for name, cell in zip(names, cells, strict=True))
                 self.cells_known[cells] = self.known.setdefault(labels, len(self.known))
         return np.fromiter(map(self.cells_known.__getitem__, label_cells), dtype=np.int32, count=len(label_cells))
 
@@ -234,13 +234,15 @@ class _CsvReader:
         return RowBlock(lines, rows)
 
     def _parse_numbers(self, cells: Sequence[str], lines: Sequence[int], sheet: Sheet, place: int) -> Floats:
-        values, bad = figures.parse_column(sheet.without_unit(place, cells), sheet.marks)
+        values, bad = number_formats.parse_column(sheet.without_unit(place, cells), sheet.marks)
         self.cells += len(cells)
         self.bad_cells += len(bad)
         for at in bad:
             name, where = split_unit(sheet.names[place])[0], f"{self.source}:{lines[at]}"
             advice = "take out units; a decimal comma is named by --csv decimal=,"
-            self.finding_log.add(FindingKind.BAD_VALUE, Severity.SERIOUS, f"{name}: {cells[at][:40]!r} is no number: left out", where, advice)
+            self.finding_log.add(
+                FindingKind.BAD_VALUE, Severity.SERIOUS, f"{name}: {cells[at][:40]!r} is no number: left out", where, advice
+            )
         return np.frombuffer(values)
 
     # --- the whole -----------------------------------------------------------------------------------------------------------
@@ -296,14 +298,24 @@ class _CsvReader:
             if math.isnan(values[at]):
                 self.finding_log.add(FindingKind.MISSING, Severity.NOTE, f"{shown} has no value", self._where(line_numbers[at]))
             else:
-                self.finding_log.add(FindingKind.NOT_FINITE, Severity.WARNING, f"{shown} is {values[at]}: left out", self._where(line_numbers[at]))
+                self.finding_log.add(
+                    FindingKind.NOT_FINITE, Severity.WARNING, f"{shown} is {values[at]}: left out", self._where(line_numbers[at])
+                )
         if not kept.any():
-            self.finding_log.add(FindingKind.TOO_FEW, Severity.SERIOUS, f"{shown} has no value at all", self.source, "the series is left out")
+            self.finding_log.add(
+                FindingKind.TOO_FEW, Severity.SERIOUS, f"{shown} has no value at all", self.source, "the series is left out"
+            )
             return None
         if not kept.all():
             times, values, line_numbers = times[kept], values[kept], line_numbers[kept]
         times, values = sort_and_deduplicate(
-            shown, times, values, self.finding_log, line_numbers=line_numbers, where=self._where, duplicates=self.wanted.duplicates
+            shown,
+            times,
+            values,
+            self.finding_log,
+            line_numbers=line_numbers,
+            where=self._where,
+            duplicates=self.wanted.duplicates,
         )
         return Series(name, unit, times, values, dict(labels), self.source)
 

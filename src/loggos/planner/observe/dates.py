@@ -18,8 +18,8 @@ from typing import Final, Literal
 import numpy as np
 
 from loggos.base.errors import InputError
-from loggos.planner.observe.moments import Timestamp, parse_time_of_day, days_since_epoch, parse_iso8601
-from loggos.tables import figures
+from loggos.lib.tabular import number_formats
+from loggos.planner.observe.timestamps import Timestamp, days_since_epoch, parse_iso8601, parse_time_of_day
 
 DateOrder = Literal["day", "month"]
 
@@ -42,7 +42,7 @@ _CENTURY_FROM: Final = 70  # 70 to 99 are in the last century, as POSIX has it
 
 def parse_timestamp(text: str, order: DateOrder | None) -> Timestamp | None:
     """A date, with or without a time of day. None: none, or one whose parts say nothing without an `order`."""
-    text = figures.normalize(text)
+    text = number_formats.normalize(text)
     found = parse_iso8601(text)
     if found is not None or len(text) > _TEXT_MAX:
         return found

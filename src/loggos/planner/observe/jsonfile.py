@@ -11,8 +11,8 @@ import msgspec
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_DOCUMENT_BYTES_MAX
-from loggos.planner.observe.exposition import parse_sample
-from loggos.tables.text import read_bytes, decode_text
+from loggos.lib.tabular.text import decode_text, read_bytes
+from loggos.planner.observe.prometheus_text import parse_sample
 
 T = TypeVar("T")
 _LIKE: Final = re.compile(r"[{\[]\s*(?:[\[\]{}\"\d]|$)")

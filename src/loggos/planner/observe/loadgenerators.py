@@ -17,14 +17,14 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
+from loggos.lib.tabular import number_formats
+from loggos.lib.tabular.sheet import Sheet
+from loggos.lib.tabular.text import TextLines
 from loggos.planner.observe.dates import parse_timestamp
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
-from loggos.planner.observe.requests import REQUESTS, RequestAggregator
+from loggos.planner.observe.request_aggregation import REQUESTS, RequestAggregator
 from loggos.planner.observe.timecolumn import TimeColumnParser
 from loggos.planner.types import Floats, Series
-from loggos.tables import figures
-from loggos.tables.sheet import Sheet
-from loggos.tables.text import TextLines
 
 STEP_S: Final = 1.0
 JMETER: Final = ("timestamp", "elapsed", "label")  # columns as _key has them, the time first
@@ -88,17 +88,19 @@ class _Table(NamedTuple):
     """Some rows, as columns by their keys."""
 
     columns: dict[str, tuple[str, ...]]
-    marks: figures.NumberFormat
+    marks: number_formats.NumberFormat
 
     def cells(self, key: str) -> tuple[str, ...]:
         """Nothing: there is no such column."""
         return self.columns.get(key, ())
 
     def numbers(self, key: str) -> Floats:
-        return np.frombuffer(figures.parse_column(self.cells(key), self.marks).values)
+        return np.frombuffer(number_formats.parse_column(self.cells(key), self.marks).values)
 
 
-def _read_blocks(path: Path, needed: Sequence[str], finding_log: FindingLog, unit: str | None = None) -> Iterator[tuple[Floats, _Table]]:
+def _read_blocks(
+    path: Path, needed: Sequence[str], finding_log: FindingLog, unit: str | None = None
+) -> Iterator[tuple[Floats, _Table]]:
     """Of a table, block by block: its times, and all columns; rows that lack one that is needed are left out. `unit`: of the
     times, if it is known."""
     sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
@@ -108,7 +110,9 @@ def _read_blocks(path: Path, needed: Sequence[str], finding_log: FindingLog, uni
     times = TimeColumnParser(cells, sheet.marks, str(path), finding_log, unit=unit)
     for lines, rows in sheet.blocks():
         if cut := [line for line, row in zip(lines, rows, strict=True) if len(row) < least]:
-            finding_log.add(FindingKind.BAD_LINE, Severity.WARNING, f"{len(cut)} row(s) from here on are cut: left out", f"{path}:{cut[0]}")
+            finding_log.add(
+                FindingKind.BAD_LINE, Severity.WARNING, f"{len(cut)} row(s) from here on are cut: left out", f"{path}:{cut[0]}"
+            )
             lines = [line for line, row in zip(lines, rows, strict=True) if len(row) >= least]
         rows = [row if len(row) == width else [*row[:width], *[""] * (width - len(row))] for row in rows if len(row) >= least]
         if rows:

@@ -12,9 +12,9 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
+from loggos.lib.tabular.sheet import Sheet
+from loggos.lib.tabular.text import TextLines
 from loggos.planner.fit.points import Points
-from loggos.tables.sheet import Sheet
-from loggos.tables.text import TextLines
 
 
 def read_points(path: Path) -> Points:

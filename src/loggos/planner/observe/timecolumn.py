@@ -12,13 +12,13 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from loggos.planner.observe.dates import SERIAL_EPOCH_S, DateOrder, are_serial_dates, parse_timestamp, detect_date_order
+from loggos.lib.tabular import number_formats
+from loggos.lib.tabular.number_formats import NumberFormat
+from loggos.planner.observe.dates import SERIAL_EPOCH_S, DateOrder, are_serial_dates, detect_date_order, parse_timestamp
 from loggos.planner.observe.findings import FindingKind, FindingLog, Severity
-from loggos.planner.observe.gather import TIME_MAX_S, Labels
-from loggos.planner.observe.moments import EPOCH_UNITS, UNIT_SECONDS, LocalClock, detect_epoch_unit
+from loggos.planner.observe.series_builder import TIME_MAX_S, Labels
+from loggos.planner.observe.timestamps import EPOCH_UNITS, UNIT_SECONDS, LocalClock, detect_epoch_unit
 from loggos.planner.types import Floats
-from loggos.tables import figures
-from loggos.tables.figures import NumberFormat
 
 _MEMO_MAX = 1 << 16  # texts whose times are remembered: rows of many series repeat them
 _ISO_BYTES = b"0123456789-:. TZ\n"
@@ -65,7 +65,7 @@ class TimeColumnParser:
         """NaN: the cell is no time; it was said. `labels`: of each row, where a zone was named."""
         if self._scale is not None:
             scale, zero = self._scale
-            numbers = np.frombuffer(figures.parse_column(cells, self._marks).values)
+            numbers = np.frombuffer(number_formats.parse_column(cells, self._marks).values)
             times = np.round(numbers * scale + zero, 3) if zero else numbers * scale
             if not self._has_other_units(numbers) and np.isfinite(times).all() and (np.abs(times) <= TIME_MAX_S).all():
                 return times
@@ -157,5 +157,7 @@ class TimeColumnParser:
             self._ledger.add(FindingKind.DAYLIGHT_SAVING, Severity.NOTE, what, where, "export times in UTC")
         elif anomaly == "never":
             what = "this local time does not exist, the clock goes forward: read as an hour later"
-            self._ledger.add(FindingKind.DAYLIGHT_SAVING, Severity.WARNING, what, where, "export times in UTC; is the zone right?")
+            self._ledger.add(
+                FindingKind.DAYLIGHT_SAVING, Severity.WARNING, what, where, "export times in UTC; is the zone right?"
+            )
         return time_s

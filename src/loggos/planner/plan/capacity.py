@@ -287,7 +287,9 @@ def model(demand: Demand, kind: NodeType, objective: Objective, utilisation_max:
     return build_usl_model(scaling, kind, demand, objective, utilisation_max, level)
 
 
-def build_usl_model(scaling: Scaling, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd) -> CapacityModel:
+def build_usl_model(
+    scaling: Scaling, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd
+) -> CapacityModel:
     def at(quantity: Quantity, end: IntervalEnd) -> float:
         return float(getattr(estimate(quantity), end))
 

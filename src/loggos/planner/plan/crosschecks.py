@@ -1,7 +1,7 @@
 """What other rules say of a plan: the queueing laws' rules of thumb, and the sizing rules of well-known systems, in words.
 
 A rule that disagrees does not change the plan; it says where the plan rests on something that the rule does not know, or where
-the rule was made for another load. Pure. Sources: sizing.py; Halfin and Whitt (1981) for square-root staffing.
+the rule was made for another load. Pure. Sources: sizing_rules.py; Halfin and Whitt (1981) for square-root staffing.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator
 from math import sqrt
 from typing import Final, NamedTuple
 
-from loggos.planner.plan import sizing
-from loggos.planner.plan.demand import LoadScenario
+from loggos.planner.plan import sizing_rules
+from loggos.planner.plan.fault_tolerance import loss_cases, survivors, utilisation_before_loss
+from loggos.planner.plan.formatting import format_number
 from loggos.planner.plan.intent import estimate
 from loggos.planner.plan.make import Plan
-from loggos.planner.plan.survival import loss_cases, survivors, utilisation_before_loss
-from loggos.planner.plan.words import format_number
+from loggos.planner.plan.scenarios import LoadScenario
 
 STAFFING_QUALITY: Final = 1.0  # Q of the square-root rule: about one request in five waits
 
@@ -30,7 +30,15 @@ class CrossCheck(NamedTuple):
 
 def crosschecks(plan: Plan) -> list[CrossCheck]:
     """Every rule that has something to say of this plan."""
-    rules: tuple[Callable[[Plan], Iterator[CrossCheck]], ...] = (check_headroom, check_staffing, check_kafka, check_partitions, check_redpanda, check_hdfs, check_voters)
+    rules: tuple[Callable[[Plan], Iterator[CrossCheck]], ...] = (
+        check_headroom,
+        check_staffing,
+        check_kafka,
+        check_partitions,
+        check_redpanda,
+        check_hdfs,
+        check_voters,
+    )
     return [check for rule in rules for check in rule(plan)]
 
 
@@ -64,7 +72,7 @@ def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
     if plan.intent.streams is None:
         return
     flow, best = middle_scenario(plan), plan.chosen
-    recommended = sizing.kafka_cluster(flow.produce_mb_per_s, flow.consume_mb_per_s, plan.groups["streams"].total)
+    recommended = sizing_rules.kafka_cluster(flow.produce_mb_per_s, flow.consume_mb_per_s, plan.groups["streams"].total)
     have, memory = best.nodes * best.kind.cores, best.nodes * best.kind.memory_gb
     words = f"{format_number(recommended.write_equivalent)} MB/s of write equivalents ask for {recommended.cores} cores and {recommended.memory_gib} GiB"
     agrees = have >= recommended.cores and memory >= recommended.memory_gib
@@ -76,7 +84,7 @@ def check_partitions(plan: Plan) -> Iterator[CrossCheck]:
     if streams is None or plan.partitions is None:
         return
     high = plan.expected.scenarios[-1]
-    least = sizing.partitions(high.produce_mb_per_s, streams.partition_produce_mb_per_s, streams.partition_consume_mb_per_s)
+    least = sizing_rules.partitions(high.produce_mb_per_s, streams.partition_produce_mb_per_s, streams.partition_consume_mb_per_s)
     words = f"max(t/p, t/c) for {format_number(high.produce_mb_per_s)} MB/s gives {least}; the plan has {plan.partitions.total}"
     yield CrossCheck("partitions (Confluent)", plan.partitions.total >= least, words)
 
@@ -85,11 +93,11 @@ def check_redpanda(plan: Plan) -> Iterator[CrossCheck]:
     if plan.partitions is None:
         return
     best = plan.chosen
-    recommended = sizing.redpanda_memory_gb(plan.partitions.total, plan.partitions.replication)
+    recommended = sizing_rules.redpanda_memory_gb(plan.partitions.total, plan.partitions.replication)
     have = best.nodes * best.kind.memory_gb
     words = f"{plan.partitions.total:,} partitions of {plan.partitions.replication} replicas at 2 MB ask for {format_number(recommended)} GB"
     yield CrossCheck("partition memory (Redpanda)", have >= recommended, f"{words}; the plan has {format_number(have)} GB")
-    least = sizing.redpanda_core_memory_gb(best.kind.cores)
+    least = sizing_rules.redpanda_core_memory_gb(best.kind.cores)
     words = f"2 GB a core ask for {least:g} GB a node; {best.kind.name} has {best.kind.memory_gb:g}"
     yield CrossCheck("memory per core (Redpanda)", best.kind.memory_gb >= least, words)
 
@@ -100,10 +108,10 @@ def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
     best, replication = plan.chosen, plan.groups["data"].total
     size_gb = middle_scenario(plan).data_gb
     raw_tb = size_gb * replication / 1000
-    least = sizing.datanodes(raw_tb)
+    least = sizing_rules.datanodes(raw_tb)
     words = f"{format_number(raw_tb)} TB with all replicas ask for at least {least} at 100 TB each; the plan has {best.nodes}"
     yield CrossCheck("node density (HDFS)", best.nodes >= least, words)
-    heap = sizing.namenode_heap_gb(sizing.hdfs_blocks(size_gb * 1000, 128, 1))
+    heap = sizing_rules.namenode_heap_gb(sizing_rules.hdfs_blocks(size_gb * 1000, 128, 1))
     words = f"as files of 128 MB blocks, the names would take {format_number(heap)} GB of a NameNode's heap"
     yield CrossCheck("names in memory (HDFS)", best.kind.memory_gb * plan.intent.utilisation_max >= heap, words)
 
@@ -115,10 +123,10 @@ def check_voters(plan: Plan) -> Iterator[CrossCheck]:
     survive, best = plan.intent.survive, plan.chosen
     lost = group.total - min(survivors(group.total, plan.intent.site, case) for case in loss_cases(survive))
     if lost <= 3:
-        servers = sizing.zookeeper_ensemble(lost)
+        servers = sizing_rules.zookeeper_ensemble(lost)
         words = f"an ensemble of {servers} survives the loss of {lost}; the plan has {group.total} voters"
         yield CrossCheck("ensemble (ZooKeeper)", group.total >= servers or lost == 0, words)
-    member = sizing.etcd_member(heavy=False)
+    member = sizing_rules.etcd_member(heavy=False)
     fits = best.kind.cores >= member.cores[0] and best.kind.memory_gb >= member.memory_gb[0]
     words = f"a member should have {member.cores[0]} to {member.cores[1]} cores, {member.memory_gb[0]} GB, and a disk with an"
     words += f" 8 KB fdatasync below {member.fsync_ms_max:g} ms; {best.kind.name} has {best.kind.cores} cores and"

@@ -18,14 +18,14 @@ import msgspec
 from loggos.base.errors import InputError
 from loggos.base.limits import PLAN_REPLICAS_PLACED_MAX, PLAN_STRICTER_TRIES
 from loggos.planner.plan import capacity, quorum
-from loggos.planner.plan.demand import ExpectedLoad, LoadScenario, project_load
-from loggos.planner.plan.intent import Intent, Interval, NodeType, LoadTestPoints, Scaling, parse
-from loggos.planner.plan.options import InfeasibleType, NodeCount, availability, member_noun, count_nodes, round_up
+from loggos.planner.plan.fault_tolerance import loss_cases, spread_over_zones, survivors
+from loggos.planner.plan.formatting import format_number
+from loggos.planner.plan.intent import Intent, Interval, LoadTestPoints, NodeType, Scaling, parse
+from loggos.planner.plan.node_count import InfeasibleType, NodeCount, availability, count_nodes, member_noun, round_up
 from loggos.planner.plan.placement import place_replicas, reassign
 from loggos.planner.plan.quorum import QuorumGroup, choose_groups
-from loggos.planner.plan.reading import locate as place_of
-from loggos.planner.plan.survival import loss_cases, spread_over_zones, survivors
-from loggos.planner.plan.words import format_number
+from loggos.planner.plan.scenarios import ExpectedLoad, LoadScenario, project_load
+from loggos.planner.plan.toml_reader import locate as place_of
 from loggos.planner.types import Estimate
 
 
@@ -151,7 +151,9 @@ def unreached_scenarios(needs: list[NodeCount], bad: list[InfeasibleType]) -> di
     return {one.scenario: one.why for one in bad if one.scenario not in carried}
 
 
-def search_node_counts(intent: Intent, demand_forecast: ExpectedLoad) -> tuple[list[NodeCount | InfeasibleType], dict[str, QuorumGroup], list[str]]:
+def search_node_counts(
+    intent: Intent, demand_forecast: ExpectedLoad
+) -> tuple[list[NodeCount | InfeasibleType], dict[str, QuorumGroup], list[str]]:
     """What each type needs in each scenario, with the fewest voters and replicas that leave room for the nodes' own failures."""
     outage = 1 - intent.objective.availability
     found: list[NodeCount | InfeasibleType] = []
@@ -187,7 +189,9 @@ def fit_load_test(intent: Intent) -> tuple[Intent, list[str]]:
     return msgspec.structs.replace(intent, demand=demand), [note]
 
 
-def rank_options(intent: Intent, demand_forecast: ExpectedLoad, needs: list[NodeCount], groups: dict[str, QuorumGroup]) -> list[PlanOption]:
+def rank_options(
+    intent: Intent, demand_forecast: ExpectedLoad, needs: list[NodeCount], groups: dict[str, QuorumGroup]
+) -> list[PlanOption]:
     """Every type at every scenario's number of nodes, least regret first."""
     by_kind = {kind.name: [one for one in needs if one.kind.name == kind.name] for kind in intent.node}
     reached = [scenario for scenario in demand_forecast.scenarios if any(one.scenario == scenario.name for one in needs)]
@@ -211,7 +215,12 @@ def cost_in_scenario(intent: Intent, nodes: int, needs: list[NodeCount], scenari
 
 
 def build_option(
-    intent: Intent, demand_forecast: ExpectedLoad, nodes: int, needs: list[NodeCount], regret: float, groups: dict[str, QuorumGroup]
+    intent: Intent,
+    demand_forecast: ExpectedLoad,
+    nodes: int,
+    needs: list[NodeCount],
+    regret: float,
+    groups: dict[str, QuorumGroup],
 ) -> PlanOption:
     kind = needs[0].kind
     left = min(survivors(nodes, intent.site, case) for case in loss_cases(intent.survive))
@@ -249,7 +258,9 @@ def build_option(
     )
 
 
-def plan_partitions(intent: Intent, demand_forecast: ExpectedLoad, nodes: int, today: int, groups: dict[str, QuorumGroup]) -> PartitionPlan | None:
+def plan_partitions(
+    intent: Intent, demand_forecast: ExpectedLoad, nodes: int, today: int, groups: dict[str, QuorumGroup]
+) -> PartitionPlan | None:
     """How many partitions, and how evenly they lie; planned for the high scenario, since their number is hard to change."""
     streams = intent.streams
     if streams is None:

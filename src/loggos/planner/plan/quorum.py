@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from loggos.base.limits import PLAN_REPLICAS_EACH_MAX
-from loggos.planner.plan.intent import Intent, Topology, Survive
-from loggos.planner.plan.survival import Losses, KOfN, loss_cases, spread_over_zones, k_of_n_availability, survivors
+from loggos.planner.plan.fault_tolerance import KOfN, Losses, k_of_n_availability, loss_cases, spread_over_zones, survivors
+from loggos.planner.plan.intent import Intent, Survive, Topology
 
 
 class QuorumGroup(NamedTuple):
@@ -42,13 +42,17 @@ def majority(total: int) -> int:
     return total // 2 + 1
 
 
-def choose_voters(site: Topology, survive: Survive, availability: float, most: int, least: int = 1) -> QuorumGroup | InfeasibleQuorum:
+def choose_voters(
+    site: Topology, survive: Survive, availability: float, most: int, least: int = 1
+) -> QuorumGroup | InfeasibleQuorum:
     """The smallest odd cell whose majority survives the losses and is up for that share of time."""
     counts = [count for count in range(1, most + 1, 2) if count >= least] or [most]
     return smallest_group(counts, majority, site, survive, availability, "voters")
 
 
-def choose_replicas(site: Topology, survive: Survive, availability: float, least: int, in_sync_min: int) -> QuorumGroup | InfeasibleQuorum:
+def choose_replicas(
+    site: Topology, survive: Survive, availability: float, least: int, in_sync_min: int
+) -> QuorumGroup | InfeasibleQuorum:
     """The fewest replicas, `least` or more, of which `in_sync_min` are left after the losses and for that share of time."""
     counts = range(least, PLAN_REPLICAS_EACH_MAX + 1)
     return smallest_group(counts, lambda count: min(in_sync_min, count), site, survive, availability, "replicas")

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from loggos.planner.plan.demand import ExpectedLoad
 from loggos.planner.plan.intent import Demand, Intent, Interval, Quantity, ServiceTime, estimate
 from loggos.planner.plan.make import Plan, rank_options, search_node_counts, unreached_scenarios
-from loggos.planner.plan.options import NodeCount
+from loggos.planner.plan.node_count import NodeCount
+from loggos.planner.plan.scenarios import ExpectedLoad
 
 
 class SensitivityResult(NamedTuple):

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import isinf, isnan
 
-from loggos.planner.plan.words import format_number
+from loggos.planner.plan.formatting import format_number
 from loggos.planner.types import Estimate
 
 

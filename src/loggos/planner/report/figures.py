@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from loggos.draw import plots
-from loggos.draw.plots import ReferenceLine, Line, StackedBar
+from loggos.lib.charts import plots
+from loggos.lib.charts.plots import Line, ReferenceLine, StackedBar
 from loggos.planner.maths import usl
 from loggos.planner.plan import capacity
+from loggos.planner.plan.formatting import format_number
 from loggos.planner.plan.intent import estimate
-from loggos.planner.plan.make import PlanOption, Plan
-from loggos.planner.plan.words import format_number
+from loggos.planner.plan.make import Plan, PlanOption
 from loggos.planner.report.blocks import Plot, format_interval
 
 CURVE_POINTS: Final = 60
@@ -55,7 +55,13 @@ class Outlook(NamedTuple):
         return max((value for at, value in self.history if at > since), default=self.forecast[0][1])
 
 
-def load_plot(plan: Plan, outlook: Outlook | None, path: Sequence[PeakUntil], levels: Sequence[ReferenceLine], moments: Sequence[ReferenceLine]) -> Plot:
+def load_plot(
+    plan: Plan,
+    outlook: Outlook | None,
+    path: Sequence[PeakUntil],
+    levels: Sequence[ReferenceLine],
+    moments: Sequence[ReferenceLine],
+) -> Plot:
     """What comes, what is carried (`levels`), and when that is too little (`moments`). `path`: the highest load so far."""
     middle = plan.expected.load
     words = f"At the horizon's peak {format_interval(middle, 'requests/s')} are expected."
@@ -86,7 +92,8 @@ def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
         if 3 <= last - first <= TICKS_MAX * each:
             months = [np.datetime64(month, "M") for month in range(first + 1, last + 1) if month % each == 0]
             return [
-                ReferenceLine(f"{_month(str(month))} {str(month)[:4]}", float(month.astype("M8[s]").astype(np.int64))) for month in months
+                ReferenceLine(f"{_month(str(month))} {str(month)[:4]}", float(month.astype("M8[s]").astype(np.int64)))
+                for month in months
             ]
     for hours in (1, 3, 6, 24, 48, 168, 336):
         if end - begin <= TICKS_MAX * hours * 3_600:
@@ -95,7 +102,9 @@ def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
             texts = [str(np.datetime64(second, "s")) for second in seconds]
             days = [f"{int(text[8:10])} {_month(text)}" if hours >= 6 else "" for text in texts]
             clocks = [text[11:16] if hours < 24 else "" for text in texts]
-            return [ReferenceLine(f"{day} {clock}".strip(), float(at)) for at, day, clock in zip(seconds, days, clocks, strict=True)]
+            return [
+                ReferenceLine(f"{day} {clock}".strip(), float(at)) for at, day, clock in zip(seconds, days, clocks, strict=True)
+            ]
     return []
 
 

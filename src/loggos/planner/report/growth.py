@@ -11,14 +11,14 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.planner.plan import capacity
-from loggos.planner.plan.demand import LEVELS, apply_growth, scenario
+from loggos.planner.plan.fault_tolerance import loss_cases, survivors
+from loggos.planner.plan.formatting import format_number
 from loggos.planner.plan.intent import estimate
 from loggos.planner.plan.make import Plan
-from loggos.planner.plan.options import NodeCount, count_nodes
-from loggos.planner.plan.survival import loss_cases, survivors
-from loggos.planner.plan.words import format_number
+from loggos.planner.plan.node_count import NodeCount, count_nodes
+from loggos.planner.plan.scenarios import LEVELS, apply_growth, scenario
 from loggos.planner.report.blocks import Table
-from loggos.planner.report.figures import PeakUntil, Outlook
+from loggos.planner.report.figures import Outlook, PeakUntil
 from loggos.planner.types import Floats
 
 STEPS: Final = 60  # at which the load ahead is looked at
@@ -94,7 +94,9 @@ def growth_schedule(plan: Plan, outlook: Outlook | None) -> GrowthSchedule | Non
         for name, rows in (("middle", [(one, one.value) for one in path]), ("high", [(one, one.high) for one in path]))
     ]
     numbers = sorted({nodes for one in reached for _, nodes in one if nodes > today})
-    found = [ScaleUpStep(number, *(next((at for at, nodes in one if nodes >= number), None) for one in reached)) for number in numbers]
+    found = [
+        ScaleUpStep(number, *(next((at for at, nodes in one if nodes >= number), None) for one in reached)) for number in numbers
+    ]
     format_time = outlook.say if outlook is not None else lambda months: f"month {ceil(months)}" if months else "today"
     return GrowthSchedule(today, tuple(found), format_time)
 

@@ -1,12 +1,23 @@
-"""Blocks to one self-contained HTML page in the style of draw/page.py. Pure; everything from outside is escaped."""
+"""Blocks to one self-contained HTML page in the style of lib/charts/page.py. Pure; everything from outside is escaped."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from html import escape
 
-from loggos.draw.page import page
-from loggos.planner.report.blocks import Block, DefinitionList, BulletList, Plot, Checklist, Report, Section, Table, Tiles, Paragraph
+from loggos.lib.charts.page import page
+from loggos.planner.report.blocks import (
+    Block,
+    BulletList,
+    Checklist,
+    DefinitionList,
+    Paragraph,
+    Plot,
+    Report,
+    Section,
+    Table,
+    Tiles,
+)
 
 
 def render(report: Report) -> str:
@@ -18,7 +29,9 @@ def render(report: Report) -> str:
 
 def render_section(part: Section) -> str:
     note = f'<p class="soft">{escape(part.note)}</p>' if part.note else ""
-    inner = "".join(f'<div class="card">{render_block(one)}</div>' if needs_card(one) else render_block(one) for one in part.blocks)
+    inner = "".join(
+        f'<div class="card">{render_block(one)}</div>' if needs_card(one) else render_block(one) for one in part.blocks
+    )
     return f"<section><h2>{escape(part.title)}</h2>{note}{inner}</section>"
 
 
@@ -63,5 +76,7 @@ def render_table(one: Table) -> str:
         return f"<{tag}{kind}>{escape(value if below else text)}{below}</{tag}>"
 
     head = "".join(cell("th", column_index, column) for column_index, column in enumerate(one.columns))
-    rows = ("<tr>" + "".join(cell("td", column_index, text) for column_index, text in enumerate(row)) + "</tr>" for row in one.rows)
+    rows = (
+        "<tr>" + "".join(cell("td", column_index, text) for column_index, text in enumerate(row)) + "</tr>" for row in one.rows
+    )
     return f"<table><thead><tr>{head}</tr></thead><tbody>{''.join(rows)}</tbody></table>"

@@ -5,14 +5,21 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from loggos.planner.report.blocks import Block, DefinitionList, BulletList, Plot, Checklist, Report, Table, Tiles, Paragraph
+from loggos.planner.report.blocks import Block, BulletList, Checklist, DefinitionList, Paragraph, Plot, Report, Table, Tiles
 
 
 def render(report: Report) -> str:
     """The whole document, with a line break at its end."""
-    parts = [f"# {escape(report.title)}", f"*{escape(report.question)}*", f"**{escape(report.answer)}**", render_block(report.tiles)]
+    parts = [
+        f"# {escape(report.title)}",
+        f"*{escape(report.question)}*",
+        f"**{escape(report.answer)}**",
+        render_block(report.tiles),
+    ]
     for part in report.sections:
-        parts += [f"## {escape(part.title)}"] + ([escape(part.note)] if part.note else []) + [render_block(one) for one in part.blocks]
+        parts += (
+            [f"## {escape(part.title)}"] + ([escape(part.note)] if part.note else []) + [render_block(one) for one in part.blocks]
+        )
     return "\n\n".join(part for part in parts if part) + "\n"
 
 

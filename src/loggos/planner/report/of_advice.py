@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from loggos.draw import plots
-from loggos.draw.plots import StackedBar
+from loggos.lib.charts import plots
+from loggos.lib.charts.plots import StackedBar
 from loggos.planner.advise.advice import Advice, ServiceVerdict
-from loggos.planner.advise.needs import Needs
-from loggos.planner.advise.regions import VoterLayout
-from loggos.planner.advise.services import SERVICES, WRITE_MS
+from loggos.planner.advise.requirements import Needs
+from loggos.planner.advise.service_catalog import SERVICES, WRITE_MS
+from loggos.planner.advise.voter_layouts import VoterLayout
 from loggos.planner.maths.availability import downtime_s_per_year
-from loggos.planner.plan.words import format_number
-from loggos.planner.report.blocks import Block, DefinitionList, Plot, Report, Section, Table, Tiles, Paragraph
+from loggos.planner.plan.formatting import format_number
+from loggos.planner.report.blocks import Block, DefinitionList, Paragraph, Plot, Report, Section, Table, Tiles
 
 
 def report(advice: Advice) -> Report:
@@ -94,7 +94,9 @@ def latency_plot(needs: Needs, shown: tuple[VoterLayout, ...]) -> Plot:
     for layout in shown:
         where = "+".join(str(count) for count in layout.voters)
         far = max(0.0, layout.write_far_ms - layout.write_home_ms)
-        rows.append(StackedBar(f"{where}, led from {layout.leader}", (layout.write_home_ms, far), f"survives a {layout.survives}"))
+        rows.append(
+            StackedBar(f"{where}, led from {layout.leader}", (layout.write_home_ms, far), f"survives a {layout.survives}")
+        )
     parts = (f"from {needs.home_region}", "more from the worst region")
     words = f"Voters in {' + '.join(needs.regions)}, and the network time of a write: consistency is paid in round trips."
     return Plot(plots.stacked_bar_chart("network time of a write", parts, rows, " ms"), words)

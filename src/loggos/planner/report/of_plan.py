@@ -7,25 +7,25 @@ from collections.abc import Iterator
 from math import isfinite, isnan
 from typing import Final
 
-from loggos.draw.plots import ReferenceLine
+from loggos.lib.charts.plots import ReferenceLine
 from loggos.planner.maths.availability import downtime_s_per_year
 from loggos.planner.plan.crosschecks import crosschecks
-from loggos.planner.plan.demand import ExpectedLoad
+from loggos.planner.plan.fault_tolerance import loss_cases
+from loggos.planner.plan.formatting import format_number
 from loggos.planner.plan.intent import Intent, Interval
 from loggos.planner.plan.make import PartitionPlan, Plan, Refusal, describe_groups
+from loggos.planner.plan.scenarios import ExpectedLoad
 from loggos.planner.plan.sensitivity import SensitivityResult, sensitivity
-from loggos.planner.plan.survival import loss_cases
-from loggos.planner.plan.words import format_number
 from loggos.planner.report import figures, growth
 from loggos.planner.report.blocks import (
     Block,
     BulletList,
     Checklist,
+    Paragraph,
     Report,
     Section,
     Table,
     Tiles,
-    Paragraph,
     format_interval,
     format_percent,
     format_percent_interval,
@@ -66,7 +66,10 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
     tiles = [
         (f"{best.nodes} × {best.kind.name}", f"also after losing {' or '.join(map(str, loss_cases(plan.intent.survive)))}"),
         (format_number(best.cost, plan.intent.currency), f"a month, {format_number(best.kind.price_per_month)} each"),
-        (format_number(best.latency_ms.value, "ms"), f"{plan.intent.objective.words} at the horizon's peak{interval_suffix(best.latency_ms)}"),
+        (
+            format_number(best.latency_ms.value, "ms"),
+            f"{plan.intent.objective.words} at the horizon's peak{interval_suffix(best.latency_ms)}",
+        ),
         (
             format_percent(best.utilisation.value),
             f"busy at that peak, before losses [{format_percent(best.utilisation.low)}, {format_percent(best.utilisation.high)}]",
@@ -83,7 +86,11 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
         Section("What it costs", describe_regret(plan), [figures.cost_plot(plan), alternatives_table(plan)]),
         Section("What would change it", "The best option when one input changes and the others stay.", [sensitivity_table(plan)]),
         Section("Why", "", [*reason_blocks(plan), scenario_table(plan.expected, plan), *curves]),
-        Section("Cross-checks", "Rules that others use. They do not make the plan; where one disagrees, look.", [crosscheck_list(plan)]),
+        Section(
+            "Cross-checks",
+            "Rules that others use. They do not make the plan; where one disagrees, look.",
+            [crosscheck_list(plan)],
+        ),
         Section("Measured, and assumed", "", [BulletList(list(assumptions(plan, outlook)))]),
         Section("What to measure next", "", [BulletList(list(measure_next(plan, outlook)))]),
     ]
@@ -105,9 +112,16 @@ def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
         source = plan.expected.source
         return Section(TITLE, source[:1].upper() + source[1:], [scenario_table(plan.expected, plan)])
     counts = dict.fromkeys((plan.chosen.nodes, ahead.today))
-    levels = [ReferenceLine(f"{nodes} × {plan.chosen.kind.name} carry", float(f"{growth.max_load_after_losses(plan, nodes):.4g}")) for nodes in counts]
+    levels = [
+        ReferenceLine(f"{nodes} × {plan.chosen.kind.name} carry", float(f"{growth.max_load_after_losses(plan, nodes):.4g}"))
+        for nodes in counts
+    ]
     first = next((step for step in ahead.steps if step.expected is not None), None)
-    moments = [ReferenceLine(f"{ahead.format_time(first.expected)}: {first.nodes} needed", first.expected)] if first and first.expected else []
+    moments = (
+        [ReferenceLine(f"{ahead.format_time(first.expected)}: {first.nodes} needed", first.expected)]
+        if first and first.expected
+        else []
+    )
     shown = [level for level in levels if isfinite(level.value)]
     plot = figures.load_plot(plan, outlook, path, shown, moments)
     return Section(TITLE, growth.describe_schedule(plan, ahead), [plot, growth.schedule_table(plan, ahead)])

@@ -3,7 +3,7 @@ what they got, and whoever falls silent is left out of the next generation.
 
     EMPTY → JOINING → SHARING → STABLE → JOINING → …
 
-- One event after another, as turns.py has it.
+- One event after another, as base_group.py has it.
 - A join is answered when all members have joined, or when the slowest may take no longer; a sync once the leader has shared out.
 
 After Apache Kafka's coordinator, whose clients expect its very answers: KIP-62 (time-outs), KIP-134 (first delay), KIP-345
@@ -19,13 +19,13 @@ from enum import Enum
 from msgspec.structs import replace
 
 from loggos.base.limits import GROUP_BYTES_MAX, GROUP_LATE_MS, GROUP_PENDING_MEMBERS_MAX
-from loggos.base.machine import Command
-from loggos.streams.errors import Code
-from loggos.streams.groups.asking import JoinRequest, JoinResult, SyncRequest, SyncResult, MemberIdentity
-from loggos.streams.groups.present import ClassicMember
+from loggos.base.state_machine import Command
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.groups.base_group import NEVER_MS, BaseGroup
+from loggos.streams.groups.classic_messages import JoinRequest, JoinResult, MemberIdentity, SyncRequest, SyncResult
+from loggos.streams.groups.member import ClassicMember
 from loggos.streams.groups.records import Member
-from loggos.streams.groups.rules import AssignPartitions, StartGeneration, Groups, ReplaceStaticMember
-from loggos.streams.groups.turns import NEVER_MS, BaseGroup
+from loggos.streams.groups.rules import AssignPartitions, Groups, ReplaceStaticMember, StartGeneration
 
 
 class ClassicGroupState(Enum):
@@ -90,7 +90,13 @@ class ClassicGroup(BaseGroup):
         row = self._stored
         rows = self._log.members_in(self.name)
         self.members = {each.id: ClassicMember.from_row(each, row.protocol_type, row.protocol) for each in rows}
-        self._enter_phase(ClassicGroupState.EMPTY if not rows else ClassicGroupState.STABLE if row.is_assigned else ClassicGroupState.COMPLETING_REBALANCE)
+        self._enter_phase(
+            ClassicGroupState.EMPTY
+            if not rows
+            else ClassicGroupState.STABLE
+            if row.is_assigned
+            else ClassicGroupState.COMPLETING_REBALANCE
+        )
         for member in self.members.values():
             self._renew_session(member)
 
@@ -178,7 +184,9 @@ class ClassicGroup(BaseGroup):
         """It missed the answer, or wants a rebalance."""
         member.answer_join(JoinResult(Code.REBALANCE_IN_PROGRESS, member.id))  # asked before, on another connection
         is_same = member.protocols == join.protocols
-        is_settled = self.phase is ClassicGroupState.COMPLETING_REBALANCE or (self.phase is ClassicGroupState.STABLE and member.id != self._stored.leader)
+        is_settled = self.phase is ClassicGroupState.COMPLETING_REBALANCE or (
+            self.phase is ClassicGroupState.STABLE and member.id != self._stored.leader
+        )
         member.update(join)
         member.on_join = answer
         if is_same and is_settled:
@@ -204,7 +212,11 @@ class ClassicGroup(BaseGroup):
             self._renew_session(member)
             joined = self._join_result(member)
             is_leader = old == leader
-            joined = joined._replace(skip_assignment=True) if join.may_skip and is_leader else joined._replace(leader=leader, members=())
+            joined = (
+                joined._replace(skip_assignment=True)
+                if join.may_skip and is_leader
+                else joined._replace(leader=leader, members=())
+            )
             member.answer_join(joined)
 
         if self.phase is ClassicGroupState.STABLE and is_same:
@@ -241,7 +253,9 @@ class ClassicGroup(BaseGroup):
         if self.phase is not ClassicGroupState.PREPARING_REBALANCE or self._on_applied is not None:
             return
         away = [member for member in self.members.values() if member.on_join is None]
-        is_awaited = self._now_ms < self._initial_delay_ends_ms or ((away or self._pending_ids) and self._now_ms < self._phase_ends_ms)
+        is_awaited = self._now_ms < self._initial_delay_ends_ms or (
+            (away or self._pending_ids) and self._now_ms < self._phase_ends_ms
+        )
         if is_awaited and self.members:
             return
         for member in away:
@@ -256,7 +270,10 @@ class ClassicGroup(BaseGroup):
         leader = self._stored.leader if self._stored.leader in joined else (joined or [""])[0]
         rows = tuple(self.rows())
         kind = members[0].protocol_type if members else self._stored.protocol_type  # tools list empty groups by type
-        self._submit(StartGeneration(self.name, self._stored.generation, self._rebalance_reason, rows, kind, protocol, leader), self._on_generation_started)
+        self._submit(
+            StartGeneration(self.name, self._stored.generation, self._rebalance_reason, rows, kind, protocol, leader),
+            self._on_generation_started,
+        )
 
     def _on_generation_started(self) -> None:
         self._enter_phase(ClassicGroupState.COMPLETING_REBALANCE if self.members else ClassicGroupState.EMPTY)

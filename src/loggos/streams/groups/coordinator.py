@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING, TypeVar
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import Index
+from loggos.base.interfaces import Priority
 from loggos.base.limits import COMMAND_BYTES_MAX, GROUP_COORDINATOR_WAIT_MS, GROUP_REVIEW_MS, GROUP_TICK_MS
-from loggos.base.machine import Command, Outcome
-from loggos.base.ports import Priority
-from loggos.node.followers import BaseLogListener
-from loggos.streams.coordinators import coordinator_for
-from loggos.streams.errors import Code, KafkaError
+from loggos.base.state_machine import Command, Outcome
+from loggos.node.log_listeners import BaseLogListener
+from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.streams.coordinator_lookup import coordinator_for
+from loggos.streams.groups.base_group import BaseGroup
 from loggos.streams.groups.classic import ClassicGroup, ClassicGroupState
-from loggos.streams.groups.commits import OffsetCommitBatcher
-from loggos.streams.groups.consumers.group import ConsumerHeartbeat, HeartbeatResult, ConsumerGroup
+from loggos.streams.groups.consumers.group import ConsumerGroup, ConsumerHeartbeat, HeartbeatResult
 from loggos.streams.groups.consumers.patterns import PatternCache
+from loggos.streams.groups.offset_commits import OffsetCommitBatcher
 from loggos.streams.groups.records import GroupType, Member
 from loggos.streams.groups.rules import OffsetCommit
-from loggos.streams.groups.turns import BaseGroup
 
 if TYPE_CHECKING:
     from loggos.streams.broker import BrokerContext
@@ -42,7 +42,11 @@ class GroupCoordinator(BaseLogListener):
         self.log = context.machine.groups
         self._brokers = context.machine.topics.brokers
         self._topics = context.machine.topics
-        self._changed_groups, self._changed_brokers, self._changed_topics = self.log.groups.watch(), self._brokers.watch(), self._topics.topics.watch()
+        self._changed_groups, self._changed_brokers, self._changed_topics = (
+            self.log.groups.watch(),
+            self._brokers.watch(),
+            self._topics.topics.watch(),
+        )
         self.groups: dict[str, BaseGroup] = {}
         self._patterns = PatternCache(self._topics)
         self._to_match: dict[ConsumerGroup, None] = {}  # they hear of topics once their patterns know them
@@ -50,7 +54,9 @@ class GroupCoordinator(BaseLogListener):
         self._view = 0  # of who is live
         self._ready: asyncio.Future[Code | None] = self._loop.create_future()  # None: another view has come since
         self._commits = OffsetCommitBatcher(context, self.log)
-        self._last_request: dict[str, asyncio.Event] = {}  # of each group for which some wait in `coordinator_error`; set when it is through
+        self._last_request: dict[
+            str, asyncio.Event
+        ] = {}  # of each group for which some wait in `coordinator_error`; set when it is through
         context.log.subscribe(context.machine.ID, self)
         self._on_brokers_changed()
         self._loop.call_later(GROUP_REVIEW_MS / 1000, self._clean_up)
@@ -116,7 +122,9 @@ class GroupCoordinator(BaseLogListener):
 
     def _load_groups(self) -> None:
         ours = [row for row in self.log.groups if self.log.has_members(row.name) and self._is_assigned_here(row.name)]
-        taken = [self._consumer_group(row.name) if row.kind is GroupType.CONSUMER else self._classic_group(row.name) for row in ours]
+        taken = [
+            self._consumer_group(row.name) if row.kind is GroupType.CONSUMER else self._classic_group(row.name) for row in ours
+        ]
         self._topics_changed([group for group in taken if isinstance(group, ConsumerGroup)])
         self._ready.set_result(Code.NONE)
 

@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import GROUP_OFFSETS_PER_COMMAND_MAX
-from loggos.base.machine import Command, CommandRejectedError, CommandHandler
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.base.table import Record, Table
-from loggos.streams.coordinators import coordinator_for
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.coordinator_lookup import coordinator_for
 from loggos.streams.groups.consumers.rules import ConsumerGroups
 from loggos.streams.groups.records import Group, GroupType, Member, MemberKey, Offset, OffsetKey, Rebalance, with_rebalance
 from loggos.streams.topics.records import TopicId

@@ -12,7 +12,7 @@ from functools import cache
 from typing import NamedTuple
 
 from loggos.node.config import parse_ip
-from loggos.node.members.machine import Registration
+from loggos.node.members.state_machine import Registration
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.connection import KafkaConnection
 
@@ -33,16 +33,29 @@ class BrokerEndpoint(NamedTuple):
 
 def broker_endpoints(broker: Broker, connection: KafkaConnection, *, fenced: bool = False) -> list[BrokerEndpoint]:
     """Of the live brokers, for whoever came by this connection; `fenced`: of those that are gone, too."""
-    registrations = [registration for registration in broker.context.members.registrations if _address_of(registration, PROTOCOL) is not None]
+    registrations = [
+        registration for registration in broker.context.members.registrations if _address_of(registration, PROTOCOL) is not None
+    ]
     local_host = connection.local_address[0].removeprefix(_MAPPED) if _is_wildcard(broker.context.config.host) else ""
-    is_one_machine = len({_split_address(_address_of(registration, PROTOCOL) or "")[0] for registration in registrations}) == 1 and local_host != ""
+    is_one_machine = (
+        len({_split_address(_address_of(registration, PROTOCOL) or "")[0] for registration in registrations}) == 1
+        and local_host != ""
+    )
     found = []
     for registration in registrations:
         advertised, own = _address_of(registration, ADVERTISED), _address_of(registration, PROTOCOL)
         host, port = _split_address(advertised or own or "")
         rack = registration.place.rack or None if registration.place is not None else None
         if not registration.is_fenced or fenced:
-            found.append(BrokerEndpoint(registration.node, local_host if is_one_machine and not advertised else host, port, rack, registration.is_fenced))
+            found.append(
+                BrokerEndpoint(
+                    registration.node,
+                    local_host if is_one_machine and not advertised else host,
+                    port,
+                    rack,
+                    registration.is_fenced,
+                )
+            )
     return found
 
 

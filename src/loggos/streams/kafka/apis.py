@@ -1,4 +1,4 @@
-"""What is answered to which request. Each module of this folder that answers some says so in its `APIS`; door.py knows them all.
+"""What is answered to which request. Each module of this folder that answers some says so in its `APIS`; server.py knows them all.
 
     async def delete_topics(broker: Broker, ask: Ask) -> Answer:
         return {"responses": [await ... for topic in ask.message.topics]}
@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from loggos.base.ports import Buffer
+from loggos.base.interfaces import Buffer
 from loggos.streams.kafka.connection import KafkaConnection
 
 if TYPE_CHECKING:

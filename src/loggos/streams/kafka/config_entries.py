@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 
 from loggos.base.limits import KAFKA_FRAME_BYTES_MAX
 from loggos.streams.broker import Broker
-from loggos.streams.topics.defaults import ALL_BROKERS, BROKER_NAMES, BROKER_SETTINGS
+from loggos.streams.topics.broker_settings import ALL_BROKERS, BROKER_NAMES, BROKER_SETTINGS
 from loggos.streams.topics.records import Setting
-from loggos.streams.topics.settings import INT_MAX, KNOWN, SettingDefinition, Range
+from loggos.streams.topics.settings import INT_MAX, KNOWN, Range, SettingDefinition
 
 
 class ConfigSource(IntEnum):
@@ -69,7 +69,9 @@ def _broker_synonyms(broker: Broker, definition: SettingDefinition, name: str) -
     found = []
     for node, origin in ((broker.node, ConfigSource.BROKER), (ALL_BROKERS, ConfigSource.BROKERS)):
         row = broker.topics.broker_settings.get(node)
-        found += [ConfigSynonym(name, each.value, origin) for each in (row.settings if row is not None else ()) if each.name == name]
+        found += [
+            ConfigSynonym(name, each.value, origin) for each in (row.settings if row is not None else ()) if each.name == name
+        ]
     return [*found, ConfigSynonym(name, definition.default, ConfigSource.DEFAULT)]
 
 
@@ -96,10 +98,14 @@ def static_configs(broker: Broker) -> list[StaticConfig]:
         StaticConfig("log.dirs", node.data, own, tuple, "Where the node keeps its data."),
         StaticConfig("listeners", f"PLAINTEXT://{node.host}:{section.port}", own, tuple, "Where Kafka's clients come in."),
         StaticConfig("advertised.listeners", f"PLAINTEXT://{advertised}", own, tuple, "Where they come back."),
-        StaticConfig("group.min.session.timeout.ms", str(section.session_ms_min), own, int, "The least that a member may ask for."),
+        StaticConfig(
+            "group.min.session.timeout.ms", str(section.session_ms_min), own, int, "The least that a member may ask for."
+        ),
         StaticConfig("num.partitions", str(section.partitions), own, int, "Of a topic that does not say how many it wants."),
         StaticConfig("default.replication.factor", str(section.copies), own, int, "The same for replicas."),
-        StaticConfig("auto.create.topics.enable", str(section.create_topics).lower(), own, bool, "Are topics made when asked for?"),
+        StaticConfig(
+            "auto.create.topics.enable", str(section.create_topics).lower(), own, bool, "Are topics made when asked for?"
+        ),
         StaticConfig("delete.topic.enable", "true", ConfigSource.DEFAULT, bool, "Topics can be dropped."),
         StaticConfig("socket.request.max.bytes", str(KAFKA_FRAME_BYTES_MAX), ConfigSource.DEFAULT, int, "The largest request."),
     ]
@@ -119,7 +125,10 @@ def broker_configs(broker: Broker, wanted: Iterable[str] | None = None) -> list[
         }
         for config in static_configs(broker)
     ]
-    found = [*fixed, *[_entry(definition, _broker_synonyms(broker, definition, name)) for name, definition in BROKER_SETTINGS.items()]]
+    found = [
+        *fixed,
+        *[_entry(definition, _broker_synonyms(broker, definition, name)) for name, definition in BROKER_SETTINGS.items()],
+    ]
     return found if wanted is None else [each for each in found if each["name"] in set(wanted)]
 
 

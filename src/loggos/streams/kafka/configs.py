@@ -12,12 +12,12 @@ from functools import partial
 from typing import Any
 
 from loggos.base.limits import SETTINGS_TRIES
+from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code, KafkaError
-from loggos.streams.kafka.apis import Response, Api, Request
-from loggos.streams.kafka.config_entries import broker_configs, static_configs, cluster_default_configs, topic_configs
+from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.kafka.config_entries import broker_configs, cluster_default_configs, static_configs, topic_configs
+from loggos.streams.topics.broker_settings import ALL_BROKERS, BROKER_SETTINGS, check_broker_settings
 from loggos.streams.topics.changes import ChangeBrokerSettings, ChangeSettings
-from loggos.streams.topics.defaults import ALL_BROKERS, BROKER_SETTINGS, check_broker_settings
 from loggos.streams.topics.records import Setting, Topic
 from loggos.streams.topics.rules import topic_name_error
 from loggos.streams.topics.settings import KNOWN, InvalidSettingError, SettingDefinition, check_topic_settings
@@ -70,7 +70,9 @@ def _topic(broker: Broker, name: str) -> Topic:
     topic: Topic | None = broker.topics.named(name)
     if topic is None:
         reason = topic_name_error(name)
-        raise KafkaError(Code.INVALID_TOPIC_EXCEPTION if reason else Code.UNKNOWN_TOPIC_OR_PARTITION, reason or f"there is no topic {name}")
+        raise KafkaError(
+            Code.INVALID_TOPIC_EXCEPTION if reason else Code.UNKNOWN_TOPIC_OR_PARTITION, reason or f"there is no topic {name}"
+        )
     return topic
 
 
@@ -82,14 +84,20 @@ def _node(broker: Broker, name: str) -> int:
 
 
 def _unsupported_resource(entry: Any) -> KafkaError:
-    return KafkaError(Code.INVALID_REQUEST, f"topics (2) and brokers (4) have settings, not what is of type {entry.resource_type}")
+    return KafkaError(
+        Code.INVALID_REQUEST, f"topics (2) and brokers (4) have settings, not what is of type {entry.resource_type}"
+    )
 
 
 def list_resources(broker: Broker, request: Request) -> Response:
     """Version 0 asks for client metrics alone, of which there are none."""
-    kinds = request.message.resource_types or ([ConfigResource.CLIENT_METRICS] if request.version == 0 else [ConfigResource.TOPIC, ConfigResource.BROKER])
+    kinds = request.message.resource_types or (
+        [ConfigResource.CLIENT_METRICS] if request.version == 0 else [ConfigResource.TOPIC, ConfigResource.BROKER]
+    )
     topics = [(topic.name, ConfigResource.TOPIC) for topic in broker.topics.topics] if ConfigResource.TOPIC in kinds else []
-    brokers = [(str(each.node), ConfigResource.BROKER) for each in broker.topics.brokers] if ConfigResource.BROKER in kinds else []
+    brokers = (
+        [(str(each.node), ConfigResource.BROKER) for each in broker.topics.brokers] if ConfigResource.BROKER in kinds else []
+    )
     return {"config_resources": [{"resource_name": name, "resource_type": kind} for name, kind in topics + brokers]}
 
 
@@ -106,7 +114,9 @@ async def incremental_alter_configs(broker: Broker, request: Request) -> Respons
     return {"responses": await _alter(broker, request, _apply_operations)}
 
 
-def _apply_operations(was: tuple[Setting, ...], entry: Iterable[Any], definitions: Mapping[str, SettingDefinition]) -> Iterable[tuple[str, str | None]]:
+def _apply_operations(
+    was: tuple[Setting, ...], entry: Iterable[Any], definitions: Mapping[str, SettingDefinition]
+) -> Iterable[tuple[str, str | None]]:
     values: dict[str, str | None] = {setting.name: setting.value for setting in was}
     for each in entry:
         known = definitions.get(each.name)

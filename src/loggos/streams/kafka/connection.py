@@ -4,7 +4,7 @@ Rules:
 - A request has memory of its own, which is never used again: its records go from there to disk, followers and readers. One that
   has not come whole has as much as came of it, not as much as it says; an idle connection has none.
 - Answers of one turn of the loop leave together. No request is taken from a client that has too many unanswered, does not read,
-  or holds too much memory (room.py); then nothing more is read from it.
+  or holds too much memory (memory_budget.py); then nothing more is read from it.
 - Requests take effect in the order in which they were sent: each waits until the earlier ones are answered. Only consecutive
   requests of one `pipelined` API overlap, because their handler keeps the order itself.
 - Bytes that are no request end the connection, and that is all.
@@ -21,16 +21,16 @@ from collections.abc import Callable, Container, Sequence
 from typing import Final, cast
 
 from loggos.base.errors import FrameError
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import (
-    KAFKA_INITIAL_BUFFER_BYTES,
     KAFKA_FRAME_BYTES_MAX,
     KAFKA_GUARANTEED_BYTES,
+    KAFKA_INITIAL_BUFFER_BYTES,
     KAFKA_OUTPUT_BYTES_MAX,
     KAFKA_REQUESTS_PER_TURN_MAX,
     KAFKA_UNANSWERED_MAX,
 )
-from loggos.base.ports import Buffer
-from loggos.streams.kafka.room import MemoryBudget
+from loggos.streams.kafka.memory_budget import MemoryBudget
 
 _SIZE: Final = struct.Struct(">i")
 _HEAD: Final = struct.Struct(">hhih")  # key, version, correlation id, length of the client's id
@@ -174,7 +174,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _buffer_rest(self, rest: memoryview) -> None:
         """Keep it, with place for more of its first request: but for not much more than has come."""
         size = _SIZE.size + (_SIZE.unpack_from(rest)[0] if len(rest) >= _SIZE.size else 0)
-        more = min(size - len(rest), max(3 * len(rest), KAFKA_INITIAL_BUFFER_BYTES), max(self._budget.free // 2, KAFKA_GUARANTEED_BYTES))
+        more = min(
+            size - len(rest), max(3 * len(rest), KAFKA_INITIAL_BUFFER_BYTES), max(self._budget.free // 2, KAFKA_GUARANTEED_BYTES)
+        )
         buffer = bytearray(len(rest) + max(more, 0))
         buffer[: len(rest)] = rest
         self._buffered, self._end = memoryview(buffer), len(rest)

@@ -8,8 +8,8 @@ import struct
 from collections.abc import Mapping
 from typing import Any, Final
 
-from loggos.base.ports import Buffer
-from loggos.streams.kafka.codec import put_varint
+from loggos.base.interfaces import Buffer
+from loggos.protocols.kafka.codec import put_varint
 
 FLEXIBLE_FROM: Final = 12
 IDS_FROM: Final = 13

@@ -6,14 +6,14 @@ from typing import Any, Final
 
 from loggos.base.errors import FrameError
 from loggos.base.limits import GROUP_OFFSETS_PER_COMMAND_MAX
+from loggos.protocols.kafka.codec import reader
+from loggos.protocols.kafka.errors import Code
+from loggos.protocols.kafka.schema import messages
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code
 from loggos.streams.groups.classic import ClassicGroupState
 from loggos.streams.groups.records import GroupType, Member, Offset
-from loggos.streams.groups.rules import DropGroup, DeleteOffsets
-from loggos.streams.kafka.apis import Response, Api, Request
-from loggos.streams.kafka.codec import reader
-from loggos.streams.kafka.schema import messages
+from loggos.streams.groups.rules import DeleteOffsets, DropGroup
+from loggos.streams.kafka.apis import Api, Request, Response
 
 CONSUMER_PROTOCOL: Final = "consumer"  # the type of protocol whose metadata say which topics are read
 EMPTY: Final = ClassicGroupState.EMPTY.value

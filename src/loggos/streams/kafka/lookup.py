@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code
 from loggos.streams.replicas.partition import LocalReplica
 
 TOPIC_IDS_FROM: Final = 13  # the version from which Produce and Fetch name a topic by its id

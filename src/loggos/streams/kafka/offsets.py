@@ -7,11 +7,11 @@ from typing import Any
 
 from loggos.base.ids import Index
 from loggos.base.limits import OFFSET_METADATA_BYTES_MAX
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code
 from loggos.streams.groups.records import GroupType, Offset, OffsetKey
 from loggos.streams.groups.rules import OffsetCommit, PartitionOffset
-from loggos.streams.kafka.apis import Response, Api, Request
+from loggos.streams.kafka.apis import Api, Request, Response
 
 _NONE = {"committed_offset": -1, "committed_leader_epoch": -1, "metadata": ""}
 _UNSTABLE = {**_NONE, "error_code": Code.UNSTABLE_OFFSET_COMMIT}
@@ -29,7 +29,9 @@ async def offset_commit(broker: Broker, request: Request) -> Response:
             elif len(metadata.encode()) > OFFSET_METADATA_BYTES_MAX:
                 errors[entry.name, one.partition_index] = Code.OFFSET_METADATA_TOO_LARGE
             else:
-                position = PartitionOffset(topic.id, one.partition_index, one.committed_offset, one.committed_leader_epoch, metadata)
+                position = PartitionOffset(
+                    topic.id, one.partition_index, one.committed_offset, one.committed_leader_epoch, metadata
+                )
                 positions.append(position)
     identity = message.generation_id_or_member_epoch, message.member_id, message.group_instance_id
     error = Code.NONE

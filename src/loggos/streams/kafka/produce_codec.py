@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from loggos.base.errors import FrameError
-from loggos.base.ports import Buffer
-from loggos.streams.kafka.codec import Cursor, put_varint, writer
-from loggos.streams.kafka.schema import UUID_BYTES
+from loggos.base.interfaces import Buffer
+from loggos.protocols.kafka.codec import Cursor, put_varint, writer
+from loggos.protocols.kafka.schema import UUID_BYTES
 
 FLEXIBLE_FROM: Final = 9
 IDS_FROM: Final = 13  # topics have ids in place of names

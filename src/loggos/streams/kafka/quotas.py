@@ -1,4 +1,4 @@
-"""Client quotas: they are described and changed here; door.py holds clients to them."""
+"""Client quotas: they are described and changed here; server.py holds clients to them."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from loggos.base.limits import QUOTA_NAME_CHARACTERS_MAX
 from loggos.node.config import parse_ip
+from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code, KafkaError
-from loggos.streams.kafka.apis import Response, Api, Request
-from loggos.streams.quotas.rules import DEFAULT_ENTITY, ChangeQuota, Entity, EntityType, QuotaType, Quota
+from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.quotas.rules import DEFAULT_ENTITY, ChangeQuota, Entity, EntityType, Quota, QuotaType
 
 _WHOLE: Final = (QuotaType.PRODUCED, QuotaType.CONSUMED, QuotaType.CONNECTIONS)  # limits without fractions
 
@@ -44,7 +44,9 @@ def _filter(components: Iterable[Any]) -> dict[str, str | None]:
             raise KafkaError(Code.INVALID_REQUEST, f"the filter names {each.entity_type} twice")
         if each.match_type not in list(QuotaMatch) or (each.match_type == QuotaMatch.EXACT) != (each.match is not None):
             raise KafkaError(Code.INVALID_REQUEST, f"match type {each.match_type} with {each.match!r} is no filter")
-        wanted[each.entity_type] = each.match if each.match_type == QuotaMatch.EXACT else (DEFAULT_ENTITY, None)[each.match_type - 1]
+        wanted[each.entity_type] = (
+            each.match if each.match_type == QuotaMatch.EXACT else (DEFAULT_ENTITY, None)[each.match_type - 1]
+        )
     if EntityType.ADDRESS in wanted and len(wanted) > 1:
         raise KafkaError(Code.INVALID_REQUEST, "quotas of addresses are not combined with others")
     return wanted
@@ -88,15 +90,23 @@ def _change(entry: Any) -> ChangeQuota:
     named: dict[str, str] = {}
     for each in entry.entity:
         if each.entity_type not in list(EntityType) or each.entity_type in named:
-            raise KafkaError(Code.INVALID_REQUEST, f"quotas are for one of each of {', '.join(EntityType)}, not for {each.entity_type!r}")
+            raise KafkaError(
+                Code.INVALID_REQUEST, f"quotas are for one of each of {', '.join(EntityType)}, not for {each.entity_type!r}"
+            )
         if each.entity_name is not None and not 0 < len(each.entity_name) <= QUOTA_NAME_CHARACTERS_MAX:
-            raise KafkaError(Code.INVALID_REQUEST, f"a {each.entity_type} has a name of 1 to {QUOTA_NAME_CHARACTERS_MAX} characters")
+            raise KafkaError(
+                Code.INVALID_REQUEST, f"a {each.entity_type} has a name of 1 to {QUOTA_NAME_CHARACTERS_MAX} characters"
+            )
         if each.entity_type == EntityType.ADDRESS and each.entity_name is not None and parse_ip(each.entity_name) is None:
             raise KafkaError(Code.INVALID_REQUEST, f"{each.entity_name!r} is no IP address")
         named[each.entity_type] = DEFAULT_ENTITY if each.entity_name is None else each.entity_name
     if not named or (EntityType.ADDRESS in named and len(named) > 1):
         raise KafkaError(Code.INVALID_REQUEST, "a quota is for a user, a client-id, both, or an ip")
-    allowed = [QuotaType.CONNECTIONS] if EntityType.ADDRESS in named else [limit for limit in QuotaType if limit is not QuotaType.CONNECTIONS]
+    allowed = (
+        [QuotaType.CONNECTIONS]
+        if EntityType.ADDRESS in named
+        else [limit for limit in QuotaType if limit is not QuotaType.CONNECTIONS]
+    )
     for each in entry.ops:
         if each.key not in allowed:
             raise KafkaError(Code.INVALID_REQUEST, f"{' and '.join(named)} can have {', '.join(allowed)}, not {each.key!r}")

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.protocols.kafka.schema import UUID_BYTES
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code, KafkaError
-from loggos.streams.kafka.apis import Response, Api, Request
+from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.config_entries import topic_configs
-from loggos.streams.kafka.holding import MUTATIONS
-from loggos.streams.kafka.schema import UUID_BYTES
-from loggos.streams.topics.planning import TopicSpec, plan_partitions
+from loggos.streams.kafka.throttling import MUTATIONS
+from loggos.streams.topics.creation import TopicSpec, plan_partitions
 from loggos.streams.topics.records import Topic
 from loggos.streams.topics.rules import DropTopic
 
@@ -100,7 +100,12 @@ async def _delete(broker: Broker, name: str | None, topic_id: bytes, times: int)
         topic = named(broker, name, topic_id)
         await broker.execute([DropTopic(topic.id)], Code.UNKNOWN_TOPIC_OR_PARTITION)
     except KafkaError as failure:
-        return {"name": name, "topic_id": topic_id or bytes(UUID_BYTES), "error_code": failure.code, "error_message": failure.reason}
+        return {
+            "name": name,
+            "topic_id": topic_id or bytes(UUID_BYTES),
+            "error_code": failure.code,
+            "error_message": failure.reason,
+        }
     return {"name": topic.name, "topic_id": topic.id}
 
 

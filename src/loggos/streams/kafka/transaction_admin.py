@@ -5,10 +5,10 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Any
 
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
-from loggos.streams.coordinators import coordinator_for
-from loggos.streams.errors import Code
-from loggos.streams.kafka.apis import Response, Api, Request
+from loggos.streams.coordinator_lookup import coordinator_for
+from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.topics.records import Topic
 from loggos.streams.transactions.records import TransactionState
 

@@ -6,12 +6,12 @@ from typing import Any
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.limits import OFFSET_METADATA_BYTES_MAX, TRANSACTION_MS_MAX
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
-from loggos.streams.errors import Code
 from loggos.streams.groups.rules import OffsetCommit, PartitionOffset
-from loggos.streams.kafka.apis import Response, Api, Request
+from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.topics.records import PartitionKey
-from loggos.streams.transactions.records import ProducerIdentity, ConnectionId
+from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
 
 FENCED_FROM = 2  # the version from which clients know PRODUCER_FENCED; of InitProducerId it is another
 FENCED_AT_START_FROM = 4
@@ -44,10 +44,14 @@ async def init_producer_id(broker: Broker, request: Request) -> Response:
         else:
             expected = _identity(message) if message.producer_id >= 0 else None
             connection_id, timeout_ms = _connection_id(broker, request, name), message.transaction_timeout_ms
-            answer = await broker.transactions.init_producer(name, timeout_ms, expected, connection_id, _lock_token(request.client))
+            answer = await broker.transactions.init_producer(
+                name, timeout_ms, expected, connection_id, _lock_token(request.client)
+            )
     except (NotReadyError, OverloadedError):
         answer = Code.COORDINATOR_LOAD_IN_PROGRESS
-    return _identity_response(answer if isinstance(answer, ProducerIdentity) else _code_for_version(answer, request.version, FENCED_AT_START_FROM))
+    return _identity_response(
+        answer if isinstance(answer, ProducerIdentity) else _code_for_version(answer, request.version, FENCED_AT_START_FROM)
+    )
 
 
 def _identity_response(answer: ProducerIdentity | Code) -> Response:
@@ -96,7 +100,10 @@ async def _add(
         if error == Code.NONE and not all(broker.transactions.log.may_write(*key, identity) for key in keys):
             error = Code.TRANSACTION_ABORTABLE
     elif not errors:
-        error = _code_for_version(await broker.transactions.add_to_transaction(name, identity, tuple(keys), (), _connection_id(broker, request, name)), request.version)
+        error = _code_for_version(
+            await broker.transactions.add_to_transaction(name, identity, tuple(keys), (), _connection_id(broker, request, name)),
+            request.version,
+        )
     answers = []
     for entry in topics:
         codes = [(number, errors.get((entry.name, number), error)) for number in entry.partitions]
@@ -124,7 +131,9 @@ async def txn_offset_commit(broker: Broker, request: Request) -> Response:
             elif len(metadata.encode()) > OFFSET_METADATA_BYTES_MAX:
                 errors[key] = Code.OFFSET_METADATA_TOO_LARGE
             else:
-                position = PartitionOffset(topic.id, one.partition_index, one.committed_offset, one.committed_leader_epoch, metadata)
+                position = PartitionOffset(
+                    topic.id, one.partition_index, one.committed_offset, one.committed_leader_epoch, metadata
+                )
                 positions.append(position)
     member = message.generation_id, message.member_id, message.group_instance_id
     commit = OffsetCommit(message.group_id, tuple(positions), *member)

@@ -11,12 +11,12 @@ from __future__ import annotations
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from loggos.base.interfaces import Clock
 from loggos.base.limits import CHECKED_RECORDS_MAX, VALIDATION_BURST_S, VALIDATION_CONNECTION_S, VALIDATION_CPU_SHARE
-from loggos.base.ports import Clock
-from loggos.streams.errors import Code, KafkaError
-from loggos.streams.log.batch import CODECS, HEADER_BYTES, CorruptRecordsError, BatchHeader
-from loggos.streams.log.codecs import DecompressedTooLarge, has_codecs, has_linked_blocks
-from loggos.streams.log.incoming import decode, validate_batch
+from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.streams.log.batch import CODECS, HEADER_BYTES, BatchHeader, CorruptRecordsError
+from loggos.streams.log.batch_validation import decode, validate_batch
+from loggos.streams.log.compression import DecompressedTooLarge, has_codecs, has_linked_blocks
 from loggos.streams.topics.settings import FULL, TopicSettings
 
 RECORD_S: Final = 2.5e-6  # to decode one record
@@ -39,7 +39,9 @@ class Validator:
             return  # `incoming` decides these
         if has_linked_blocks(records[HEADER_BYTES:], batch.codec):
             validate_batch(records, settings)
-            raise KafkaError(Code.INVALID_RECORD, "the batch has linked LZ4 blocks, which Java cannot decode: use independent blocks")
+            raise KafkaError(
+                Code.INVALID_RECORD, "the batch has linked LZ4 blocks, which Java cannot decode: use independent blocks"
+            )
         if settings.loggos_record_validation == FULL or (batch.codec and not has_codecs()):
             return
         spent_s = self._spent_s.get(connection, 0.0)

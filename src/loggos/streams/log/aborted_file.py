@@ -14,8 +14,8 @@ from typing import Final
 
 from crc32c import crc32c
 
+from loggos.base.interfaces import Disk
 from loggos.base.limits import ABORTED_INLINE_MAX, ABORTED_PER_WRITE
-from loggos.base.ports import Disk
 from loggos.streams.log.aborted import Aborted, AbortedIndex, Spilled
 from loggos.streams.log.partition_log import PartitionLog
 

@@ -19,7 +19,7 @@ import msgspec
 from crc32c import crc32c
 
 from loggos.base.errors import OutOfSpaceError
-from loggos.base.ports import Disk
+from loggos.base.interfaces import Disk
 from loggos.streams.log.aborted import Spilled
 from loggos.streams.log.segment import CompactionPass, SegmentName, SegmentSummary, WriteTimes
 from loggos.streams.replicas.rules import LeaderEpoch

@@ -25,6 +25,7 @@ from itertools import pairwise
 from typing import Final
 
 from loggos.base.errors import OutOfSpaceError
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import (
     COMPACTED_KEYS_MAX,
     COMPACTED_RECORDS,
@@ -32,16 +33,16 @@ from loggos.base.limits import (
     STREAMS_BATCH_BYTES_MAX,
     STREAMS_READ_BYTES,
 )
-from loggos.base.ports import Buffer
-from loggos.streams.log.batch import CorruptRecordsError, BatchHeader, batches, header
-from loggos.streams.log.files import FileCache
+from loggos.protocols.kafka.topic_config import COMPACT, DELETE
+from loggos.streams.log.batch import BatchHeader, CorruptRecordsError, batches, header
+from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.markers import marker_of
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.records import BatchRecord, records_of, with_records
-from loggos.streams.log.segment import CompactionPass, SegmentName, Segment
-from loggos.streams.log.segments import SegmentManager
+from loggos.streams.log.segment import CompactionPass, Segment, SegmentName
+from loggos.streams.log.segment_manager import SegmentManager
 from loggos.streams.log.writer import PartitionWriter
-from loggos.streams.topics.settings import COMPACT, DELETE, TopicSettings
+from loggos.streams.topics.settings import TopicSettings
 
 logger = logging.getLogger(__name__)
 
@@ -140,7 +141,9 @@ def _span_ms(first: Segment, last: Segment) -> int:
 class Compaction:
     """Of one partition, once."""
 
-    def __init__(self, files: FileCache, segments: SegmentManager, writer: PartitionWriter, log: PartitionLog, now_ms: int) -> None:
+    def __init__(
+        self, files: FileCache, segments: SegmentManager, writer: PartitionWriter, log: PartitionLog, now_ms: int
+    ) -> None:
         self._files, self._segments, self._writer, self._log, self._now_ms = files, segments, writer, log, now_ms
         self._ends = {segment: following.base for segment, following in pairwise(log.segments)}
         self._epoch_starts = {epoch.start for epoch in log.epochs[1:]}
@@ -290,7 +293,9 @@ def _rewritten(batch: BatchHeader, kept: Sequence[BatchRecord]) -> bytes:
         batch = batch._replace(last_ms=batch.first_ms + max([record.time for record in kept]))
     piece = with_records(batch, kept)
     if len(piece) > STREAMS_BATCH_BYTES_MAX:
-        raise CorruptRecordsError(f"the batch at offset {batch.base} would grow to {len(piece)} bytes when it is compressed again")
+        raise CorruptRecordsError(
+            f"the batch at offset {batch.base} would grow to {len(piece)} bytes when it is compressed again"
+        )
     return piece
 
 

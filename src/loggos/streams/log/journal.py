@@ -23,8 +23,8 @@ from typing import Final, NamedTuple
 from crc32c import crc32c
 
 from loggos.base.errors import DamageError
+from loggos.base.interfaces import Buffer, Disk, File
 from loggos.base.limits import JOURNAL_SECTOR_BYTES, STREAMS_JOURNAL_BYTES, STREAMS_JOURNALED_BYTES
-from loggos.base.ports import Buffer, Disk, File
 
 _NAMES: Final = ("journal.0", "journal.1")
 _HEAD: Final = struct.Struct(">II")

@@ -9,8 +9,17 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-from loggos.base.ports import Buffer
-from loggos.streams.log.batch import CONTROL, HEADER, HEADER_BYTES, LENGTH_AT, MAGIC, TRANSACTIONAL, CorruptRecordsError, write_crc
+from loggos.base.interfaces import Buffer
+from loggos.streams.log.batch import (
+    CONTROL,
+    HEADER,
+    HEADER_BYTES,
+    LENGTH_AT,
+    MAGIC,
+    TRANSACTIONAL,
+    CorruptRecordsError,
+    write_crc,
+)
 
 _RECORD: Final = struct.Struct(">bbbbbhhbhib")  # length, attributes, time, offset, key with length, value with length, headers
 MARKER_NUMBERS: Final = 1 << 31

@@ -15,14 +15,14 @@ from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import UNSYNCED_BATCHES_MAX, UNSYNCED_BYTES_MAX
-from loggos.base.ports import Buffer
 from loggos.streams.log.batch import BatchHeader, header
-from loggos.streams.log.files import FileCache
+from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.producers import Producers
-from loggos.streams.log.reading import ReadResult, SegmentReader
 from loggos.streams.log.records import records_of
-from loggos.streams.log.segment import CompactionPass, SegmentName, Segment
+from loggos.streams.log.segment import CompactionPass, Segment, SegmentName
+from loggos.streams.log.segment_reader import ReadResult, SegmentReader
 from loggos.streams.replicas.rules import LeaderEpoch
 from loggos.streams.topics.settings import REPLICATED, TopicSettings
 
@@ -168,7 +168,9 @@ class PartitionLog:
         self.start = max(self.start, min(offset, self.end))
         self.producers.forget_aborted(self.start)
         self.epochs = [
-            epoch for position, epoch in enumerate(self.epochs) if self._epoch_end(position) > self.start or epoch is self.epochs[-1]
+            epoch
+            for position, epoch in enumerate(self.epochs)
+            if self._epoch_end(position) > self.start or epoch is self.epochs[-1]
         ]
 
     def _epoch_end(self, position: int) -> int:

@@ -21,9 +21,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import PRODUCER_CHANGES_MAX, TRANSACTIONS_UNREPLICATED_MAX
-from loggos.base.ports import Buffer
-from loggos.streams.errors import Code
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.aborted import Aborted as Aborted
 from loggos.streams.log.aborted import AbortedIndex
 from loggos.streams.log.batch import CONTROL, TRANSACTIONAL, BatchHeader
@@ -95,7 +95,9 @@ class Producers:
         self._undo_log: deque[tuple[int, int, ProducerState | None]] = deque()  # the end of a batch, its producer, what was known
         self._undo_floor = 0  # what ends there or before cannot be taken back any more
         self.cuts = 0
-        self.is_whole = True  # after a cut that was too deep to take back it is not, before all is learnt again (learning.py)
+        self.is_whole = (
+            True  # after a cut that was too deep to take back it is not, before all is learnt again (producer_recovery.py)
+        )
         self._turn = 0
         self._forgotten = -1  # the highest id of those that were; ids are given out in rising order
 

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import CHECKED_RECORDS_MAX
-from loggos.base.ports import Buffer
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, CorruptRecordsError, BatchHeader, write_crc
-from loggos.streams.log.codecs import compress, decompress
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, BatchHeader, CorruptRecordsError, write_crc
+from loggos.streams.log.compression import compress, decompress
 
 _CODEC: Final = 7  # of a batch's attributes
 

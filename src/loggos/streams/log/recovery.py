@@ -12,14 +12,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from loggos.base.errors import DamageError
+from loggos.base.interfaces import Buffer, File
 from loggos.base.limits import STREAMS_READ_BYTES
-from loggos.base.ports import Buffer, File
-from loggos.streams.log.batch import CorruptRecordsError, BatchHeader, batches, check_crc
+from loggos.streams.log.batch import BatchHeader, CorruptRecordsError, batches, check_crc
 from loggos.streams.log.checkpoint import PartitionCheckpoint
-from loggos.streams.log.files import FileCache
+from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.journal import JournalEntry
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.segment import SegmentName, Segment, SegmentSummary
+from loggos.streams.log.segment import Segment, SegmentName, SegmentSummary
 
 _ENDLESS = 1 << 63
 

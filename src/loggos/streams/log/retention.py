@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from loggos.protocols.kafka.topic_config import DELETE
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.topics.settings import DELETE
 
 
 class _Extent(NamedTuple):

@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
+from loggos.base.interfaces import Buffer
 from loggos.base.limits import STREAMS_INDEX_BYTES
-from loggos.base.ports import Buffer
 
 LOG, INDEX = ".log", ".index"
 _CRC_BYTES: Final = 4
@@ -134,7 +134,7 @@ class WriteTimes(NamedTuple):
 
 
 class Segment:
-    """`size`: so many bytes of the file count, and are on the disk. `index`: None: it was not needed yet (reading.py has it);
+    """`size`: so many bytes of the file count, and are on the disk. `index`: None: it was not needed yet (segment_reader.py has it);
     then it has so many `entries`. `saved`: how many of them its file has."""
 
     __slots__ = ("entries", "first_ms", "index", "name", "newest_ms", "saved", "size", "written")

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, ClassVar, Final
 
 from loggos.base.errors import DamageError, OutOfSpaceError
+from loggos.base.interfaces import Environment
 from loggos.base.limits import (
     BULK_RESERVE_BYTES,
     BULK_RESERVE_DIVISOR,
@@ -18,17 +19,16 @@ from loggos.base.limits import (
     STREAMS_RETENTION_MS,
     STREAMS_SPACE_CHECK_MS,
 )
-from loggos.base.ports import Environment
 from loggos.streams.log.aborted_file import ABORTED, load, spill
 from loggos.streams.log.checkpoint import CheckpointFile, PartitionCheckpoint
 from loggos.streams.log.compaction import TEMP_SUFFIX, Compaction, compactable, is_roll_due
-from loggos.streams.log.files import FileCache
+from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.journal import SharedJournal
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.recovery import restore, recover, checkpoint_of, replay
+from loggos.streams.log.recovery import checkpoint_of, recover, replay, restore
 from loggos.streams.log.retention import count_obsolete, start_after_retention
-from loggos.streams.log.segment import INDEX, LOG, SegmentName, Segment, live_segments, parse_file_name
-from loggos.streams.log.segments import SegmentManager
+from loggos.streams.log.segment import INDEX, LOG, Segment, SegmentName, live_segments, parse_file_name
+from loggos.streams.log.segment_manager import SegmentManager
 from loggos.streams.log.writer import PartitionWriter
 
 logger = logging.getLogger(__name__)

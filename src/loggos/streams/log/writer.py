@@ -19,6 +19,7 @@ from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
 
 from loggos.base.errors import OutOfSpaceError
+from loggos.base.interfaces import Environment
 from loggos.base.limits import (
     REPLICA_STALL_CHECKS_MAX,
     STREAMS_FLUSH_PARTITIONS,
@@ -26,12 +27,11 @@ from loggos.base.limits import (
     STREAMS_UNREPLICATED_FACTOR,
     STREAMS_WRITE_PARTITIONS,
 )
-from loggos.base.ports import Environment
-from loggos.streams.log.files import FileCache, CachedFile
+from loggos.streams.log.file_cache import CachedFile, FileCache
 from loggos.streams.log.journal import JournalEntry, SharedJournal, entry_size
-from loggos.streams.log.partition_log import PartitionLog, CachedBatch
+from loggos.streams.log.partition_log import CachedBatch, PartitionLog
 from loggos.streams.log.segment import Segment
-from loggos.streams.log.segments import SegmentManager
+from loggos.streams.log.segment_manager import SegmentManager
 
 logger = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import QUOTAS_MAX
-from loggos.base.machine import Command, CommandRejectedError, CommandHandler
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.base.table import Record, Table
 
 
@@ -80,7 +80,11 @@ class Quotas:
             quota = self.quotas.get(entity)
             for name, value in quota.limits if quota is not None else ():
                 if name == limit:
-                    names = {EntityType.USER: identity.user, EntityType.CLIENT: identity.client, EntityType.ADDRESS: identity.address}
+                    names = {
+                        EntityType.USER: identity.user,
+                        EntityType.CLIENT: identity.client,
+                        EntityType.ADDRESS: identity.address,
+                    }
                     return float(value), tuple([(kind, names[EntityType(kind)]) for kind, _ in entity])
         return None
 

@@ -15,20 +15,20 @@ from typing import NamedTuple, cast
 import msgspec
 
 from loggos.base.errors import PeerError
+from loggos.base.interfaces import Buffer, Environment
 from loggos.base.limits import (
     REPLICA_CATCH_UP_PARTITIONS,
     REPLICA_CATCH_UP_RUN,
     REPLICA_CONNECT_MS,
-    REPLICA_STALL_CHECKS_MAX,
     REPLICA_LAG_CHECKS_MAX,
     REPLICA_PIECE_BYTES,
     REPLICA_RECONNECT_MS,
+    REPLICA_STALL_CHECKS_MAX,
     REPLICA_WINDOW_BYTES,
 )
-from loggos.base.ports import Buffer, Environment
 from loggos.node.wire import FrameReader, frame
 from loggos.streams.log.batch import CorruptRecordsError, batches, check_crc
-from loggos.streams.replicas.copy import RemoteReplica
+from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.wire import (
     PROTOCOL,
     BrokerHello,
@@ -36,9 +36,9 @@ from loggos.streams.replicas.wire import (
     decode_count,
     decode_end,
     decode_hello,
+    decode_partition,
     encode_follows,
     encode_leader_log,
-    decode_partition,
 )
 from loggos.streams.topics.records import PartitionKey, Replica
 
@@ -267,7 +267,11 @@ class ReplicaLink(asyncio.Protocol):
             log = remote.log
             remote.announced = log.start, log.safe_end()
             remote.needs_aligned_start = self._needs_aligned_start
-            self._send_frame(ReplicaFrame.OPEN, remote.partition_id.packed(), encode_leader_log(remote.start, log.end, log.safe_end(), log.epochs))
+            self._send_frame(
+                ReplicaFrame.OPEN,
+                remote.partition_id.packed(),
+                encode_leader_log(remote.start, log.end, log.safe_end(), log.epochs),
+            )
 
     def has_capacity(self) -> bool:
         return self._sent_bytes < REPLICA_WINDOW_BYTES
@@ -277,7 +281,9 @@ class ReplicaLink(asyncio.Protocol):
         self._sent.append(_Sent(remote, remote.generation, end, size))
         self._sent_bytes += size
         self._sent_count += 1
-        self._send_frame(ReplicaFrame.RECORDS, remote.partition_id.packed(), encode_follows(follows, remote.log.safe_end()), *chunks)
+        self._send_frame(
+            ReplicaFrame.RECORDS, remote.partition_id.packed(), encode_follows(follows, remote.log.safe_end()), *chunks
+        )
 
     def read_later(self, remote: RemoteReplica) -> None:
         remote.is_reading = True

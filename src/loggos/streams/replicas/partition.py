@@ -2,7 +2,7 @@
 
 Rules:
 - Only the leader takes records and gives them out, and only while its part of the cell has its epoch.
-- The leader feeds the other replicas (copy.py), and proposes to the log who is in sync.
+- The leader feeds the other replicas (remote_replica.py), and proposes to the log who is in sync.
 - acks=all is answered when the watermark has passed the batch, and only while the ISR has `min.insync.replicas` members; acks=1
   when the batch is on the leader's own disk.
 """
@@ -16,31 +16,34 @@ from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import ClassVar, NamedTuple, Protocol
 
+from loggos.base.interfaces import Clock
 from loggos.base.limits import PARTITION_REVIEW_MS, REPLICA_LAG_CHECKS_MAX, REPLICA_QUIET_CHECKS, STREAMS_BATCH_BYTES_MAX
-from loggos.base.machine import Command, Outcome
-from loggos.base.ports import Clock
-from loggos.streams.errors import Code, KafkaError
+from loggos.base.state_machine import Command, Outcome
+from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.protocols.kafka.topic_config import COMPACT
 from loggos.streams.log.batch import LOG_TIME, BatchHeader, batches, header, set_offset_and_epoch
-from loggos.streams.log.incoming import validate_batch, recompress_for_topic
+from loggos.streams.log.batch_validation import recompress_for_topic, validate_batch
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.producers import SequenceError
-from loggos.streams.log.reading import ReadResult
-from loggos.streams.log.times import TimestampValidator
-from loggos.streams.replicas.copy import RemoteReplica
+from loggos.streams.log.segment_reader import ReadResult
+from loggos.streams.log.timestamps import TimestampValidator
 from loggos.streams.replicas.lag import LagDetector
-from loggos.streams.replicas.leading import LeaderState
+from loggos.streams.replicas.leader_state import LeaderState
 from loggos.streams.replicas.link import ReplicaLink
+from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.rules import truncation_offset
 from loggos.streams.replicas.wire import LeaderLog, PartitionId
 from loggos.streams.topics.changes import STALLS_LEVEL, ReportStalls
 from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica, Stall
 from loggos.streams.topics.rules import ReportLogEnd, Topics
-from loggos.streams.topics.settings import COMPACT, PRODUCER
+from loggos.streams.topics.settings import PRODUCER
 
 logger = logging.getLogger(__name__)
 
-_LAG_REASON = f"it has not caught up for {REPLICA_LAG_CHECKS_MAX * PARTITION_REVIEW_MS // 1000} s; check its disk, network and load"
+_LAG_REASON = (
+    f"it has not caught up for {REPLICA_LAG_CHECKS_MAX * PARTITION_REVIEW_MS // 1000} s; check its disk, network and load"
+)
 
 ACKS_ALL = -1  # acks
 ACKS_INTERNAL = -2  # the same for batches of the broker's own, however few are in sync
@@ -112,7 +115,11 @@ class LocalReplica:
         self._quiet = (0, 0)  # the log's end at the last check, and for how many checks it has not moved
         self._broker_epoch = 0
         self.leader_state: LeaderState | None = None
-        self._producers: dict[int, Waiting] = {ACKS_ALL: deque(), ACKS_INTERNAL: deque(), 1: deque()}  # by acks; each in the order of their ends
+        self._producers: dict[int, Waiting] = {
+            ACKS_ALL: deque(),
+            ACKS_INTERNAL: deque(),
+            1: deque(),
+        }  # by acks; each in the order of their ends
         self._readers: dict[Callable[[], None], None] = {}
         self._truncated_epoch = 0  # the leader epoch in which it has nothing but what that leader had
         self._follower_watermark = log.start  # as the leaders said
@@ -178,7 +185,10 @@ class LocalReplica:
         came from that leader, who counts on it, and `held` may be from an earlier connection."""
         end = self.log.end
         if self._truncated_epoch != self.row.leader_epoch:
-            self._truncated_epoch, end = self.row.leader_epoch, truncation_offset(self.log.epochs, end, leader_log.epochs, leader_log.end)
+            self._truncated_epoch, end = (
+                self.row.leader_epoch,
+                truncation_offset(self.log.epochs, end, leader_log.epochs, leader_log.end),
+            )
         if end < leader_log.start or self._is_compacted_beyond(end):
             self.log.reset(leader_log.start)
         else:
@@ -212,7 +222,9 @@ class LocalReplica:
         if self.leader_state is not None:
             self.leader_state.on_flushed(replica, end)
             self._on_watermark_moved()
-            if len(self.row.isr) < len(self.row.replicas) or self._broker.full_nodes:  # else nobody can join, and who is gone is told
+            if (
+                len(self.row.isr) < len(self.row.replicas) or self._broker.full_nodes
+            ):  # else nobody can join, and who is gone is told
                 self.review_isr()
 
     def review_isr(self) -> None:
@@ -237,7 +249,9 @@ class LocalReplica:
         ends = {replica.node: leader_state.end_of(replica) for replica in self.row.isr if replica.node != self.node}
         lagging = self._lag.check(ends, self.log.end)
         self._excluded = [node for node in self._remotes if node in lagging or links[node].unreachable]
-        lagging += [stall.node for stall in self._stalls if stall.why == _LAG_REASON and stall.node not in ends]  # until it rejoins
+        lagging += [
+            stall.node for stall in self._stalls if stall.why == _LAG_REASON and stall.node not in ends
+        ]  # until it rejoins
         reasons = {node: links[node].problem or remote.failure for node, remote in self._remotes.items()}
         self._report(tuple([Stall(node, reason or _LAG_REASON) for node, reason in reasons.items() if reason or node in lagging]))
         end, checks = self._quiet
@@ -270,11 +284,19 @@ class LocalReplica:
         row, topics, log = self.row, self._broker.topics, self.log
         own = next((replica for replica in row.isr if replica.node == self.node), None)
         has_reported = any((each.node, each.part) == (self.node, self._broker_epoch) for each in row.offered)
-        if own is None or not self._broker_epoch or has_reported or self._is_proposing or any(map(topics.is_replica_live, row.isr)):
+        if (
+            own is None
+            or not self._broker_epoch
+            or has_reported
+            or self._is_proposing
+            or any(map(topics.is_replica_live, row.isr))
+        ):
             return
         self._is_proposing = True
         last = log.epochs[-1].number if log.epochs else 0
-        self._broker.propose(ReportLogEnd(*row.key, row.leader_epoch, self.node, self._broker_epoch, last, log.end), self._on_proposal_done)
+        self._broker.propose(
+            ReportLogEnd(*row.key, row.leader_epoch, self.node, self._broker_epoch, last, log.end), self._on_proposal_done
+        )
 
     def _on_proposal_done(self, outcome: Outcome | None) -> None:
         self._is_proposing = False

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from loggos.base.errors import PeerError
-from loggos.base.ports import Buffer
+from loggos.base.interfaces import Buffer
 from loggos.streams.replicas.rules import LeaderEpoch
 from loggos.streams.topics.records import PartitionKey
 

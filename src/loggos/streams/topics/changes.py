@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, CommandRejectedError, CommandHandler
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.streams.topics.records import BrokerSettings, PartitionRow, Setting, Stall, Topic, TopicId
 from loggos.streams.topics.rules import IN_MEMORY, Topics
 

@@ -7,9 +7,9 @@ from typing import Any
 
 from loggos.base.ids import NODE_ID_MAX
 from loggos.base.limits import ELECTIONS_PER_COMMAND_MAX, LEADERS_REVIEW_MS
-from loggos.base.machine import Command
+from loggos.base.state_machine import Command
 from loggos.streams.topics.changes import ElectPreferred
-from loggos.streams.topics.records import PartitionRow, PartitionKey
+from loggos.streams.topics.records import PartitionKey, PartitionRow
 from loggos.streams.topics.rules import ElectLeaders, Topics
 
 
@@ -39,7 +39,9 @@ class LeaderBalancer:
         is_due = self._due_ms is not None and cluster_ms >= self._due_ms
         if is_due or self._due_ms is None:
             self._due_ms = cluster_ms + LEADERS_REVIEW_MS
-        return _batch_commands(ElectPreferred, filter(self._topics.can_elect_preferred, self._topics.partitions)) if is_due else [], self._due_ms
+        return _batch_commands(
+            ElectPreferred, filter(self._topics.can_elect_preferred, self._topics.partitions)
+        ) if is_due else [], self._due_ms
 
 
 def _batch_commands(kind: type[ElectLeaders] | type[ElectPreferred], partitions: Iterable[PartitionRow]) -> list[Command]:

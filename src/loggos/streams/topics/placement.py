@@ -7,7 +7,11 @@ from collections.abc import Container, Mapping, Sequence
 
 
 def place_replicas(
-    partitions: int, replication_factor: int, racks: Mapping[int, str], replica_counts: Mapping[int, int], down: Container[int] = ()
+    partitions: int,
+    replication_factor: int,
+    racks: Mapping[int, str],
+    replica_counts: Mapping[int, int],
+    down: Container[int] = (),
 ) -> list[tuple[int, ...]]:
     """The nodes of each partition, its first leader in front: each node gets about as many as the others, and leads as many;
     replicas are in different racks if there are enough. `racks` has the rack of every node, and `had` its number of replicas.

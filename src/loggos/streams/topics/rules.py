@@ -24,16 +24,16 @@ from msgspec.structs import replace
 from loggos.base.events import Event, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import TOPIC_NAME_CHARACTERS_MAX
-from loggos.base.machine import Command, CommandRejectedError, CommandHandler
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.base.table import Table
 from loggos.streams.topics.records import (
     BrokerRow,
     BrokerSettings,
     Counter,
-    ReportedLogEnd,
-    PartitionRow,
     PartitionKey,
+    PartitionRow,
     Replica,
+    ReportedLogEnd,
     Setting,
     Topic,
     TopicId,

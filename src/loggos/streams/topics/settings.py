@@ -15,17 +15,14 @@ from dataclasses import dataclass, field, fields
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from loggos.protocols.kafka.topic_config import COMPACT, CREATE_TIME, DELETE, FOREVER, LOG_APPEND_TIME
 from loggos.streams.topics.records import Setting
 
-FOREVER: Final = (1 << 63) - 1
 INT_MAX: Final = (1 << 31) - 1
-DELETE, COMPACT = "delete", "compact"  # cleanup.policy
 SYNCED, REPLICATED = "synced", "replicated"  # loggos.durability
 SAMPLED, FULL = "sampled", "full"  # loggos.record.validation
 GZIP_DEFAULT: Final = -1  # compression.gzip.level
-NO_EFFECT: Final = "No effect: "  # how the text of such a setting begins
 PRODUCER, UNCOMPRESSED = "producer", "uncompressed"  # compression.type
-CREATE_TIME, LOG_APPEND_TIME = "CreateTime", "LogAppendTime"  # message.timestamp.type
 
 
 class InvalidSettingError(Exception):
@@ -144,7 +141,9 @@ def _definitions() -> dict[str, SettingDefinition]:
     found = {}
     for each in fields(TopicSettings):
         name = each.name.replace("_", ".")
-        found[name] = SettingDefinition(name, type(each.default), format_value(each.default), each.metadata["allowed"], each.metadata["text"])
+        found[name] = SettingDefinition(
+            name, type(each.default), format_value(each.default), each.metadata["allowed"], each.metadata["text"]
+        )
     return found
 
 
@@ -232,7 +231,9 @@ def check_topic_settings(wanted: Iterable[tuple[str, str | None]]) -> tuple[Sett
     return found
 
 
-def check_settings(settings: Iterable[tuple[str, str | None]], definitions: Mapping[str, SettingDefinition] = KNOWN) -> tuple[Setting, ...]:
+def check_settings(
+    settings: Iterable[tuple[str, str | None]], definitions: Mapping[str, SettingDefinition] = KNOWN
+) -> tuple[Setting, ...]:
     """The same as a topic's record has them, sorted. BadSetting: one of them is wrong, or there twice."""
     found: dict[str, Setting] = {}
     for name, text in settings:

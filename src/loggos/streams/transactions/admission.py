@@ -12,10 +12,10 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from loggos.base.ports import Environment
-from loggos.streams.errors import Code
+from loggos.base.interfaces import Environment
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.batch import HEADER_BYTES, TRANSACTIONAL
-from loggos.streams.replicas.partition import AppendResult, LocalReplica, AppendCallback
+from loggos.streams.replicas.partition import AppendCallback, AppendResult, LocalReplica
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.records import ProducerIdentity
 from loggos.streams.transactions.rules import Transactions
@@ -52,7 +52,9 @@ class TransactionVerifier:
         self._env, self._log, self._barrier, self._join = env, log, barrier, join
         self._waiting: dict[tuple[PartitionKey, ProducerIdentity], Waiting] = {}
 
-    def produce(self, partition: LocalReplica, records: memoryview, append: Append, on_done: AppendCallback, name: str, joins: bool) -> None:
+    def produce(
+        self, partition: LocalReplica, records: memoryview, append: Append, on_done: AppendCallback, name: str, joins: bool
+    ) -> None:
         """Call `append` once the batch is admitted, or else `told` with the error. `name`: the transactional id. `joins`: the
         client does not send AddPartitionsToTxn."""
         if not name:

@@ -6,9 +6,9 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from loggos.base.limits import TRANSACTIONAL_ID_IDLE_MS, TRANSACTIONS_PER_COMMAND_MAX
-from loggos.base.machine import Command
-from loggos.streams.transactions.records import TransactionState, TransactionRow
-from loggos.streams.transactions.rules import ExpireTransactionalIds, AbortTimedOut, Transactions
+from loggos.base.state_machine import Command
+from loggos.streams.transactions.records import TransactionRow, TransactionState
+from loggos.streams.transactions.rules import AbortTimedOut, ExpireTransactionalIds, Transactions
 
 
 def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int | None]:

@@ -9,26 +9,26 @@ from weakref import WeakKeyDictionary
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import Index
 from loggos.base.limits import PRODUCER_IDLE_MS, TRANSACTION_END_WAIT_MS
-from loggos.base.machine import Command
-from loggos.streams.errors import Code
+from loggos.base.state_machine import Command
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.rules import OffsetCommit
-from loggos.streams.log.learning import rebuild_producers
 from loggos.streams.log.partition_log import PartitionLog
+from loggos.streams.log.producer_recovery import rebuild_producers
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.admission import TransactionVerifier
-from loggos.streams.transactions.closing import MarkerWriter
-from loggos.streams.transactions.ids import ProducerIds
-from loggos.streams.transactions.records import ProducerIdentity, ConnectionId
+from loggos.streams.transactions.marker_writer import MarkerWriter
+from loggos.streams.transactions.producer_ids import ProducerIds
+from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
 from loggos.streams.transactions.rules import (
     ABORTED_FIRST,
     LOCK_HOLDER,
     LOCK_PREFIX,
     STALE_CONNECTION,
+    AddToTxn,
     EndTxn,
     InitProducer,
-    AddToTxn,
-    TxnOffsetCommit,
     Transactions,
+    TxnOffsetCommit,
     unpack_identity,
 )
 
@@ -138,7 +138,9 @@ class TransactionCoordinator:
 
     # --- requests ------------------------------------------------------------------------------------------------------------
 
-    async def init_producer(self, name: str, timeout_ms: int, expected: ProducerIdentity | None, connection_id: ConnectionId, token: int = 0) -> IdentityResult:
+    async def init_producer(
+        self, name: str, timeout_ms: int, expected: ProducerIdentity | None, connection_id: ConnectionId, token: int = 0
+    ) -> IdentityResult:
         """The identity of whoever writes under this name from now on."""
         error = await self._bind(name.removeprefix(LOCK_PREFIX), token) if name.startswith(LOCK_PREFIX) else Code.NONE
         if error != Code.NONE:
@@ -156,7 +158,9 @@ class TransactionCoordinator:
         """The log knows from now on when this lock is lost."""
         done: asyncio.Future[bool | None] = self._loop.create_future()
         try:
-            self._context.locks.bind(path.encode(), token, LOCK_HOLDER, lambda bound: None if done.done() else done.set_result(bound))
+            self._context.locks.bind(
+                path.encode(), token, LOCK_HOLDER, lambda bound: None if done.done() else done.set_result(bound)
+            )
         except (NotReadyError, OverloadedError):
             return Code.COORDINATOR_LOAD_IN_PROGRESS
         return {True: Code.NONE, False: Code.PRODUCER_FENCED, None: Code.COORDINATOR_NOT_AVAILABLE}[await done]
@@ -184,7 +188,9 @@ class TransactionCoordinator:
             return Code.INVALID_REQUEST
         return Code(-await self._execute(TxnOffsetCommit(name, identity, commit, joins)))
 
-    async def end(self, name: str, identity: ProducerIdentity, is_commit: bool, connection_id: ConnectionId | None) -> IdentityResult:
+    async def end(
+        self, name: str, identity: ProducerIdentity, is_commit: bool, connection_id: ConnectionId | None
+    ) -> IdentityResult:
         """`speaker`: None for clients that want another identity for each transaction. It waits until this one is complete, so
         that readers have it when its producer hears of it; but not for ever."""
         if not name:

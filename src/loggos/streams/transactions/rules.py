@@ -27,22 +27,22 @@ from msgspec.structs import replace
 from loggos.base.events import Event, LockBound, LockReleased
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import TRANSACTION_OFFSETS_MAX
-from loggos.base.machine import Command, CommandHandler
+from loggos.base.state_machine import Command, CommandHandler
 from loggos.base.table import Table
-from loggos.streams.errors import Code
-from loggos.streams.groups.rules import OffsetCommit, Groups, PartitionOffset
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.groups.rules import Groups, OffsetCommit, PartitionOffset
 from loggos.streams.topics.records import RECOVERED_PRODUCERS, TopicId
 from loggos.streams.topics.rules import Topics
 from loggos.streams.transactions.records import (
     BoundLock,
+    ConnectionId,
+    JoinedKey,
+    PendingKey,
+    PendingOffset,
     ProducerIdentity,
     TransactionPartition,
-    JoinedKey,
-    PendingOffset,
-    PendingKey,
-    ConnectionId,
-    TransactionState,
     TransactionRow,
+    TransactionState,
 )
 
 LOCK_PREFIX: Final = "lock:"  # so begins a transactional id that is bound to the lock at the path that follows
@@ -268,7 +268,11 @@ class Transactions:
 
     def _end_txn(self, command: EndTxn, index: Index, stamps: Stamps) -> int:
         row, wants_next = self.ids.get(command.name), command.fresh >= 0
-        decided = (TransactionState.COMMITTING, TransactionState.COMMITTED) if command.is_commit else (TransactionState.ABORTING, TransactionState.ABORTED)
+        decided = (
+            (TransactionState.COMMITTING, TransactionState.COMMITTED)
+            if command.is_commit
+            else (TransactionState.ABORTING, TransactionState.ABORTED)
+        )
         if row is not None and wants_next and row.was == command.identity and row.state in decided:
             if row.identity.epoch > EPOCH_LAST and stamps.level >= RESUMES_FROM_LEVEL:  # the abort used up the last epoch
                 row = replace(row, identity=ProducerIdentity(command.fresh, 0))
@@ -340,7 +344,12 @@ class Transactions:
         forgotten = 0
         for name, changed_ms in command.names:
             row = self.ids.get(name)
-            if row is not None and row.changed_ms == changed_ms and row.state is not TransactionState.ONGOING and not row.state.is_decided:
+            if (
+                row is not None
+                and row.changed_ms == changed_ms
+                and row.state is not TransactionState.ONGOING
+                and not row.state.is_decided
+            ):
                 self.ids.drop(name)
                 forgotten += 1
         return forgotten

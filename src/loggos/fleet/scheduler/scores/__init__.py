@@ -1,7 +1,7 @@
 """What a placement costs, by name: `make("fgd", workload)`. One idea per file; score.py says what a score is.
 
-fits.py            first_fit, best_fit, worst_fit, spread, dot_product
-packing.py         gpu_packing
+bin_packing.py            first_fit, best_fit, worst_fit, spread, dot_product
+gpu_packing.py         gpu_packing
 fragmentation.py   fgd, fill, fgd_fill: they know the workload
 """
 
@@ -11,14 +11,16 @@ from collections.abc import Sequence
 from typing import Final
 
 from loggos.base.errors import ConfigError
-from loggos.fleet.scheduler.scores.fits import BestFit, DotProduct, FirstFit, Spread, WorstFit
+from loggos.fleet.scheduler.scores.bin_packing import BestFit, DotProduct, FirstFit, Spread, WorstFit
 from loggos.fleet.scheduler.scores.fragmentation import Class, Fill, Fragmentation, FragmentationFill, FragmentationGradient
-from loggos.fleet.scheduler.scores.packing import GpuPacking
+from loggos.fleet.scheduler.scores.gpu_packing import GpuPacking
 from loggos.fleet.scheduler.scores.score import Potential, Score
 
 KINDS: Final = (FirstFit, BestFit, WorstFit, Spread, DotProduct, GpuPacking)
 STATIC_SCORES: Final[dict[str, type[Score]]] = {score.name: score for score in KINDS}
-WORKLOAD_SCORES: Final[dict[str, type[Fragmentation]]] = {score.name: score for score in (FragmentationGradient, Fill, FragmentationFill)}
+WORKLOAD_SCORES: Final[dict[str, type[Fragmentation]]] = {
+    score.name: score for score in (FragmentationGradient, Fill, FragmentationFill)
+}
 NAMES: Final = (*STATIC_SCORES, *WORKLOAD_SCORES)
 
 

@@ -6,7 +6,7 @@
 - `fill`: how much GPU share a node would still take if it were filled up with tasks of one class, on average over the
   classes. Where fgd asks whether one more task fits, this asks how many do: so it sees a node's CPUs running out before its
   GPUs.
-- `fgd_fill`: both added up, which packs best of all on the production trace that we replay (docs/FLEET.md).
+- `fgd_fill`: both added up, which packs best of all on the production trace that we replay (docs/guides/fleet.md).
 
 A class is a shape with its weight, the number of its tasks; classes without GPUs can use none, which is the same everywhere.
 """
@@ -17,10 +17,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from loggos.base.limits import FLEET_MEMO_MAX, FLEET_MIX_CLASSES_MAX
-from loggos.fleet.scheduler.bins import Amounts, NodeState, Devices, FreeResources
+from loggos.fleet.scheduler.node_state import Amounts, Devices, FreeResources, NodeState
 from loggos.fleet.scheduler.scores.score import Potential
 from loggos.fleet.scheduler.shapes import TaskShape
-from loggos.fleet.scheduler.values import DEVICE_MILLI, Node
+from loggos.fleet.scheduler.specs import DEVICE_MILLI, Node
 
 Demand = tuple[int, int]  # devices, and milli of each
 

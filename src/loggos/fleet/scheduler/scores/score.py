@@ -13,9 +13,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar
 
-from loggos.fleet.scheduler.bins import NodeState, Devices, FreeResources
+from loggos.fleet.scheduler.node_state import Devices, FreeResources, NodeState
 from loggos.fleet.scheduler.shapes import TaskShape
-from loggos.fleet.scheduler.values import DEVICE_MILLI
+from loggos.fleet.scheduler.specs import DEVICE_MILLI
 
 if TYPE_CHECKING:
     from loggos.fleet.scheduler.fleet import Fleet

@@ -15,7 +15,9 @@ Assignments = dict[str, list[PartitionKey]]
 Assignor = Callable[[Subscriptions, Mapping[TopicId, int], Mapping[PartitionKey, str]], Assignments]
 
 
-def assign_uniform(subscriptions: Subscriptions, partitions: Mapping[TopicId, int], owners: Mapping[PartitionKey, str]) -> Assignments:
+def assign_uniform(
+    subscriptions: Subscriptions, partitions: Mapping[TopicId, int], owners: Mapping[PartitionKey, str]
+) -> Assignments:
     """Each member has as many as the others, as far as they want the same; who has a partition keeps it where that allows."""
     assigned: Assignments = {member: [] for member in subscriptions}
     readers = {topic: [member for member in subscriptions if topic in subscriptions[member]] for topic in partitions}
@@ -64,7 +66,9 @@ def _rebalance(assigned: Assignments, readers: Mapping[TopicId, list[str]]) -> N
                     moved = True
 
 
-def assign_range(subscriptions: Subscriptions, partitions: Mapping[TopicId, int], owners: Mapping[PartitionKey, str]) -> Assignments:
+def assign_range(
+    subscriptions: Subscriptions, partitions: Mapping[TopicId, int], owners: Mapping[PartitionKey, str]
+) -> Assignments:
     """Each member has a range of each topic that it wants: the same one of all topics that the same members want, so that they
     can be joined."""
     assigned: Assignments = {member: [] for member in subscriptions}

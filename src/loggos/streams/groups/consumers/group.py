@@ -14,14 +14,14 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from loggos.base.limits import COMMAND_BYTES_MAX, CONSUMER_SESSION_MS, GROUP_LATE_MS
-from loggos.base.machine import Command
-from loggos.streams.errors import Code
+from loggos.base.state_machine import Command
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.groups.base_group import NEVER_MS, BaseGroup
 from loggos.streams.groups.consumers.assignors import ASSIGNORS
 from loggos.streams.groups.consumers.patterns import PatternCache
-from loggos.streams.groups.consumers.records import ConsumerMember, TopicPartitions, partition_keys, group_by_topic
-from loggos.streams.groups.consumers.rules import ResumeStaticMember, BumpGroupEpoch, ReconcileMember, SuspendStaticMember
+from loggos.streams.groups.consumers.records import ConsumerMember, TopicPartitions, group_by_topic, partition_keys
+from loggos.streams.groups.consumers.rules import BumpGroupEpoch, ReconcileMember, ResumeStaticMember, SuspendStaticMember
 from loggos.streams.groups.rules import Groups
-from loggos.streams.groups.turns import NEVER_MS, BaseGroup
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.topics.rules import Topics
 
@@ -122,10 +122,16 @@ class ConsumerGroup(BaseGroup):
     def _heartbeat(self, heartbeat: ConsumerHeartbeat, answer: Callable[[HeartbeatResult], None]) -> None:
         self._answer = answer
         row = self._rows.members.get((self.name, heartbeat.member))
-        named = [each for each in self._rows.members_in(self.name) if each.instance == heartbeat.instance] if heartbeat.instance else []
+        named = (
+            [each for each in self._rows.members_in(self.name) if each.instance == heartbeat.instance]
+            if heartbeat.instance
+            else []
+        )
         if heartbeat.epoch == JOIN_EPOCH:
             if row is None and named and not named[0].is_away:
-                self._respond(HeartbeatResult(Code.UNRELEASED_INSTANCE_ID, f"{heartbeat.instance} is still a member, as {named[0].id}"))
+                self._respond(
+                    HeartbeatResult(Code.UNRELEASED_INSTANCE_ID, f"{heartbeat.instance} is still a member, as {named[0].id}")
+                )
             elif row is None and named:
                 self._clear_deadlines(named[0].id)
                 self._submit(ResumeStaticMember(self.name, named[0].id, heartbeat.member), lambda: self._update(heartbeat))
@@ -133,11 +139,21 @@ class ConsumerGroup(BaseGroup):
                 self._update(heartbeat)
         elif row is None:
             fenced = HeartbeatResult(Code.FENCED_INSTANCE_ID, f"{heartbeat.instance} is somebody else by now")
-            self._respond(fenced if named else HeartbeatResult(Code.UNKNOWN_MEMBER_ID, f"there is no member {heartbeat.member}: join again"))
+            self._respond(
+                fenced if named else HeartbeatResult(Code.UNKNOWN_MEMBER_ID, f"there is no member {heartbeat.member}: join again")
+            )
         elif heartbeat.epoch == LEAVE_EPOCH:
-            self._bump_epoch(f"{_describe_member(row)} left", (), (row.id,), lambda: self._respond(HeartbeatResult(Code.NONE, "", row.id, LEAVE_EPOCH)))
+            self._bump_epoch(
+                f"{_describe_member(row)} left",
+                (),
+                (row.id,),
+                lambda: self._respond(HeartbeatResult(Code.NONE, "", row.id, LEAVE_EPOCH)),
+            )
         elif heartbeat.epoch == STATIC_LEAVE_EPOCH:
-            self._submit(SuspendStaticMember(self.name, row.id), lambda: self._respond(HeartbeatResult(Code.NONE, "", row.id, STATIC_LEAVE_EPOCH)))
+            self._submit(
+                SuspendStaticMember(self.name, row.id),
+                lambda: self._respond(HeartbeatResult(Code.NONE, "", row.id, STATIC_LEAVE_EPOCH)),
+            )
         elif heartbeat.epoch != row.epoch and not self._missed_response(row, heartbeat):
             reason = f"member {row.id} is in epoch {row.epoch}, not {heartbeat.epoch}: join again"
             self._respond(HeartbeatResult(Code.FENCED_MEMBER_EPOCH, reason))
@@ -145,12 +161,24 @@ class ConsumerGroup(BaseGroup):
             self._update(heartbeat)
 
     def _missed_response(self, row: ConsumerMember, heartbeat: ConsumerHeartbeat) -> bool:
-        return heartbeat.epoch == row.was_epoch and heartbeat.owned is not None and partition_keys(heartbeat.owned).keys() <= set(self._rows.assigned_partitions(row))
+        return (
+            heartbeat.epoch == row.was_epoch
+            and heartbeat.owned is not None
+            and partition_keys(heartbeat.owned).keys() <= set(self._rows.assigned_partitions(row))
+        )
 
     def _update(self, heartbeat: ConsumerHeartbeat) -> None:
         """What it wants, then what it gets."""
         self._renew_session(heartbeat.member)
-        new = ConsumerMember(self.name, heartbeat.member, heartbeat.instance, heartbeat.client, heartbeat.host, heartbeat.rack, heartbeat.rebalance_ms)
+        new = ConsumerMember(
+            self.name,
+            heartbeat.member,
+            heartbeat.instance,
+            heartbeat.client,
+            heartbeat.host,
+            heartbeat.rack,
+            heartbeat.rebalance_ms,
+        )
         row = self._rows.members.get((self.name, heartbeat.member))
         topics = tuple(sorted(heartbeat.topics)) if heartbeat.topics is not None else (row or new).topics
         pattern = heartbeat.pattern if heartbeat.pattern is not None else (row or new).pattern
@@ -170,7 +198,9 @@ class ConsumerGroup(BaseGroup):
         if self._rows.step(row, None if owned is None else partition_keys(owned)) is None:
             self._respond_with_assignment(heartbeat, heartbeat.is_full)
         else:
-            self._submit(ReconcileMember(self.name, row.id, row.epoch, owned), lambda: self._respond_with_assignment(heartbeat, True))
+            self._submit(
+                ReconcileMember(self.name, row.id, row.epoch, owned), lambda: self._respond_with_assignment(heartbeat, True)
+            )
 
     def _respond_with_assignment(self, heartbeat: ConsumerHeartbeat, with_assignment: bool) -> None:
         row = self._rows.members[self.name, heartbeat.member]
@@ -183,7 +213,9 @@ class ConsumerGroup(BaseGroup):
 
     # --- the next epoch ------------------------------------------------------------------------------------------------------
 
-    def _bump_epoch(self, reason: str, members: tuple[ConsumerMember, ...], gone: Collection[str], then: Callable[[], None]) -> None:
+    def _bump_epoch(
+        self, reason: str, members: tuple[ConsumerMember, ...], gone: Collection[str], then: Callable[[], None]
+    ) -> None:
         rows = {each.id: each for each in (*self._rows.members_in(self.name), *members) if each.id not in gone}
         votes = Counter(row.assignor for row in rows.values() if row.assignor)
         assignor = max(votes, key=lambda name: votes[name], default="uniform")

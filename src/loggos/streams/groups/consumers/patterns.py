@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 
 from loggos.base.limits import PATTERN_CHARACTERS_MAX, PATTERN_MEMORY_BYTES, PATTERN_NAMES
-from loggos.streams.errors import Code, KafkaError
+from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.topics.records import TopicId
 from loggos.streams.topics.rules import Topics
 

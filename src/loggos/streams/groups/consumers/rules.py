@@ -14,10 +14,10 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
-from loggos.base.machine import Command, CommandRejectedError, CommandHandler
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.base.table import Table
-from loggos.streams.errors import Code
-from loggos.streams.groups.consumers.records import ConsumerMember, OwnedPartition, OwnedKey, TopicPartitions, partition_keys
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.groups.consumers.records import ConsumerMember, OwnedKey, OwnedPartition, TopicPartitions, partition_keys
 from loggos.streams.groups.records import Group, GroupType, MemberKey, Rebalance, with_rebalance
 from loggos.streams.topics.records import PartitionKey
 

@@ -1,0 +1,159 @@
+"""A node's data process: what its services do beside the cell. Its own process starts it and starts it again (data_process_supervisor.py).
+
+It follows the log through the node's local socket, registers as a part of the cell, and opens the doors of every service that the
+node's configuration names. When its copy of the state can no longer be trusted it ends at once; when it is asked to end it first
+hands over what it has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import logging
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from typing import Any, Final
+
+import msgspec
+
+from loggos.app.connection_limits import data_process_limits
+from loggos.app.lock_binding import COORDINATION, FOLLOWED, LockBinder
+from loggos.app.services.base import DataService, DataServiceContext
+from loggos.base.interfaces import Environment, Log
+from loggos.base.limits import METRICS_REPORT_MS
+from loggos.base.state_machine import TableOutcomeCodec, TableStateMachine
+from loggos.node.config import NodeConfig
+from loggos.node.members.messages import MetricsReport, encode
+from loggos.node.members.registration import RegistrationManager
+from loggos.node.members.state_machine import MEMBERS, Address, Location, MembersStateMachine
+from loggos.node.metrics import MetricSet
+from loggos.node.remote.client import RemoteLog
+from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
+
+logger = logging.getLogger(__name__)
+
+KIND: Final = "data"
+DIRECTORY_ID: Final = "directory.id"
+_ID_BYTES: Final = 8
+
+
+class DataProcessArguments(msgspec.Struct, frozen=True):
+    """What the data process is told. `services`: classes by "module:name"."""
+
+    config: NodeConfig
+    life: int
+    log_path: str
+    services: list[str]
+
+
+def import_name(kind: type[DataService]) -> str:
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def _service(name: str) -> type[DataService]:
+    module, _, attribute = name.partition(":")
+    found: type[DataService] = getattr(importlib.import_module(module), attribute)
+    return found
+
+
+async def data_process(env: Environment, encoded: bytes) -> None:
+    """The program (ports.Program)."""
+    await DataProcess(env, msgspec.json.decode(encoded, type=DataProcessArguments)).run()
+
+
+class DataProcess:
+    """One life of it."""
+
+    def __init__(self, env: Environment, arguments: DataProcessArguments) -> None:
+        self._env, self._arguments = env, arguments
+        self._failed: asyncio.Future[None] = env.loop.create_future()
+
+    async def run(self) -> None:
+        config, services = self._arguments.config, [_service(name) for name in self._arguments.services]
+        members, machines = MembersStateMachine(), [service.MACHINE() for service in services]
+        log = self._make_log([members, *machines])
+        directory = await directory_id(self._env)
+        place = None if config.place == Location() else config.place
+        registration = RegistrationManager(
+            self._env, log, members, config.node, KIND, self._arguments.life, directory=directory, location=place
+        )
+        locks = LockBinder(log)
+        await log.start()
+        limits = self._connection_limits(services)
+        addresses, shutdown = list[Address](), AsyncExitStack()
+        metrics = {service.NAME: MetricSet(f"{service.NAME}_") for service in services}
+        for service, machine in zip(services, machines, strict=True):
+            section = msgspec.convert(config.services[service.NAME], service.SECTION)
+            own = metrics[service.NAME], shutdown, limits[service.NAME]
+            context = DataServiceContext(config, section, self._env, log, machine, members, registration, locks, *own)
+            addresses += await service.serve(context)
+        registration.serve(tuple(addresses))
+        self._env.spawner.spawn(self._report_metrics(log, registration, tuple(metrics.values())), "figures")
+        try:
+            await self._failed
+        except asyncio.CancelledError:
+            registration.drain()
+            await shutdown.aclose()
+            raise
+        finally:
+            registration.stop()
+
+    async def _report_metrics(self, log: Log, registration: RegistrationManager, metrics: Sequence[MetricSet]) -> None:
+        """Tell the node's own process what the services here measure."""
+        node = self._arguments.config.node
+        while True:
+            read = tuple(metric for each in metrics for metric in each.read())
+            sent_ms = int(self._env.clock.monotonic() * 1000)
+            log.send_to_peer(node, MEMBERS, encode(MetricsReport(int(node), KIND, registration.epoch, sent_ms, read)))
+            await asyncio.sleep(METRICS_REPORT_MS / 1000)
+
+    def _connection_limits(self, services: Sequence[type[DataService]]) -> dict[str, int]:
+        """How many connections each service may have."""
+        descriptors = self._env.descriptors()
+        files = sum([service.files_max(self._env) for service in services])
+        wanted = {service.NAME: service.CONNECTIONS_MAX for service in services}
+        return data_process_limits(None if descriptors is None else descriptors[1], wanted, files)
+
+    def _make_log(self, machines: Sequence[TableStateMachine]) -> RemoteLog:
+        config = self._arguments.config
+        copies = {
+            machine.ID: FollowedMachine(TableOutcomeCodec(), StateMachineMirror(machine), replies=False) for machine in machines
+        }
+        return RemoteLog(
+            self._env,
+            self._arguments.log_path,
+            {**copies, COORDINATION: FOLLOWED},
+            cluster=config.cell,
+            node=config.node,
+            name=KIND,
+            log=lambda event, **fields: logger.info(event, fields),
+            fatal=self._fail,
+        )
+
+    def _fail(self, error: BaseException) -> None:
+        if not self._failed.done():
+            self._failed.set_exception(error)
+
+
+async def directory_id(env: Environment) -> int:
+    """What this process's data directory is known by: drawn when it is new, so one that was lost and made anew has another."""
+    names = await env.disk.list("")
+    file = await env.disk.open(DIRECTORY_ID, create=DIRECTORY_ID not in names)
+    stored = await file.read(0, _ID_BYTES)
+    if len(stored) < _ID_BYTES:  # new, or it was not finished
+        stored = env.entropy.token(_ID_BYTES)
+        await file.write_sync(0, [stored])
+        await env.disk.sync_dir("")
+    await file.close()
+    return int.from_bytes(stored, "big") >> 1
+
+
+async def reset_directory_id(env: Environment) -> None:
+    """The next process is known by another id: whoever counted on what lies here does so no more."""
+    await env.disk.remove(DIRECTORY_ID)
+    await env.disk.sync_dir("")
+
+
+def arguments(**fields: Any) -> bytes:
+    """What `data_process` is given."""
+    return msgspec.json.encode(DataProcessArguments(**fields))

@@ -1,0 +1,98 @@
+"""The cell's side of a node's data process: the log that it follows, and its life. Only nodes whose configuration names a data
+service have one."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Any, Final
+
+from loggos.app.data_process import KIND, arguments, data_process, import_name
+from loggos.app.lock_binding import CODEC, COORDINATION
+from loggos.app.services.base import DataService, NodeService, ServiceContext
+from loggos.app.services.members import MembersNodeService
+from loggos.base.ids import NodeId
+from loggos.base.limits import METRICS_AGE_MS_MAX, PROCESS_STOP_MS
+from loggos.base.state_machine import TableOutcomeCodec
+from loggos.node.log_listeners import BaseLogListener
+from loggos.node.members.messages import MetricsReport, decode
+from loggos.node.members.state_machine import MEMBERS, RegistrationState
+from loggos.node.members.supervisor import ProcessSupervisor
+from loggos.node.metrics import Metric
+from loggos.node.remote.codec import OutcomeCodec
+from loggos.node.remote.server import LogServer
+from loggos.node.replica import Replica
+
+SOCKET: Final = "log.sock"
+
+
+class MetricsReceiver(BaseLogListener):
+    """Hears what this node's data process measures."""
+
+    def __init__(self, context: ServiceContext, replica: Replica) -> None:
+        self._node, self._clock = context.config.node, context.env.clock
+        self._metrics: tuple[Metric, ...] = ()
+        self._received_s = 0.0
+        replica.subscribe(MEMBERS, self)
+
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        report = decode(message)
+        if sender == self._node and isinstance(report, MetricsReport):
+            self._metrics, self._received_s = report.metrics, self._clock.monotonic()
+
+    def newest(self) -> tuple[Metric, ...]:
+        """None while it says nothing."""
+        return self._metrics if (self._clock.monotonic() - self._received_s) * 1000 < METRICS_AGE_MS_MAX else ()
+
+
+class DataProcessService(NodeService):
+    """`served`: the services that this node's configuration names."""
+
+    def __init__(self, context: ServiceContext, served: Sequence[DataService], members: MembersNodeService) -> None:
+        self._context, self._served, self._members = context, served, members
+        self._path = os.path.join(context.config.data, SOCKET)
+
+    def attach(self, replica: Replica) -> None:
+        """After the members."""
+        context = self._context
+        codecs: dict[int, OutcomeCodec] = {MEMBERS: TableOutcomeCodec(), COORDINATION: CODEC}
+        codecs.update({service.machine.ID: TableOutcomeCodec() for service in self._served})
+        self._server = LogServer(context.env, replica, codecs, codecs, cluster=context.config.cell, log=context.log)
+        self._supervisor = ProcessSupervisor(
+            context.env, self._members.failure_detector, KIND, data_process, self._arguments, context.log
+        )
+        context.metrics.child_metrics = MetricsReceiver(context, replica).newest
+        context.metrics.counter("data_process_starts", "Starts of this node's data process", lambda: self._supervisor.starts)
+
+    def _arguments(self, incarnation: int) -> bytes:
+        names = [import_name(type(service)) for service in self._served]
+        return arguments(config=self._context.config, life=incarnation, log_path=self._path, services=names)
+
+    @property
+    def is_serving(self) -> bool:
+        """Are the doors of its data process open?"""
+        registration = self._context.members.registrations.get((self._context.config.id, KIND))
+        return (
+            registration is not None
+            and registration.life == self._supervisor.incarnation
+            and registration.state is RegistrationState.LIVE
+        )
+
+    @property
+    def crash_loop(self) -> str:
+        return str(self._supervisor.status()["why"]) if self._supervisor.is_crash_looping else ""
+
+    async def open(self) -> None:
+        await self._server.start(self._path)
+        self._context.env.spawner.spawn(self._supervisor.run(), f"supervise-{KIND}")
+
+    def status(self) -> dict[str, Any]:
+        return {
+            "processes": {KIND: self._supervisor.status()},
+            "crash_looping": self._supervisor.is_crash_looping,
+            "data_process_serves": self.is_serving,
+        }
+
+    async def stop(self) -> None:
+        await self._supervisor.stop(PROCESS_STOP_MS / 1000)
+        self._server.stop()

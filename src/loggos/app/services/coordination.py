@@ -1,0 +1,102 @@
+"""Coordination on a node: the service that every node has, with its door for ZooKeeper's clients."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from loggos import __released__, __version__
+from loggos.app.connection_limits import ConnectionLimits
+from loggos.app.services.base import NodeService, ServiceContext
+from loggos.app.services.registry import client_ports
+from loggos.app.zookeeper_monitoring import extra_monitor_values, members_text
+from loggos.coordination import metrics
+from loggos.coordination.service import ZOOKEEPER_VERSION, CoordinationService, ServiceOptions
+from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.coordination.zookeeper.server import ZooKeeperServer
+from loggos.node.config import NodeConfig
+from loggos.node.replica import Replica
+
+
+def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLimits()) -> ServiceOptions:
+    """What the coordination service is told. The version that monitoring reads is the ZooKeeper release whose protocol is spoken,
+    then ours; its date is that of our release."""
+    shown = (
+        ("clientPort", str(config.ports.zookeeper)),
+        ("dataDir", config.data),
+        ("tickTime", str(config.coordination.tick_ms)),
+        ("serverId", str(config.id)),
+        ("cell", config.cell),
+        ("consolePort", str(config.ports.console)),
+        *((name, config.address_of(port)) for name, port in client_ports(config.services).items()),
+    )
+    return ServiceOptions(
+        super_digest=config.coordination.superuser_digest.encode() or None,
+        tick_ms=config.coordination.tick_ms,
+        container_check_ms=config.coordination.container_check_ms,
+        connections_max=limits.clients,
+        connections_per_address_max=config.coordination.connections_per_address_max or limits.clients_per_address,
+        version=f"{ZOOKEEPER_VERSION}-loggos-{__version__}",
+        built_on=f"{__released__} 00:00 UTC",
+        environment=(("loggos.version", __version__), ("host.name", config.host)),
+        configuration=shown,
+        standalone=len(config.peer_addresses()) == 1,
+        observer=str(config.id) in config.learners,
+    )
+
+
+class CoordinationNodeService(NodeService):
+    """`port`: the door's real one, once it is open."""
+
+    machine: CoordinationStateMachine
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        machine: CoordinationStateMachine,
+        service: type[CoordinationService],
+        listener: type[ZooKeeperServer],
+    ) -> None:
+        self._context, self.machine = context, machine
+        self._service_type, self._listener_type = service, listener
+        self.service: CoordinationService | None = None
+        self.listener: ZooKeeperServer | None = None
+        self.port = context.config.ports.zookeeper
+
+    def attach(self, replica: Replica) -> None:
+        context, env = self._context, self._context.env
+        extra_stats = partial(extra_monitor_values, context.config, env, replica)
+        options = replace(
+            service_options(context.config, context.limits),
+            extra_stats=extra_stats,
+            members=lambda: members_text(context.config, context.client_addresses()),
+            refuses_writes=lambda: replica.write_rejection_reason,
+            crash_loop=context.crash_loop,
+        )
+        node = context.config.node
+        self.service = self._service_type(replica, self.machine, env.clock, env.entropy, env.spawner, node=node, options=options)
+        self.service.start()
+        metrics.register(self.service, context.metrics)
+
+    async def open(self) -> None:
+        assert self.service is not None
+        context, config = self._context, self._context.config
+        self.listener = self._listener_type(self.service, lambda: context.metrics.count("client_connections_refused"))
+        server = await self.listener.listen(context.env.network, config.host, config.ports.zookeeper)
+        self.port = server.port
+        metrics.register_server(self.listener, context.metrics)
+        context.log("serves", zookeeper=f"{config.host}:{self.port}")
+
+    def status(self) -> dict[str, Any]:
+        return {
+            "sessions": len(self.machine.sessions),
+            "znodes": len(self.machine.tree.nodes),
+            "zookeeper": f"{self._context.config.host}:{self.port}",
+        }
+
+    async def stop(self) -> None:
+        if self.listener is not None:
+            self.listener.close()
+        if self.service is not None:
+            self.service.stop()

@@ -1,0 +1,106 @@
+"""Files as a data service: the cell's process sweeps up deleted trees; the data process stores blocks and speaks WebHDFS."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from loggos.app import ports
+from loggos.app.services.base import DataService, DataServiceContext
+from loggos.base.interfaces import Environment
+from loggos.base.users import process_user
+from loggos.files.commands import SweepDeleted
+from loggos.files.context import BLOCKS, WEBHDFS, FilesConfig
+from loggos.files.limits import HANDLES_MAX, HTTP_CONNECTIONS_MAX
+from loggos.files.snapshot_trigger import SnapshotTrigger
+from loggos.files.state_machine import FILES, FilesStateMachine
+from loggos.node.config import Ports
+from loggos.node.controller import Controller
+from loggos.node.members.state_machine import Address
+from loggos.node.metrics import MetricSet
+from loggos.node.replica import Replica
+
+if TYPE_CHECKING:  # the cell's process does without them
+    from loggos.files.maintenance.reconciler import BlockReconciler
+    from loggos.files.service import FileService
+    from loggos.files.webhdfs.server import WebHdfsServer
+
+
+class FilesNodeService(DataService):
+    NAME = "files"
+    SECTION = FilesConfig
+    MACHINE = FilesStateMachine
+    CONNECTIONS_MAX = HTTP_CONNECTIONS_MAX
+
+    def attach(self, replica: Replica) -> None:
+        machine = cast(FilesStateMachine, self.machine)
+        replica.subscribe(FILES, SnapshotTrigger(self.context.env.loop, machine, replica.snapshots.creator.request))
+        unreferred = machine.tree.deleted
+        sweep = lambda changed, cluster_ms: ([SweepDeleted()] if len(unreferred) else [], None)
+        self._controller = Controller(self.context.env, replica, FILES, (unreferred,), sweep)
+
+    async def stop(self) -> None:
+        self._controller.stop()
+
+    @classmethod
+    def local_section(cls, first_port: int) -> FilesConfig:
+        """The first node on standard ports takes Hadoop's own, if that is free."""
+        is_first = first_port == Ports().zookeeper - ports.ZOOKEEPER and ports.is_free("127.0.0.1", FilesConfig().port)
+        return FilesConfig(FilesConfig().port if is_first else first_port + ports.WEBHDFS, gone_after_s=10)
+
+    @classmethod
+    def files_max(cls, env: Environment) -> int:
+        return HANDLES_MAX
+
+    @classmethod
+    def client_ports(cls, section: FilesConfig) -> dict[str, int]:
+        return {WEBHDFS: section.port}
+
+    @classmethod
+    def import_modules(cls) -> None:
+        import loggos.files.maintenance.reconciler
+        import loggos.files.maintenance.scrubber
+        import loggos.files.webhdfs.server  # noqa: F401
+
+    @classmethod
+    def parts(cls, context: DataServiceContext) -> tuple[FileService, BlockReconciler]:
+        from loggos.files.maintenance.reconciler import BlockReconciler
+        from loggos.files.service import FileService
+
+        files = FileService(context, context.section.superuser or process_user())
+        return files, BlockReconciler(files)
+
+    @classmethod
+    async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
+        from loggos.files.maintenance import compaction, scrubber, trash
+        from loggos.files.webhdfs.server import WebHdfsServer
+
+        files, reconciler = cls.parts(context)
+        await files.block_store.open()
+        listener = WebHdfsServer(files, context.connections_max)
+        _register_metrics(context.metrics, files, reconciler, listener)
+        host, network = context.config.host, context.env.network
+        web = await network.listen(host, context.section.port, listener.connection)
+        blocks = await network.listen(host, context.section.block_port, files.peers.accept)
+        upkeep = reconciler.join(), reconciler.run(), scrubber.scrub(files), compaction.repack(files), trash.run_emptier(files)
+        for work in (*upkeep, listener.close_idle_connections()):
+            context.env.spawner.spawn(work, "files")
+        return context.address(WEBHDFS, web.port), context.address(BLOCKS, blocks.port)
+
+
+def _register_metrics(metrics: MetricSet, files: FileService, reconciler: BlockReconciler, listener: WebHdfsServer) -> None:
+    status = files.peers.status
+    metrics.gauge("connections", "WebHDFS clients' connections to this node", lambda: len(listener.connections))
+    metrics.counters_by("op", "calls", "Requests by operation", lambda: listener.calls)
+    metrics.counters_by("exception", "refusals", "Requests that were refused", lambda: listener.errors)
+    metrics.gauge("replicas", "Replicas on this node's disk", lambda: len(files.block_store.held))
+    metrics.gauge("free_bytes", "Room for further replicas on this node", lambda: files.block_store.free)
+    metrics.gauge(
+        "blocks_lacking", "The cluster's blocks with fewer live replicas than asked for", lambda: len(reconciler.under_replicated)
+    )
+    metrics.gauge(
+        "blocks_missing", "The cluster's blocks without a live replica", lambda: [*reconciler.under_replicated.values()].count(0)
+    )
+    metrics.counter("scrubbed_bytes", "Read and verified by the scrubber", lambda: status.scrubbed_bytes)
+    metrics.counter("scrub_passes", "Passes over all replicas of this node", lambda: status.scrub_passes)
+    metrics.counter("damage_found", "Damaged or lost replicas that this node reported", lambda: status.damage_found)
+    metrics.counter("repaired", "Replicas that this node fetched for blocks that lacked one", lambda: status.repaired)

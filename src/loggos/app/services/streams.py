@@ -1,0 +1,151 @@
+"""Streams as a data service: who decides, in the cell's process; the broker and its door, in the data process."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Annotated, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.app.ports import DATA, KAFKA, ZOOKEEPER, is_free
+from loggos.app.services.base import DataService, DataServiceContext
+from loggos.base.errors import ConfigError, DamageError
+from loggos.base.interfaces import Environment
+from loggos.base.limits import GROUP_SESSION_MS
+from loggos.node.config import Ports, is_host, parse_address
+from loggos.node.controller import Controller
+from loggos.node.members.state_machine import Address
+from loggos.node.replica import Replica
+from loggos.streams import diagnostics
+from loggos.streams.log.file_cache import files_max
+from loggos.streams.machine import STREAMS, StreamsMachine
+from loggos.streams.topics.controller import LeaderBalancer, elections
+from loggos.streams.transactions.controller import overdue
+
+if TYPE_CHECKING:
+    from loggos.streams.broker import Broker
+
+logger = logging.getLogger(__name__)
+Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
+
+
+class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """[streams]. `advertised`: "host" or "host:port" at which Kafka's clients come back, where that is not what the node sees: it
+    is in a container, or behind a forwarded port. `replica_port`: where the other brokers come in. `partitions`, `copies`: of a
+    topic that does not say. `create_topics`: when somebody asks for one that is not there. `first_rebalance_ms`: how long a group
+    that was empty waits for more members. `consumer_heartbeat_ms`: how often members of the newer protocol
+    say that they are there. `offsets_retention_minutes`: how long a group's offsets are kept after its last member has left.
+    `session_ms_min`: the shortest session that a member may ask for."""
+
+    port: Port = 9092
+    replica_port: Port = 0
+    partitions: int = 1
+    copies: int = 3
+    create_topics: bool = True
+    first_rebalance_ms: int = 3_000
+    consumer_heartbeat_ms: int = 3_000
+    offsets_retention_minutes: int = 7 * 24 * 60
+    advertised: str = ""
+    session_ms_min: int = GROUP_SESSION_MS.start
+
+    def __post_init__(self) -> None:
+        """ValueError: an address that is none."""
+        if self.advertised:
+            self.advertised_at(self.port or 1)
+
+    def advertised_at(self, port: int) -> str:
+        """With this port, unless it names its own."""
+        if is_host(self.advertised):
+            return f"[{self.advertised}]:{port}" if ":" in self.advertised else f"{self.advertised}:{port}"
+        try:
+            parse_address(self.advertised)
+        except ConfigError:
+            raise ValueError(f"streams.advertised is {self.advertised!r}: write a host, or host:port") from None
+        return self.advertised
+
+
+class StreamsNodeService(DataService):
+    NAME = "streams"
+    SECTION = Section
+    MACHINE = StreamsMachine
+
+    def attach(self, replica: Replica) -> None:
+        machine, env = cast(StreamsMachine, self.machine), self.context.env
+        topics, transactions = machine.topics, machine.transactions
+        elect = lambda changed, cluster_ms: (elections(topics, changed), None)
+        end_late = lambda changed, cluster_ms: overdue(transactions, changed, cluster_ms)
+        self._controllers = (
+            Controller(env, replica, STREAMS, (topics.brokers, topics.partitions, topics.topics, topics.broker_settings), elect),
+            Controller(env, replica, STREAMS, (transactions.ids,), end_late),
+            Controller(env, replica, STREAMS, (), LeaderBalancer(topics).steps),
+        )
+
+    def explain(self, what: list[str]) -> list[str]:
+        """["group", name], or ["topic", name, number]."""
+        machine = cast(StreamsMachine, self.machine)
+        if len(what) == 2 and what[0] == "group":
+            return diagnostics.explain_group(machine, what[1])
+        if len(what) == 3 and what[0] == "topic" and what[2].isdecimal():
+            return diagnostics.explain_partition(machine, what[1], int(what[2]))
+        return []
+
+    async def stop(self) -> None:
+        for controller in self._controllers:
+            controller.stop()
+
+    @classmethod
+    def local_section(cls, first_port: int) -> Section:
+        """The first node on standard ports takes Kafka's own, if that is free. A group waits a moment for its first rebalance:
+        kafka-python may never take its assignment if it comes to lead before it knows the topic."""
+        is_first = first_port == Ports().zookeeper - ZOOKEEPER and is_free("127.0.0.1", Section().port)
+        port = Section().port if is_first else first_port + KAFKA
+        return Section(port, first_port + DATA, first_rebalance_ms=200, consumer_heartbeat_ms=200)
+
+    @classmethod
+    def files_max(cls, env: Environment) -> int:
+        return files_max(env)
+
+    @classmethod
+    def with_advertised_host(cls, section: Section, host: str) -> Section:
+        return replace(section, advertised=host)
+
+    @classmethod
+    def client_ports(cls, section: Section) -> dict[str, int]:
+        return {"kafka": section.port}
+
+    @classmethod
+    def import_modules(cls) -> None:
+        import loggos.streams.kafka.server  # noqa: F401
+
+    @classmethod
+    def broker(cls, context: DataServiceContext) -> Broker:
+        from loggos.streams.broker import Broker
+
+        return Broker(context)
+
+    @classmethod
+    async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
+        from loggos.streams.broker import REPLICAS  # here: the cell's process does without it
+        from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL
+        from loggos.streams.kafka.server import KafkaServer
+
+        broker = cls.broker(context)
+        try:
+            await broker.open()
+        except DamageError:
+            from loggos.app.data_process import reset_directory_id
+
+            logger.error("records on this disk are damaged: what is whole is compared with other nodes, and the rest copied")
+            await reset_directory_id(context.env)
+            await broker.store.truncate_damaged()
+            raise
+        context.shutdown.push_async_callback(broker.store.close)
+        listener = KafkaServer(broker, connections_max=context.connections_max)
+        context.metrics.gauge("connections", "Kafka clients' connections to this node", lambda: len(listener.connections))
+        context.metrics.counter("connections_displaced", "Closed, silent for longest, to make way", lambda: listener.displaced)
+        host, network = context.config.host, context.env.network
+        kafka = await network.listen(host, context.section.port, listener.connection)
+        replicas = await network.listen(host, context.section.replica_port, broker.accept_leader)
+        advertised = (Address(ADVERTISED, context.section.advertised_at(kafka.port)),) if context.section.advertised else ()
+        return context.address(PROTOCOL, kafka.port), context.address(REPLICAS, replicas.port), *advertised

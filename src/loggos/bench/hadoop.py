@@ -1,0 +1,120 @@
+"""Apache Hadoop on this machine, to compare with: its classes as commands, and an HDFS on loopback.
+
+$HADOOP_HOME is a distribution, or a folder with the jars of hadoop-client and hadoop-hdfs. Nothing is tuned: its defaults and a
+heap of at most 1 GB. A DataNode acknowledges before it syncs to the disk.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import time
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import Any, Final
+
+from loggos.base.errors import ConfigError
+from loggos.base.limits import BENCH_START_DEADLINE_S
+from loggos.bench.clusters import ClusterError
+
+HOST: Final = "127.0.0.1"
+HEAP: Final = "1g"
+NAMENODE: Final = "org.apache.hadoop.hdfs.server.namenode.NameNode"
+DATANODE: Final = "org.apache.hadoop.hdfs.server.datanode.DataNode"
+LOGGING: Final = """log4j.rootLogger=WARN,err
+log4j.logger.org.apache.hadoop.util.NativeCodeLoader=ERROR
+log4j.appender.err=org.apache.log4j.ConsoleAppender
+log4j.appender.err.target=System.err
+log4j.appender.err.layout=org.apache.log4j.SimpleLayout
+"""
+
+
+class Hadoop:
+    """The jars at `home`; what they want beside them is made in `directory`. ConfigError: there are none, or no Java."""
+
+    def __init__(self, home: str | None, directory: Path) -> None:
+        if shutil.which("java") is None:
+            raise ConfigError("Apache Hadoop needs a `java`, and there is none: install one, or use --peer none")
+        if not home:
+            raise ConfigError("there is no Apache Hadoop: unpack one and set HADOOP_HOME to its folder, or use --peer none")
+        top = Path(home).absolute()
+        shared = [top / "share/hadoop" / part / lib for part in ("common", "hdfs", "mapreduce", "yarn") for lib in ("", "lib")]
+        jar_directories = [jar_directory for jar_directory in (top, *shared) if jar_directory.is_dir()]
+        common = [jar for jar_directory in jar_directories for jar in jar_directory.glob("hadoop-common-*[0-9].jar")]
+        if not common:
+            raise ConfigError(f"HADOOP_HOME is {home}, and neither that nor its share/hadoop/ holds Hadoop's jars: correct it")
+        self.version = common[0].stem.removeprefix("hadoop-common-")
+        self.directory = directory.absolute()
+        conf = self.directory / "conf"
+        for name in ("hdfs", "datanode"):  # the servers want folders for their web pages, which the jars lack
+            (conf / "webapps" / name).mkdir(parents=True, exist_ok=True)
+        (conf / "core-site.xml").write_text("<configuration/>\n")
+        (conf / "log4j.properties").write_text(LOGGING)
+        self.class_path = ":".join([str(conf), *[f"{jar_directory}/*" for jar_directory in jar_directories]])
+
+    def command(self, main: str, *arguments: str, classes: Path | None = None, heap: str = HEAP) -> list[str]:
+        """What runs one of its main classes, or one in the folder `classes`."""
+        return ["java", f"-Xmx{heap}", "-cp", f"{classes}:{self.class_path}" if classes else self.class_path, main, *arguments]
+
+
+class Hdfs:
+    """A NameNode and DataNodes, on 2 + 3·`datanodes` ports from `base_port`."""
+
+    label = "Apache Hadoop"
+
+    def __init__(self, hadoop: Hadoop, base_port: int, datanodes: int = 3) -> None:
+        self._hadoop, self._datanodes, self.base_port = hadoop, datanodes, base_port
+        self.webhdfs, self.rpc = [f"http://{HOST}:{base_port}"], f"hdfs://{HOST}:{base_port + 1}"
+        self._log = hadoop.directory / "output.log"
+        self._processes: list[subprocess.Popen[bytes]] = []
+
+    def start(self) -> None:
+        """Returns when it takes writes. Call `stop` also after ClusterError."""
+        home = self._hadoop.directory
+        names = {"dfs.namenode.name.dir": (home / "name").as_uri(), "dfs.namenode.http-address": f"{HOST}:{self.base_port}"}
+        self._spawn(NAMENODE, names, "-format", "-nonInteractive")
+        if self._processes[0].wait():
+            raise self._failure("could not be formatted")
+        self._processes.clear()
+        self._spawn(NAMENODE, names)
+        for number in range(self._datanodes):
+            own = {"dfs.datanode.data.dir": str(home / f"data-{number}"), "dfs.datanode.hostname": "localhost"}
+            for port, name in enumerate(("address", "http.address", "ipc.address"), self.base_port + 2 + 3 * number):
+                own[f"dfs.datanode.{name}"] = f"{HOST}:{port}"
+            self._spawn(DATANODE, own)
+        deadline_s = time.monotonic() + BENCH_START_DEADLINE_S * (1 + self._datanodes)
+        while self._jmx_bean("FSNamesystem").get("NumLiveDataNodes") != self._datanodes or self._jmx_bean("NameNodeInfo").get(
+            "Safemode"
+        ):
+            if time.monotonic() > deadline_s or any(process.poll() is not None for process in self._processes):
+                raise self._failure("did not start")
+            time.sleep(0.2)
+
+    def _spawn(self, main: str, own: dict[str, str], *arguments: str) -> None:
+        settings = {"fs.defaultFS": self.rpc, "dfs.replication": min(3, self._datanodes), "fs.trash.interval": 1440, **own}
+        command = self._hadoop.command(main, *[f"-D{name}={value}" for name, value in settings.items()], *arguments)
+        with self._log.open("ab") as log:
+            self._processes.append(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0))
+
+    def _jmx_bean(self, name: str) -> dict[str, Any]:
+        try:
+            with closing(HTTPConnection(HOST, self.base_port, timeout=5)) as connection:
+                connection.request("GET", f"/jmx?qry=Hadoop:service=NameNode,name={name}")
+                return dict(json.load(connection.getresponse())["beans"][0])
+        except (OSError, HTTPException, ValueError, LookupError):
+            return {}
+
+    def _failure(self, what: str) -> ClusterError:
+        return ClusterError(f"HDFS {what}; its last words: {self._log.read_text(errors='replace')[-1000:]}")
+
+    def pids(self) -> list[int]:
+        """The NameNode's first."""
+        return [process.pid for process in self._processes]
+
+    def stop(self) -> None:
+        """Its data is not wanted again."""
+        for process in self._processes:
+            process.kill()
+            process.wait()

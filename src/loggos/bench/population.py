@@ -1,0 +1,116 @@
+"""The state that a benchmark's cluster holds while it is measured: --size znodes, with open sessions and waiters in proportion.
+
+The process that makes and holds it is `populate`; this is how a benchmark starts and ends one, and what it tells of it.
+"""
+
+from __future__ import annotations
+
+import json
+import select
+import subprocess
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import IO, Any, Final
+
+import msgspec
+
+from loggos.base.limits import BENCH_REPLY_DEADLINE_S
+from loggos.bench.clusters import Cluster
+from loggos.bench.loadgen import LoadError
+from loggos.bench.population_worker import ZNODES_PER_PARENT, PopulationSpec
+from loggos.bench.report import Report, Table
+from loggos.host.processes import child_environment
+
+ZNODES_PER_SESSION: Final = 100
+ZNODES_PER_WAITER: Final = 2000
+POLL_S: Final = 0.5  # how often it is seen who leads
+TITLE: Final = "How the znodes and sessions were made"
+COLUMNS: Final = ("system", "znodes", "creates/s", "changes of the leader", "sessions", "opened/s", "expired")
+
+
+def title_suffix(size: int) -> str:
+    """For the title of what is measured in a cluster of this size."""
+    return f", with {size:,} znodes" if size else ""
+
+
+@contextmanager
+def populated(cluster: Cluster, size: int, children: int = ZNODES_PER_PARENT) -> Iterator[dict[str, Any]]:
+    """`size` znodes, `children` below each parent, and a hundredth as many open sessions until the end of the block. Gives how
+    long they took to make, how often a connection broke and the leader changed meanwhile and, after the block, how many sessions
+    expired. LoadError: they could not be made."""
+    sessions, waiters = size // ZNODES_PER_SESSION, size // ZNODES_PER_WAITER
+    spec = PopulationSpec(addresses=cluster.addresses, znodes=size, children=children, sessions=sessions, waiters=waiters)
+    command = [sys.executable, "-m", "loggos.bench.population_worker"]
+    process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
+    assert process.stdin is not None and process.stdout is not None
+    made: dict[str, Any] = {}
+    try:
+        process.stdin.write(msgspec.json.encode(spec) + b"\n")
+        process.stdin.flush()
+        changes = count_leader_changes(partial(current_leader, cluster), process.stdout)
+        line = process.stdout.readline()
+        made |= json.loads(line) if line else {"event": "failed", "why": "its process ended"}
+        if made["event"] != "made":
+            raise LoadError(f"{cluster.label} could not be given {size:,} znodes: {made['why']}")
+        made["leader_changes"] = changes
+        yield made
+    finally:
+        process.stdin.close()
+        try:
+            process.wait(BENCH_REPLY_DEADLINE_S)
+        except subprocess.TimeoutExpired:
+            process.kill()
+            process.wait()
+        made |= json.loads(process.stdout.readline() or "{}")
+        process.stdout.close()
+
+
+def count_leader_changes(current_leader: Callable[[], int], pipe: IO[bytes], interval_s: float = POLL_S) -> int:
+    """How often another node was seen to lead, until something is said."""
+    changes, before = 0, current_leader()
+    while not select.select([pipe], [], [], interval_s)[0]:
+        now = current_leader()
+        changes += bool(before and now and now != before)
+        before = now or before
+    return changes
+
+
+def current_leader(cluster: Cluster) -> int:
+    """The node that says so now; 0: none does."""
+    return next((node for node in range(1, len(cluster.addresses) + 1) if cluster.state(node).get("Mode") == "leader"), 0)
+
+
+@contextmanager
+def all_populated(
+    clusters: Iterable[Cluster], size: int, report: Report, progress: Callable[[str], None], title: str = TITLE
+) -> Iterator[None]:
+    """The same of each cluster, one after the other; none if `size` is 0. The report gets a table of this title."""
+    all_made: list[tuple[Cluster, dict[str, Any]]] = []
+    with ExitStack() as stack:
+        for cluster in clusters if size else ():
+            made = stack.enter_context(populated(cluster, size))
+            all_made.append((cluster, made))
+            progress(progress_line(cluster, made))
+        yield
+    fill_report(report, all_made, title)
+
+
+def progress_line(cluster: Cluster, made: dict[str, Any]) -> str:
+    changes = f"; its leader changed {made['leader_changes']} times" if made["leader_changes"] else ""
+    return f"{cluster.label}: {made['znodes']:,} znodes in {made['znodes_s']:.0f} s{changes}"
+
+
+def fill_report(report: Report, all_made: Iterable[tuple[Cluster, dict[str, Any]]], title: str = TITLE) -> None:
+    """A row for each cluster that was populated; no table where none was."""
+    rows: list[tuple[str, ...]] = []
+    for cluster, made in all_made:
+        rates = [f"{made[what] / max(made[f'{what}_s'], 0.001):,.0f}" for what in ("znodes", "sessions")]
+        counts = [f"{made.get(what, 0):,}" for what in ("znodes", "leader_changes", "sessions", "sessions_expired")]
+        rows.append((cluster.label, counts[0], rates[0], counts[1], counts[2], rates[1], counts[3]))
+    table = next((table for table in report.tables if table.title == title), None)
+    if table is not None:
+        table.rows.extend(rows)
+    elif rows:
+        report.tables.append(Table(title, COLUMNS, rows))

@@ -1,0 +1,276 @@
+"""Makes a cluster as large as a plan says, and keeps it so: znodes, then open sessions, some of which wait in a row.
+
+`python -m loggos.bench.population_worker` reads a `Plan` as JSON from stdin and prints one JSON object per line: `{"event": "made",
+…}` once everything is there, or `{"event": "failed", "why": …}`. It holds the sessions until stdin is closed.
+
+- Znodes are created by a few connections that keep many requests in flight. A connection that breaks is opened anew and what
+  it had not heard of is sent again: a node that exists then is the one that it made.
+- A session only stays alive. The first few wait as for a lock: each owns an ephemeral znode and watches the one before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, cast
+
+import msgspec
+import uvloop
+
+from loggos.base.limits import BENCH_REPLY_DEADLINE_S
+from loggos.bench import wire
+from loggos.bench.loadgen import make_value
+from loggos.host.descriptors import raise_descriptor_limit
+
+ZNODES_PER_PARENT: Final = 1000
+CREATORS: Final = 12
+DEPTH: Final = 64
+RETRY_S: Final = 0.05
+SESSION_MS: Final = 40_000
+PINGS_EVERY_S: Final = 10.0
+SESSION_BATCH: Final = 200  # sessions opened at a time
+
+
+class PopulationSpec(msgspec.Struct, frozen=True, kw_only=True):
+    addresses: tuple[wire.Address, ...]
+    znodes: int
+    children: int = ZNODES_PER_PARENT
+    sessions: int = 0
+    waiters: int = 0  # of the sessions
+    value_bytes: int = 100
+    root: str = "/size"
+
+
+class PopulateError(Exception):
+    """A create was refused, or nothing was answered for too long."""
+
+
+def waiter_path(root: bytes, number: int) -> bytes:
+    """Of a waiter in the row."""
+    return b"%s/row/%09d" % (root, number)
+
+
+def znode_path(spec: PopulationSpec, number: int) -> bytes:
+    return b"%s/%06d/%09d" % (spec.root.encode(), number // spec.children, number)
+
+
+class ZnodeCreator(asyncio.Protocol):
+    """Creates the znodes first, first + MAKERS, … below `end`, over one connection after another."""
+
+    def __init__(self, spec: PopulationSpec, first: int) -> None:
+        self.spec, self.server = spec, first % len(spec.addresses)
+        self.value = make_value(spec.value_bytes)
+        self.next = self.oldest = first  # to be sent; not yet answered
+        self.reconnects = 0
+        self.rest = b""
+        self.transport: asyncio.Transport
+        self.closed = asyncio.get_running_loop().create_future()  # of this connection
+
+    async def run(self) -> None:
+        while self.oldest < self.spec.znodes:
+            self.rest, self.next = b"", self.oldest
+            self.closed = asyncio.get_running_loop().create_future()
+            session = await asyncio.to_thread(self._open)
+            if session is not None:
+                await asyncio.get_running_loop().create_connection(lambda: self, sock=session.detach())
+                await self.closed
+                self.transport.abort()
+            if self.oldest < self.spec.znodes:
+                self.reconnects += 1
+                self.server = (self.server + 1) % len(self.spec.addresses)
+                await asyncio.sleep(RETRY_S)
+
+    def _open(self) -> wire.Session | None:
+        try:
+            return wire.Session(self.spec.addresses[self.server], session_ms=SESSION_MS)
+        except (OSError, wire.WireError):
+            return None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self._send(DEPTH)
+
+    def _send(self, count: int) -> None:
+        """So many more requests, while there are any."""
+        frames = []
+        while count and self.next < self.spec.znodes:
+            path = znode_path(self.spec, self.next)
+            frames.append(wire.request(self.next, wire.OP_CREATE, wire.create(path, self.value)))
+            self.next += CREATORS
+            count -= 1
+        self.transport.write(b"".join(frames))
+
+    def data_received(self, data: bytes) -> None:
+        data, at, answered = self.rest + data, 0, 0
+        while len(data) - at >= wire.REPLY_HEAD_BYTES:
+            length, xid, _, err = wire.REPLY_HEAD.unpack_from(data, at)
+            if len(data) - at < 4 + length:
+                break
+            if xid != self.oldest or err not in (0, wire.ERR_NODE_EXISTS):
+                self._end(PopulateError(f"create of znode {self.oldest} was answered with {xid=} {err=}"))
+                return
+            at += 4 + length
+            self.oldest += CREATORS
+            answered += 1
+        self.rest = data[at:]
+        if self.oldest >= self.spec.znodes:
+            self._end(None)
+        elif answered:
+            self._send(answered)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._end(None)
+
+    def _end(self, error: PopulateError | None) -> None:
+        if not self.closed.done():
+            if error is None:
+                self.closed.set_result(None)
+            else:
+                self.closed.set_exception(error)
+
+
+class IdleSession(asyncio.Protocol):
+    """One session that only stays alive, on one server after another."""
+
+    def __init__(self, spec: PopulationSpec, number: int) -> None:
+        self.spec, self.number, self.server = spec, number, number % len(spec.addresses)
+        self.session, self.password = 0, wire.NO_PASSWORD
+        self.expired = 0
+        self.is_open = False
+
+    async def open(self) -> None:
+        """Connect, with the session if there is one. OSError, PopulateError."""
+        host, port = self.spec.addresses[self.server]
+        self.attached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        await asyncio.get_running_loop().create_connection(lambda: self, host, port)
+        await asyncio.wait_for(self.attached, BENCH_REPLY_DEADLINE_S)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self.transport.write(wire.connect_request(SESSION_MS, self.session, self.password))
+
+    def data_received(self, data: bytes) -> None:
+        if self.is_open:
+            return  # pings are answered, and what a waiter asked for
+        _, _, timeout_ms, self.session, _, self.password = wire.CONNECT_REPLY.unpack_from(data)
+        if timeout_ms <= 0:
+            self.expired += 1
+            self.session, self.password = 0, wire.NO_PASSWORD
+        else:
+            self.is_open = True
+            self.attached.set_result(None)
+            if self.number < self.spec.waiters:
+                self.join_lock_queue()
+
+    def join_lock_queue(self) -> None:
+        """The watch ended with the connection before; the znode is still there if the session is the same."""
+        root = self.spec.root.encode()
+        self.transport.write(
+            wire.request(1, wire.OP_CREATE, wire.create(waiter_path(root, self.number), b"", wire.EPHEMERAL))
+            + wire.request(2, wire.OP_EXISTS, wire.exists(waiter_path(root, max(0, self.number - 1))))
+        )
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.is_open = False
+        self.server = (self.server + 1) % len(self.spec.addresses)
+        if not self.attached.done():
+            self.attached.set_exception(PopulateError("a server closed a new connection"))
+
+    async def stay_alive(self) -> None:
+        if self.is_open:
+            self.transport.write(wire.request(wire.XID_PING, wire.OP_PING, b""))
+        else:
+            with suppress(OSError, TimeoutError, PopulateError):
+                await self.open()
+
+
+def make_parents(spec: PopulationSpec) -> None:
+    """Before the clock starts."""
+    session = wire.Session(spec.addresses[0])
+    root = spec.root.encode()
+    session.ensure(root)
+    session.ensure(waiter_path(root, 0).rpartition(b"/")[0])
+    for first in range(0, spec.znodes, spec.children):
+        session.ensure(znode_path(spec, first).rpartition(b"/")[0])
+    session.close()
+
+
+async def watch_progress(creators: list[ZnodeCreator]) -> None:
+    """PopulateError when nothing is answered for too long."""
+    seen = -1
+    while (now := sum(creator.oldest for creator in creators)) != seen:
+        seen = now
+        await asyncio.sleep(3 * BENCH_REPLY_DEADLINE_S)
+    raise PopulateError(f"no create was answered for {3 * BENCH_REPLY_DEADLINE_S:.0f} s")
+
+
+async def make_znodes(spec: PopulationSpec) -> dict[str, float]:
+    await asyncio.to_thread(make_parents, spec)
+    creators, began = [ZnodeCreator(spec, first) for first in range(CREATORS)], time.perf_counter()
+    async with asyncio.TaskGroup() as group:
+        guard = group.create_task(watch_progress(creators), name="watch")
+        await asyncio.gather(*[group.create_task(creator.run(), name="maker") for creator in creators])
+        guard.cancel()
+    return {"znodes_s": time.perf_counter() - began, "reconnects": sum(creator.reconnects for creator in creators)}
+
+
+async def open_sessions(spec: PopulationSpec) -> tuple[list[IdleSession], float]:
+    """Some at a time, spread over the servers. Gives them, and the seconds that it took."""
+    idle_sessions, began = [IdleSession(spec, number) for number in range(spec.sessions)], time.perf_counter()
+    for first in range(0, spec.sessions, SESSION_BATCH):
+        await asyncio.gather(*[idle_session.open() for idle_session in idle_sessions[first : first + SESSION_BATCH]])
+    return idle_sessions, time.perf_counter() - began
+
+
+async def keep_alive(idle_sessions: list[IdleSession]) -> None:
+    """Pings, spread over the time between two."""
+    while idle_sessions:
+        for first in range(0, len(idle_sessions), SESSION_BATCH):
+            await asyncio.gather(*[idle_session.stay_alive() for idle_session in idle_sessions[first : first + SESSION_BATCH]])
+            await asyncio.sleep(PINGS_EVERY_S * SESSION_BATCH / max(len(idle_sessions), SESSION_BATCH))
+
+
+async def populate(spec: PopulationSpec, emit: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
+    made = await make_znodes(spec)
+    idle_sessions, sessions_s = await open_sessions(spec)
+    emit({"event": "made", "znodes": spec.znodes, "sessions": spec.sessions, "sessions_s": sessions_s, **made})
+    async with asyncio.TaskGroup() as group:
+        pings = group.create_task(keep_alive(idle_sessions), name="pings")
+        await closed.wait()
+        pings.cancel()
+    emit({"event": "result", "sessions_expired": sum(idle_session.expired for idle_session in idle_sessions)})
+
+
+def print_event(event: dict[str, Any]) -> None:
+    sys.stdout.write(json.dumps(event) + "\n")
+    sys.stdout.flush()
+
+
+async def serve_stdin(spec: PopulationSpec) -> None:
+    """Populate, then hold what is held until stdin reaches its end."""
+    closed, loop = asyncio.Event(), asyncio.get_running_loop()
+    loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 4096) else closed.set())
+    await populate(spec, print_event, closed)
+    loop.remove_reader(sys.stdin.fileno())
+
+
+def main() -> int:
+    raise_descriptor_limit()
+    spec = msgspec.json.decode(sys.stdin.buffer.readline(), type=PopulationSpec)
+    failed: list[str] = []
+    try:
+        uvloop.run(serve_stdin(spec))
+    except* (OSError, TimeoutError, wire.WireError, PopulateError) as errors:
+        failed = [f"{type(error).__name__}: {error}" for error in errors.exceptions]
+    if failed:
+        print_event({"event": "failed", "why": failed[0]})
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

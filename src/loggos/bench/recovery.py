@@ -1,0 +1,200 @@
+"""`loggos bench recovery`: what a node needs to come back, in seconds and in memory, beside what it had while it ran.
+
+One cluster after the other is made as large as --size says. Then one follower is, in turn:
+- restarted: killed, and started again on its data;
+- wiped: killed, and started again on an empty directory, so that it gets all from the others;
+- left behind: paused until the others no longer have what it missed in their memory, and let go on.
+
+Memory is what the system says was the most that the process ever had in use (VmHWM), counted anew for each of the three. On
+request another process keeps the clusters' disk busy all the while.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import psutil
+
+from loggos.base.errors import ConfigError
+from loggos.base.limits import BENCH_POLL_S, LOG_TAIL_BYTES
+from loggos.bench import host_probe, population, wire, workspace
+from loggos.bench.busy_disk import BLOCK_BYTES, busy_disk
+from loggos.bench.clusters import NODES, ClusterError, ProcessPerNode, free_base_port
+from loggos.bench.loadgen import LoadError
+from loggos.bench.peers import ZooKeeperCluster
+from loggos.bench.population_worker import ZNODES_PER_PARENT
+from loggos.bench.report import Report, Table
+from loggos.host.processes import peak_bytes, reset_peak, rss_bytes
+from loggos.tour.processes import NodeProcesses
+
+COLUMNS: Final = ("system", "what", "seconds", "memory before MiB", "peak MiB", "ratio", "goal")
+PEAK_GOAL: Final = 1.3  # of the memory that the running node had
+SIZE: Final = 100_000  # unless told otherwise
+RECOVERY_DEADLINE_S: Final = 600.0
+BEHIND_VALUE: Final = b"." * 100_000  # of the writes that a paused node misses
+BEHIND_WRITES: Final = 4 * LOG_TAIL_BYTES // len(BEHIND_VALUE)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveryOptions:
+    """`size`: znodes, `children` of them below each parent. `busy_disk`: beside a process that writes and syncs on the same disk.
+    `say`: told of progress, line by line."""
+
+    peer: str = "none"
+    loggos: bool = True
+    size: int = SIZE
+    children: int = ZNODES_PER_PARENT
+    busy_disk: bool = False
+    data: Path | None = None
+    progress: Callable[[str], None] = lambda line: None
+
+
+@dataclass(slots=True)
+class Recovery:
+    """How a node came back. Memory in bytes: in use before, and the most in use until it was back."""
+
+    what: str
+    seconds: float
+    before_bytes: int
+    peak_bytes: int
+
+
+@dataclass(slots=True)
+class RecoveryResult:
+    cluster: ProcessPerNode
+    made: dict[str, Any] = field(default_factory=dict)
+    recoveries: list[Recovery] = field(default_factory=list)
+    version: str = ""
+
+
+def run(options: RecoveryOptions) -> Report:
+    """Measure and report. ConfigError when it cannot start at all; what fails later is a problem in the report."""
+    systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
+    busy = ", on a busy disk" if options.busy_disk else ""
+    report = Report(f"recovery: a follower comes back to {options.size:,} znodes{busy}")
+    with workspace.directory(systems) as home, ExitStack() as stack:
+        report.facts |= host_probe.machine_facts(home)
+        report.notes += host_probe.warnings()
+        measured = [RecoveryResult(cluster) for cluster in clusters(options, home)]
+        neighbour = stack.enter_context(busy_disk(home)) if options.busy_disk else {}
+        measure_all(measured, options, report)
+    fill_report(report, measured, options)
+    if neighbour:
+        what = f"{neighbour['syncs']:,} times {BLOCK_BYTES >> 20} MiB, the slowest in {neighbour['slowest_s']:.1f} s"
+        report.facts["neighbour"] = f"another process wrote and synced on the same disk all the while: {what}"
+    return report
+
+
+def measure_all(measured: list[RecoveryResult], options: RecoveryOptions, report: Report) -> None:
+    for item in measured:
+        try:
+            measure(item, options)
+        except (ClusterError, LoadError, OSError, wire.WireError) as error:
+            report.problems.append(f"{item.cluster.label}: {error}")
+
+
+def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
+    """Those that take part. Each node is a process of its own, so that its directory can be taken from it."""
+    found: list[ProcessPerNode] = [NodeProcesses(home / "loggos")] if options.loggos else []
+    if options.peer == "zookeeper":
+        found.append(ZooKeeperCluster(home / "zookeeper", base_port=free_base_port([one.base_port for one in found])))
+    if not found:
+        raise ConfigError("nothing to measure: Loggos is left out and there is no peer")
+    return found
+
+
+def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
+    cluster = item.cluster
+    with workspace.cleanup_on_exit([cluster]):
+        cluster.start()
+        item.version = workspace.version_lines([cluster])[0]
+        with population.populated(cluster, options.size, options.children) as item.made:
+            options.progress(population.progress_line(cluster, item.made))
+            node = next(node for node in range(NODES, 0, -1) if node != cluster.leader())
+            for what, disrupt in DISRUPTIONS.items():
+                item.recoveries.append(measure_recovery(cluster, node, what, disrupt))
+                last = item.recoveries[-1]
+                options.progress(f"{cluster.label}, {what}: {last.seconds:.1f} s, peak {mib(last.peak_bytes)} MiB")
+
+
+def measure_recovery(cluster: ProcessPerNode, node: int, what: str, disrupt: Callable[[ProcessPerNode, int], None]) -> Recovery:
+    wait_caught_up(cluster, node)
+    before = rss_bytes(process_of(cluster, node))
+    began = time.monotonic()
+    disrupt(cluster, node)
+    wait_caught_up(cluster, node)
+    return Recovery(what, time.monotonic() - began, before, peak_bytes(process_of(cluster, node)))
+
+
+def process_of(cluster: ProcessPerNode, node: int) -> psutil.Process:
+    return psutil.Process(cluster.pid_of(node))
+
+
+def wait_caught_up(cluster: ProcessPerNode, node: int) -> None:
+    """Until the node serves, and has applied all that its leader has by now. ClusterError after the deadline."""
+    deadline, zxid = time.monotonic() + RECOVERY_DEADLINE_S, zxid_of(cluster, cluster.leader())
+    while time.monotonic() < deadline:
+        if zxid_of(cluster, node) >= zxid and cluster.is_serving(node):
+            return
+        cluster.check_alive()
+        time.sleep(BENCH_POLL_S)
+    raise ClusterError(f"{cluster.label}: node {node} is not back after {RECOVERY_DEADLINE_S:.0f} s; {cluster.last_output()}")
+
+
+def zxid_of(cluster: ProcessPerNode, node: int) -> int:
+    return int(cluster.state(node).get("Zxid", "-1"), 0)
+
+
+def restart(cluster: ProcessPerNode, node: int) -> None:
+    cluster.kill(node)
+    cluster.restart(node)
+
+
+def wipe(cluster: ProcessPerNode, node: int) -> None:
+    cluster.kill(node)
+    cluster.wipe(node)
+    cluster.restart(node)
+
+
+def leave_behind(cluster: ProcessPerNode, node: int) -> None:
+    """It misses more than the others keep in memory."""
+    reset_peak(process_of(cluster, node))
+    cluster.pause(node)
+    try:
+        session = wire.Session(cluster.addresses[cluster.leader() - 1])
+        session.ensure(b"/behind")
+        for _ in range(BEHIND_WRITES):
+            session.call(wire.OP_SET_DATA, wire.set_data(b"/behind", BEHIND_VALUE))
+        session.close()
+    finally:
+        cluster.resume(node)
+
+
+DISRUPTIONS: Final = {"restarted": restart, "wiped": wipe, "left behind": leave_behind}
+
+
+def mib(size_bytes: float) -> str:
+    return f"{size_bytes / (1 << 20):,.0f}"
+
+
+def fill_report(report: Report, measured: list[RecoveryResult], options: RecoveryOptions) -> None:
+    """Fill in the table and the JSON data."""
+    report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
+    population.fill_report(report, [(item.cluster, item.made) for item in measured if item.made])
+    rows: list[tuple[str, ...]] = []
+    for item in measured:
+        for one in item.recoveries:
+            ratio = one.peak_bytes / one.before_bytes
+            verdict = f"≤ {PEAK_GOAL:g}×: {'met' if ratio <= PEAK_GOAL else 'MISSED'}" if item.cluster.name == "loggos" else ""
+            metrics = f"{one.seconds:.1f}", mib(one.before_bytes), mib(one.peak_bytes), f"{ratio:.2f}×"
+            rows.append((item.cluster.label, one.what, *metrics, verdict))
+    report.tables.append(Table("How a follower comes back", COLUMNS, rows))
+    report.data["size"] = options.size
+    report.data["systems"] = {
+        item.cluster.name: {"made": item.made, "returns": [asdict(one) for one in item.recoveries]} for item in measured
+    }

@@ -1,0 +1,219 @@
+"""Three brokers of each kind on this machine: Loggos by its command line, Apache Kafka by its own classes.
+
+Nothing of Kafka is tuned: its defaults, the JVM flags of its start script, and a heap of 512 MB (the script says 1 GB). It
+acknowledges before it syncs to the disk, unless it is told otherwise; Loggos syncs first. All processes stay in one session:
+Linux shares processors out by sessions, and one kind would have three.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+import uuid
+from abc import ABC, abstractmethod
+from pathlib import Path
+from typing import Any, Final
+
+from loggos import __version__
+from loggos.base.errors import ConfigError, LoggosError
+from loggos.base.limits import BENCH_POLL_S, BENCH_START_DEADLINE_S, BENCH_STOP_DEADLINE_S
+from loggos.host.processes import child_environment, cpu_seconds, process_tree, tree_bytes
+from loggos.protocols.kafka.client import Kafka, KafkaFailure
+
+BROKERS: Final = 3
+HOST: Final = "127.0.0.1"
+HEAP: Final = "512m"
+JVM_FLAGS: Final = (
+    "-server",
+    "-XX:+UseG1GC",
+    "-XX:MaxGCPauseMillis=20",
+    "-XX:InitiatingHeapOccupancyPercent=35",
+    "-XX:+ExplicitGCInvokesConcurrent",
+    "-Djava.awt.headless=true",
+)
+SYNCED: Final = {"log.flush.interval.messages": "1"}
+
+
+class BrokersError(LoggosError):
+    """Brokers that do not start, or end by themselves."""
+
+
+class Brokers(ABC):
+    """Three of them. `servers`: as clients take it."""
+
+    label: str
+
+    def __init__(self, directory: Path, base_port: int) -> None:
+        self.directory, self.base_port = directory, base_port
+        self.servers = ",".join(f"{HOST}:{port}" for port in self.ports())
+
+    @abstractmethod
+    def ports(self) -> list[int]: ...
+
+    @abstractmethod
+    def spawn(self) -> None:
+        """Begin to start all, on an empty directory."""
+
+    @abstractmethod
+    def pids(self) -> list[int]:
+        """The process of each, in the order of `ports`."""
+
+    @abstractmethod
+    def version(self) -> str: ...
+
+    @abstractmethod
+    def stop(self) -> None: ...
+
+    def start(self) -> float:
+        """Gives the seconds from spawn until each broker answers and knows all others."""
+        self.directory.mkdir(parents=True)
+        began = time.perf_counter()
+        self.spawn()
+        for port in self.ports():
+            self._wait_until_ready(port, began)
+        return time.perf_counter() - began
+
+    def _wait_until_ready(self, port: int, began: float) -> None:
+        while time.perf_counter() - began < BENCH_START_DEADLINE_S:
+            try:
+                with Kafka(f"{HOST}:{port}", 5.0) as kafka:
+                    if len(kafka.brokers()) == BROKERS:
+                        return
+            except KafkaFailure:
+                pass
+            time.sleep(BENCH_POLL_S)
+        raise BrokersError(f"{self.label}: the broker at port {port} does not serve after {BENCH_START_DEADLINE_S:.0f} s")
+
+    def cpu_s(self) -> float:
+        """Of all processes so far."""
+        return sum([cpu_seconds(process) for pid in self.pids() for process in process_tree(pid)])
+
+    def memory_mb(self) -> float:
+        """Resident, of one broker: the largest."""
+        return max(map(tree_bytes, self.pids())) / 1e6
+
+    def kill(self, index: int) -> None:
+        """SIGKILL to one broker, as a loss of its machine."""
+        os.kill(self.pids()[index], signal.SIGKILL)
+
+
+class LoggosBrokers(Brokers):
+    label = "Loggos"
+
+    def ports(self) -> list[int]:
+        return [self.base_port + 10 * number + 1 for number in range(BROKERS)]
+
+    def command(self) -> list[str]:
+        """The command line that starts the cluster."""
+        arguments = ["up", "--nodes", str(BROKERS), "--data", str(self.directory / "data"), "--base-port", str(self.base_port)]
+        return [sys.executable, "-m", "loggos.cli.main", *arguments, "--json"]
+
+    def spawn(self) -> None:
+        self._process = subprocess.Popen(
+            self.command(),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            env=child_environment(),
+            process_group=0,
+        )
+        assert self._process.stdout is not None
+        line = self._process.stdout.readline()
+        if not line:
+            raise BrokersError("Loggos did not start: run `loggos up` to see why")
+        self._nodes: list[dict[str, Any]] = json.loads(line)["nodes"]
+
+    def pids(self) -> list[int]:
+        return [node["pid"] for node in self._nodes]
+
+    def version(self) -> str:
+        return f"Loggos {__version__}, Python {sys.version.split()[0]}: synced before it is acknowledged"
+
+    def stop(self) -> None:
+        self._process.terminate()
+        self._process.wait(BENCH_STOP_DEADLINE_S)
+
+
+class ApacheKafka(Brokers):
+    """`home`: a distribution, or a folder with its jars. `synced`: it syncs each batch before it acknowledges."""
+
+    def __init__(self, directory: Path, base_port: int, home: str | None, synced: bool = False) -> None:
+        super().__init__(directory, base_port)
+        self.label = "Apache Kafka, synced" if synced else "Apache Kafka"
+        self._settings = SYNCED if synced else {}
+        self._jars = find_jars(home)
+        self._processes: list[subprocess.Popen[bytes]] = []
+
+    def ports(self) -> list[int]:
+        return [self.base_port + number for number in range(BROKERS)]
+
+    def spawn(self) -> None:
+        cluster = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
+        directories = [self._write_config(number) for number in range(BROKERS)]
+        tools = [
+            self._java("kafka.tools.StorageTool", "format", "-t", cluster, "-c", str(directory)) for directory in directories
+        ]
+        if max([tool.wait() for tool in tools]):
+            raise BrokersError(f"Kafka's storage could not be formatted: see {self.directory}/output.log")
+        self._processes = [self._java("kafka.Kafka", str(directory)) for directory in directories]
+
+    def _write_config(self, number: int) -> Path:
+        """Makes a broker's directory. Gives its configuration."""
+        home = self.directory / f"node-{number}"
+        home.mkdir()
+        own, quorum = self.base_port + number, self.base_port + BROKERS
+        voters = ",".join(f"{other}@{HOST}:{quorum + other}" for other in range(BROKERS))
+        settings = {
+            "node.id": str(number),
+            "process.roles": "broker,controller",
+            "controller.quorum.voters": voters,
+            "controller.listener.names": "CONTROLLER",
+            "listeners": f"PLAINTEXT://{HOST}:{own},CONTROLLER://{HOST}:{quorum + number}",
+            "log.dirs": str(home / "data"),
+            **self._settings,
+        }
+        path = home / "server.properties"
+        path.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+        return path
+
+    def _java(self, *arguments: str) -> subprocess.Popen[bytes]:
+        command = ["java", f"-Xms{HEAP}", f"-Xmx{HEAP}", *JVM_FLAGS, "-cp", f"{self._jars}/*", *arguments]
+        with (self.directory / "output.log").open("ab") as output:
+            return subprocess.Popen(command, cwd=self.directory, stdout=output, stderr=output, process_group=0)
+
+    def pids(self) -> list[int]:
+        return [process.pid for process in self._processes]
+
+    def version(self) -> str:
+        found = next(iter(self._jars.glob("kafka-clients-*.jar")), None)
+        number = found.stem.removeprefix("kafka-clients-") if found else "of unknown version"
+        order = "synced before it is acknowledged" if self._settings else "acknowledged before it is synced"
+        return f"Apache Kafka {number}, heap {HEAP}, else as it comes: {order}"
+
+    def stop(self) -> None:
+        for process in self._processes:
+            process.terminate()
+        deadline = time.monotonic() + BENCH_STOP_DEADLINE_S
+        for process in self._processes:
+            try:
+                process.wait(max(0.0, deadline - time.monotonic()))
+            except subprocess.TimeoutExpired:  # the last one waits for a quorum that is gone
+                process.kill()
+                process.wait()
+
+
+def find_jars(home: str | None) -> Path:
+    """ConfigError: there are none, or no Java."""
+    if shutil.which("java") is None:
+        raise ConfigError("Apache Kafka needs a `java`, and there is none: install one, or use --peer none")
+    if home is None:
+        raise ConfigError("there is no Apache Kafka: unpack one and set KAFKA_HOME to its folder, or use --peer none")
+    directory = next((directory for directory in (Path(home, "libs"), Path(home)) if any(directory.glob("kafka_2*.jar"))), None)
+    if directory is None:
+        raise ConfigError(f"KAFKA_HOME is {home}, and neither that nor its libs/ holds Kafka's jars: correct or unset it")
+    return directory

@@ -1,0 +1,151 @@
+"""What is measured of streams, in which order, and the table of it. Every round is done by both, who goes first alternates, and
+the first round of each kind is a warm-up. While one is measured, the other idles."""
+
+from __future__ import annotations
+
+import os
+import statistics
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from loggos.bench import host_probe, workspace
+from loggos.bench.clusters import free_base_port
+from loggos.bench.report import Report, Table
+from loggos.bench.streams.load import CLIENT, KafkaLoad, LoadError, RoundResult
+from loggos.bench.streams.peers import ApacheKafka, Brokers, BrokersError, LoggosBrokers
+
+SIZES: Final = (100, 1_024, 16_384)
+RATE: Final = 1_000  # records per second of the open loop
+FLOORS: Final = {
+    "produce 100 B": 3.0, "produce 1 KB": 1.5, "produce 16 KB": 1.2, "one-record batches": 3.0,
+    "consume 100 B": 0.8, "consume 1 KB": 0.8, "consume 16 KB": 0.8,
+}  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StreamsOptions:
+    """`synced`: the peer syncs before it acknowledges, too."""
+
+    peer: bool = True
+    loggos: bool = True
+    synced: bool = False
+    seconds: float = 3.0
+    repeats: int = 3
+    data: Path | None = None
+    progress: Callable[[str], None] = lambda line: None
+
+
+@dataclass(slots=True)
+class StreamsResult:
+    """One kind of brokers. `rates` and `cpu_us`: by row, a figure for each round that counts."""
+
+    brokers: Brokers
+    load: KafkaLoad
+    cold_s: float = 0.0
+    rates: dict[str, list[float]] = field(default_factory=dict)
+    cpu_us: dict[str, list[float]] = field(default_factory=dict)
+    latency_ms: dict[str, float] = field(default_factory=dict)
+    memory_mb: float = 0.0
+    gap_s: float = 0.0
+
+
+def run(options: StreamsOptions) -> Report:
+    """ConfigError when it cannot start at all; what fails later is a problem in the report."""
+    report = Report("streams: three brokers, three replicas, acks=all, idempotent" + (", both synced" if options.synced else ""))
+    with workspace.directory(workspace.Systems(data=options.data)) as home, ExitStack() as stack:
+        kinds: list[Brokers] = [LoggosBrokers(home / "loggos", free_base_port([]))] if options.loggos else []
+        if options.peer:
+            port = free_base_port([brokers.base_port for brokers in kinds])
+            kinds.append(ApacheKafka(home / "kafka", port, os.environ.get("KAFKA_HOME"), options.synced))
+        report.facts |= host_probe.machine_facts(home)
+        report.notes += host_probe.warnings()
+        measured = []
+        try:
+            for brokers in kinds:
+                stack.callback(brokers.stop)
+                cold_s = brokers.start()
+                options.progress(f"{brokers.label}: ready after {cold_s:.2f} s")
+                measured.append(StreamsResult(brokers, KafkaLoad(brokers.servers, options.seconds, brokers.cpu_s), cold_s))
+            _measure(measured, options)
+        except (BrokersError, LoadError) as error:
+            report.problems.append(str(error))
+        report.facts["systems"] = "; ".join(brokers.version() for brokers in kinds)
+        report.facts["client"] = f"{CLIENT}; {options.repeats} rounds of {options.seconds:g} s after a warm-up, medians"
+        _fill_report(report, measured)
+    return report
+
+
+def _measure(measured: list[StreamsResult], options: StreamsOptions) -> None:
+    """Little first: a broker that has just got or lost gigabytes is busy with their files, and the others share its disk."""
+    topics = {id(item): item.load.create_topic() for item in measured}
+    _run_rounds(measured, options, "one-record batches", lambda item: item.load.produce_unbatched(topics[id(item)], 100))
+    _measure_latencies(measured, options)
+    for size in SIZES:
+        topics = {id(item): item.load.create_topic() for item in measured}
+        name = f"{size} B" if size < 1_024 else f"{size // 1_024} KB"
+        for word, work in (("produce", KafkaLoad.produce), ("consume", KafkaLoad.consume)):
+            once = lambda item, work=work: work(item.load, topics[id(item)], size)  # noqa: B023
+            _run_rounds(measured, options, f"{word} {name}", once)
+        for item in measured:
+            item.load.delete_topic(topics[id(item)])
+    for item in measured:
+        item.memory_mb = item.brokers.memory_mb()
+        item.gap_s = item.load.measure_failover_gap(item.brokers.kill)
+        options.progress(
+            f"{item.brokers.label}: {item.memory_mb:.0f} MB; {item.gap_s:.2f} s without an acknowledgement after SIGKILL"
+        )
+
+
+def _alternate(measured: list[StreamsResult], options: StreamsOptions) -> Iterator[tuple[StreamsResult, bool]]:
+    """Whose turn it is, and whether it counts."""
+    for number in range(1 + options.repeats):
+        for item in measured if number % 2 else reversed(measured):
+            host_probe.wait_until_idle(lambda: sum([each.brokers.cpu_s() for each in measured]))
+            yield item, number > 0
+
+
+def _measure_latencies(measured: list[StreamsResult], options: StreamsOptions) -> None:
+    rounds = [(item, counts, item.load.measure_latencies(RATE)) for item, counts in _alternate(measured, options)]
+    for item in measured:
+        own = [late for whose, counts, late in rounds if whose is item and counts]
+        item.latency_ms = {
+            f"p{mark}": statistics.median([late[len(late) * mark // 100] for late in own]) * 1e3 for mark in (50, 99)
+        }
+        options.progress(f"{item.brokers.label}: p99 {item.latency_ms['p99']:.1f} ms at {RATE} records/s")
+
+
+def _run_rounds(
+    measured: list[StreamsResult], options: StreamsOptions, name: str, once: Callable[[StreamsResult], RoundResult]
+) -> None:
+    for item, counts in _alternate(measured, options):
+        done = once(item)
+        if counts:
+            item.rates.setdefault(name, []).append(done.records / done.seconds)
+            item.cpu_us.setdefault(name, []).append(done.cpu_s / max(done.records, 1) * 1e6)
+    for item in measured:
+        options.progress(f"{item.brokers.label}, {name}: {statistics.median(item.rates[name]):,.0f}/s")
+
+
+def _fill_report(report: Report, measured: list[StreamsResult]) -> None:
+    rows: list[tuple[str, ...]] = []
+    for name in measured[0].rates if measured else ():
+        rates = [statistics.median(item.rates.get(name, [0.0])) for item in measured]
+        for item, rate in zip(measured, rates, strict=True):
+            cpu = statistics.median(item.cpu_us.get(name, [0.0]))
+            ratio = f"{rates[0] / rates[1]:.2f}" if item is measured[0] and len(rates) == 2 and rates[1] else ""
+            floor = f"{FLOORS[name]:g}" if ratio else ""
+            rows.append((name, item.brokers.label, f"{rate:,.0f}", f"{cpu:.1f}", ratio, floor))
+    report.tables.append(Table("Rates", ("what", "system", "records/s", "server CPU µs/record", "ratio", "floor"), rows))
+    rest: list[tuple[str, ...]] = [
+        (item.brokers.label, f"{item.cold_s:.2f}", *[f"{late:.1f}" for late in item.latency_ms.values()],
+         f"{item.memory_mb:.0f}", f"{item.gap_s:.2f}")
+        for item in measured if item.latency_ms
+    ]  # fmt: skip
+    columns = ("system", "ready s", f"p50 ms at {RATE:,}/s", "p99 ms", "memory of a broker MB", "gap after SIGKILL s")
+    report.tables.append(Table("The rest", columns, rest))
+    report.data["streams"] = {
+        item.brokers.label: {"rates": item.rates, "cpu_us": item.cpu_us, "late_ms": item.latency_ms} for item in measured
+    }

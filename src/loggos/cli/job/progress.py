@@ -1,0 +1,74 @@
+"""What a person sees while a job runs: how far it is and what fails on stderr, its result on stdout."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from typing import Any
+
+import msgspec
+
+from loggos.jobs.ledger.entries import Claimed, Committed, Failed, JobState, LedgerEntry, Planned
+from loggos.jobs.model import Job
+from loggos.jobs.records import SKIPPED, Counters, JobError
+
+_BAR_WIDTH = 30
+
+
+def escape_controls(text: str) -> str:
+    """Records are in it: none may steer the terminal."""
+    return "".join([letter if letter.isprintable() or letter in "\n\t" else repr(letter)[1:-1] for letter in text])
+
+
+def print_counters(counters: Counters) -> None:
+    width = max([len(f"{count:,}") for count in counters.values()], default=0)
+    for name, count in counters.items():
+        print(f"  {count:>{width},}  {escape_controls(name)}")
+
+
+class _ProgressDisplay:
+    def __init__(self) -> None:
+        self.job, self._clear, self._last = "", "\r\x1b[K" if sys.stderr.isatty() else "", (0, 0)
+
+    def write(self, text: str, end: str = "\n") -> None:
+        print(self._clear + escape_controls(text), end=end, file=sys.stderr, flush=True)
+
+    def on_entry(self, entry: LedgerEntry, state: JobState) -> None:
+        if isinstance(entry, Claimed):
+            self.job = state.spec.id
+            self.write(
+                f"{self.job}: {state.spec.name}" + (f", with {len(state.commits)} tasks committed" if state.commits else "")
+            )
+        elif isinstance(entry, Failed):
+            self.write(f"an attempt at task {entry.failure.task} failed: {entry.failure.why}".partition("\n")[0])
+        elif isinstance(entry, Planned | Committed):
+            done, total = state.progress(step := max(state.plans))
+            line, share = f"step {step + 1}, {state.plans[step].name}: {done:,} of {total:,} tasks", done / max(total, 1)
+            if self._clear:
+                self.write(f"{'━' * int(share * _BAR_WIDTH):·<{_BAR_WIDTH}} {line}", "\n" if done == total else "")
+            elif done and (step, int(share * 4)) != self._last:
+                self._last = step, int(share * 4)
+                self.write(line)
+
+
+def run_with_progress(job: Job, inputs: list[str], output: str, options: dict[str, Any], as_json: bool) -> int:
+    display, began_s = _ProgressDisplay(), time.monotonic()
+    try:
+        result = job.run(inputs, output, told=display.on_entry, **options)
+    except KeyboardInterrupt:
+        display.write("interrupted" + (f"; go on with: loggos job retry {display.job}" if display.job else ""))
+        return 130
+    except (JobError, OSError) as error:
+        display.write(str(error))
+        return 1
+    if as_json:
+        print(json.dumps(msgspec.to_builtins(result._asdict())))
+        return 0
+    print(
+        f"{result.output} has {len(result.files):,} file{'s' * (len(result.files) != 1)} after {time.monotonic() - began_s:.1f} s"
+    )
+    print_counters(result.counters)
+    if SKIPPED in result.counters:
+        print(f"see the skipped records: loggos job show {result.id}")
+    return 0

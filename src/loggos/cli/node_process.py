@@ -1,0 +1,243 @@
+"""One node as a process: the real world, the node, its console, and the signals that stop it.
+
+SIGTERM, SIGINT and SIGHUP stop it gracefully (exit code 0), and so does the end of whoever started it with a lifeline. An
+error that leaves the node untrustworthy ends it at once with exit code 1: what was acknowledged is durable, and the
+others go on. What keeps it from starting is one line, and nothing is overwritten: exit code 2 if the user must mend it
+(the configuration, a port, the choice of a directory), 1 if it is the node's own damage.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from loggos.app.build import Components, Node
+from loggos.app.connection_limits import ConnectionLimits, connection_limits, descriptors_for_all
+from loggos.app.services.registry import load_services
+from loggos.base.errors import ConfigError, DamageError, LoggosError
+from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS
+from loggos.cli.ports import check_ports_free
+from loggos.console.http import ConsoleServer
+from loggos.console.pages import console_pages
+from loggos.host.descriptors import raise_descriptor_limit
+from loggos.host.disk import make_directory
+from loggos.host.environment import FailureHandler, HostEnvironment
+from loggos.host.logs import EventLog, capture_logging
+from loggos.host.loop import disable_full_gc, freeze_gc, run
+from loggos.host.signals import stop_signals
+from loggos.node.config import NodeConfig
+from loggos.node.disaster_recovery import has_retired_log
+from loggos.node.member import check_data_directory
+from loggos.node.origin_check import OriginCheck
+
+if TYPE_CHECKING:
+    from loggos.host.prefork import PreforkedProcess
+
+EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
+POLL_S = 0.002
+MakeEnvironment = Callable[[str, FailureHandler], HostEnvironment]  # of a data directory, and whom it tells of what fails
+
+
+class StartupReporter:
+    """Tells whoever started this process, through a pipe, that it serves or why it does not. Without a pipe only the latter is
+    told, on stderr: whoever holds the pipe's other end tells people."""
+
+    def __init__(self, pipe: int | None) -> None:
+        self._pipe = pipe
+
+    def report_failure(self, reason: str, exit_code: int) -> None:
+        if self._pipe is None:
+            print(f"loggos: {reason}", file=sys.stderr)
+        else:
+            self.send({"error": reason, "exit_code": exit_code})
+
+    def send(self, message: dict[str, Any]) -> None:
+        if self._pipe is not None:
+            try:
+                os.write(self._pipe, json.dumps(message).encode() + b"\n")
+            except OSError:
+                self._pipe = None  # nobody listens any more
+
+
+class NodeProcess:
+    """`lifeline`: a file descriptor to read from that ends when this node shall, or None."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        reporter: StartupReporter,
+        quiet: bool,
+        components: Components | None,
+        lifeline: int | None = None,
+        make_env: MakeEnvironment = HostEnvironment,
+        preforked: PreforkedProcess | None = None,
+    ) -> None:
+        self.config, self.reporter, self._components, self._lifeline, self._preforked = (
+            config,
+            reporter,
+            components,
+            lifeline,
+            preforked,
+        )
+        self._make_env = make_env
+        stderr = open(os.devnull, "w") if quiet else sys.stderr  # noqa: SIM115 (lives as long as the process)
+        self.log = EventLog(Path(config.data) / "node.log", config.id, stderr)
+        self.exit_code = EXIT_OK
+        self._stop = asyncio.Event()
+        self._env: HostEnvironment | None = None
+        self._is_crash_looping = False
+
+    async def main(self) -> int:
+        loop = asyncio.get_running_loop()
+        for number in stop_signals():
+            loop.add_signal_handler(number, self._stop.set)
+        if self._lifeline is not None:
+            loop.add_reader(self._lifeline, self._on_parent_exit, loop, self._lifeline)
+        make_data_directory(Path(self.config.data))
+        self._env = self._make_env(self.config.data, lambda name, error: self.fatal(error))
+        self._env.host_children.preforked = self._preforked
+        await check_data_directory(self.config, self._env.disk)  # before the first line in its log
+        limits = self._connection_limits()
+        node = Node(self.config, self._env, self.log, self.fatal, self._components or Components(), limits)
+        node.member.may_start_empty = not await has_retired_log(self._env.disk)
+        refused = lambda: node.member.metrics.count("console_connections_refused")
+        console = ConsoleServer(console_pages(node), limits.console, refused, OriginCheck(self.config))
+        starting = self._env.spawner.spawn(self._start(node, console), "start")
+        await self._stop.wait()
+        if self.exit_code != EXIT_OK:
+            return self.exit_code
+        starting.cancel()
+        console.close()
+        await node.stop()
+        await asyncio.sleep(0)
+        return EXIT_OK
+
+    def _connection_limits(self) -> ConnectionLimits:
+        """For connections, by what this process may have open; said once if that is little. ConfigError: too little."""
+        descriptors, peers = raise_descriptor_limit(), len(self.config.peer_addresses()) - 1
+        limits = connection_limits(descriptors, peers)
+        if limits.clients < CONNECTIONS_MAX:
+            self.log(
+                "takes fewer clients than it could",
+                clients=limits.clients,
+                why=f"the hard limit of open files is {descriptors}",
+                mend=f"raise it to {descriptors_for_all(peers)} for {CONNECTIONS_MAX} clients: ulimit -Hn, LimitNOFILE of a "
+                "systemd unit, --ulimit nofile of a container",
+            )
+        return limits
+
+    async def _start(self, node: Node, console: ConsoleServer) -> None:
+        disable_full_gc()
+        try:
+            await console.listen(node.env.network, self.config.host, self.config.ports.console)
+            await node.start()
+        except DamageError as error:  # of the only node of its cell: nobody else has what is missing
+            hint = f"restore it, or go on with what can be read: loggos recover --data {self.config.data}"
+            self._fail_start(f"{error}: {hint}", EXIT_FAILED)
+            return
+        except LoggosError as error:  # unusable, full or read-only: said in one line, and nothing was overwritten
+            self._fail_start(str(error), exit_code_of(error))
+            return
+        except OSError as error:
+            reason = f"cannot listen: {error.strerror or error}: stop what uses the port, or choose other ports"
+            self._fail_start(reason, EXIT_USAGE)
+            return
+        freeze_gc()
+        while not node.is_open:  # polled, because the log notifies services and not the process
+            self._report_crash_loop(node)
+            await asyncio.sleep(POLL_S)
+        self.reporter.send({"ready": True, "zookeeper": node.zookeeper_port})
+        await self._report_write_rejections(node)
+
+    async def _report_write_rejections(self, node: Node) -> None:
+        """For ever: people hear when writes are refused, and when they are taken again."""
+        reported = ""
+        while True:
+            reason = node.refuses_writes
+            if reason != reported:
+                reported = reason
+                self.log("writes are refused" if reason else "writes are taken again", why=reason)
+                self.reporter.send({"refuses_writes": reason})
+            self._report_crash_loop(node)
+            await asyncio.sleep(DISK_SPACE_CHECK_MS / 1000)
+
+    def _report_crash_loop(self, node: Node) -> None:
+        """Report each crash loop of the data process once."""
+        reason = node.crash_loop
+        if reason and not self._is_crash_looping:
+            self.reporter.send({"warning": f"its data process is in a crash loop: {reason}"})
+        self._is_crash_looping = bool(reason)
+
+    def _fail_start(self, reason: str, exit_code: int) -> None:
+        self.log("cannot start", why=reason)
+        self.reporter.report_failure(reason, exit_code)
+        self.exit_code = exit_code
+        self._stop.set()
+
+    def _on_parent_exit(self, loop: asyncio.AbstractEventLoop, lifeline: int) -> None:
+        loop.remove_reader(lifeline)
+        self.log("stops", why="the process that started it has ended")
+        loop.call_later(UP_STOP_TIMEOUT_MS / 1000, os._exit, EXIT_FAILED)  # nobody else would end it if it hung
+        self._stop.set()
+
+    def fatal(self, error: BaseException) -> None:
+        self.log("fatal", error=f"{type(error).__name__}: {error}")
+        code = exit_code_of(error)
+        self.reporter.send({"error": str(error), "exit_code": code})
+        os._exit(code)  # at once, whatever hangs: what was acknowledged is durable
+
+
+def exit_code_of(error: BaseException) -> int:
+    """2: what the user must mend; 1: a node's own trouble."""
+    return EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILED
+
+
+def make_data_directory(path: Path) -> None:
+    """Durably, for this user alone. ConfigError if it cannot be made."""
+    try:
+        make_directory(path)
+    except OSError as error:
+        raise ConfigError(f"cannot make the data directory {path}: {error.strerror}: choose another") from None
+
+
+def prefork_data_process(config: NodeConfig) -> PreforkedProcess | None:
+    """Of a node that will have one: while this process can still be forked."""
+    if not config.services:
+        return None
+    from loggos.app.data_process import KIND
+    from loggos.host.prefork import prefork
+
+    load_services(config.services)
+    return prefork(os.path.abspath(os.path.join(config.data, KIND)))
+
+
+def run_node(
+    config: NodeConfig,
+    report_to: int | None = None,
+    *,
+    quiet: bool = False,
+    components: Components | None = None,
+    lifeline: int | None = None,
+    make_env: MakeEnvironment = HostEnvironment,
+) -> int:
+    """Run one node to its end; its exit code. `report_to`: file descriptor of a pipe that gets a JSON line when the node serves,
+    or why it does not. `lifeline`: one that ends when the node shall."""
+    reporter = StartupReporter(report_to)
+
+    async def main() -> int:
+        process = NodeProcess(config, reporter, quiet, components, lifeline, make_env, preforked)
+        with capture_logging(process.log, asyncio.get_running_loop().time):
+            return await process.main()
+
+    try:
+        check_ports_free(config)  # before it makes a file or joins its cell
+        preforked = prefork_data_process(config) if make_env is HostEnvironment else None
+        return run(main)
+    except LoggosError as error:
+        reporter.report_failure(str(error), exit_code_of(error))
+        return exit_code_of(error)

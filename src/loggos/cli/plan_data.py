@@ -1,0 +1,122 @@
+"""Where `loggos plan` has measurements from: a file, or a Prometheus server; and what is said of them on standard error.
+
+Must not hold logic: what measurements mean is decided in planner/.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import unquote
+
+from loggos.base.errors import InputError
+
+if TYPE_CHECKING:
+    from loggos.planner.observe.findings import Finding, Observation
+    from loggos.planner.types import Series
+
+DAY_S: Final = 86_400.0
+DAYS, STEP_S = 365.0, 3_600.0  # how far back, and on which steps, a server is asked unless told
+TOKEN_VARIABLE: Final = "LOGGOS_PROMETHEUS_TOKEN"
+PASSWORD_VARIABLE: Final = "LOGGOS_PROMETHEUS_PASSWORD"
+
+
+def warn(line: str) -> None:
+    print(f"loggos: {line}", file=sys.stderr, flush=True)
+
+
+class DataSource(NamedTuple):
+    """A file, or the address of a Prometheus server and what to ask it for. None: not said on the command line."""
+
+    data: str
+    query: str | None = None
+    days: float | None = None
+    step_s: float | None = None
+    token: str | None = None
+    user: str | None = None
+    csv: Sequence[str] = ()
+
+    @property
+    def server_options(self) -> str:
+        """The options that were said, which only a server heeds."""
+        options = {"query": self.query, "days": self.days, "step-s": self.step_s, "token": self.token, "user": self.user}
+        return ", ".join(f"--{name}" for name, value in options.items() if value is not None)
+
+
+def load_observation(source: DataSource, quiet: bool = False) -> Observation:
+    """The series of a file or a server; what was odd about it goes to standard error."""
+    from loggos.planner.observe.format_detection import parse_csv_options, read_file
+
+    if source.data.lower().startswith(("http://", "https://")):
+        found = query_server(source)
+    else:
+        reject_server_options(source)
+        found = read_file(source.data, parse_csv_options(source.csv))
+    report_findings(found.findings, quiet)
+    return found
+
+
+def reject_server_options(source: DataSource) -> None:
+    """InputError if a file comes with options that only a server heeds: what they ask for would not happen."""
+    if source.server_options:
+        ahead = "" if source.days is None else "; how far ahead a forecast looks is --months, in an intent horizon_months"
+        raise InputError(
+            f"{source.server_options}: only for a Prometheus server (http://HOST:PORT), and {source.data} is a file, which is read whole:"
+            f" leave that out{ahead}"
+        )
+
+
+def query_server(source: DataSource) -> Observation:
+    """The answer of a Prometheus server up to now, on whole steps."""
+    from loggos.planner.observe.prometheus_client import PrometheusClient
+    from loggos.planner.observe.promql_windows import check_window_coverage
+
+    if not source.query:
+        raise InputError(f"{source.data} is a server: say what to ask it for, --query 'sum(rate(http_requests_total[1h]))'")
+    days, step_s = DAYS if source.days is None else source.days, STEP_S if source.step_s is None else source.step_s
+    if not (step_s > 0 and days > 0):
+        raise InputError(f"--days {days:g} and --step-s {step_s:g}: both must be above 0")
+    token = os.environ.get(TOKEN_VARIABLE, "") if source.token is None else source.token
+    end_s = time.time() // step_s * step_s
+    address, user, password = split_credentials(source.data, source.user)
+    server = PrometheusClient(address, token="" if user else token, user=user, password=password)
+    report_findings(check_window_coverage(source.query, step_s), quiet=False)
+    return server.query_range(source.query, end_s - days * DAY_S, end_s, step_s)
+
+
+def split_credentials(address: str, user_option: str | None) -> tuple[str, str, str]:
+    """An address without what it may hold of a user, his name, and the password: said with either, or in the environment."""
+    scheme, _, rest = address.partition("://")
+    host, slash, path = rest.partition("/")
+    inside, at, host = host.rpartition("@")
+    user, _, password = (unquote(inside) if at and user_option is None else user_option or "").partition(":")
+    return f"{scheme}://{host}{slash}{path}", user, password or os.environ.get(PASSWORD_VARIABLE, "")
+
+
+def report_findings(findings: Sequence[Finding], quiet: bool) -> None:
+    """To standard error; `quiet`: no mere notes."""
+    from loggos.planner.observe.findings import Severity
+
+    for finding in findings:
+        if not quiet or finding.severity is not Severity.NOTE:
+            warn(str(finding))
+
+
+def request_rate(
+    found: Observation, name: str | None, every: str | None = None, quiet: bool = False, others: bool = False
+) -> Series:
+    """Requests per second, or with `others` whatever the data hold, in their own steps or those asked for.
+
+    How the data came to that goes to standard error."""
+    from loggos.planner.observe.request_rate import request_rate as rate_of
+    from loggos.planner.observe.request_rate import resample_by_option
+
+    rate, findings = rate_of(found, name, others)
+    report_findings(findings, quiet)
+    if every is not None:
+        rate, findings = resample_by_option(rate, every)
+        report_findings(findings, quiet)
+    return rate

@@ -1,0 +1,138 @@
+"""Steps on an event loop: kazoo's own asynchronous calls, and one bridge that brings their answers over from its threads.
+
+Rules: no thread waits for a call; what kazoo's threads report is put in one box, and the loop is woken once for all that lies in
+it. An answer that nobody waits for any more (the task was cancelled) is dropped: the recipe knows that its request may have been
+carried out. Must not know: recipes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Hashable
+from typing import Any, TypeVar
+
+from loggos.client.connection.driver import Wakeup
+from loggos.client.connection.handler import PROBE_SHARE
+from loggos.client.connection.session import ClientSession, outcome_unknown
+from loggos.client.errors import ConnectError
+from loggos.client.timeouts import now_s
+
+T = TypeVar("T")
+
+
+class AsyncDriver:
+    """Steps that suspend. For one running loop; everything but `post` is called on it."""
+
+    def __init__(self, session: ClientSession, loop: asyncio.AbstractEventLoop) -> None:
+        self.session, self.loop = session, loop
+        self._inbox: deque[Callable[[], object]] = deque()
+        self._woken = False  # the loop was told of what lies in the box
+        self._waiting: dict[asyncio.Future[None], None] = {}  # for a change of the session
+        session.listeners.add(self._session_changed)
+
+    def post(self, callback: Callable[[], object]) -> None:
+        """Call it on the loop soon, from any thread. Nothing happens if the loop is gone."""
+        self._inbox.append(callback)
+        if self._woken:
+            return
+        self._woken = True
+        try:
+            self.loop.call_soon_threadsafe(self._drain_inbox)
+        except RuntimeError:  # the loop was closed: nobody is left who could wait
+            self._inbox.clear()
+
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        """Run a user's callback on the loop, from any thread. What it raises goes to the loop's exception handler."""
+        self.post(lambda: self.loop.call_soon(callback))
+
+    async def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        self._check_usable()
+        return await self.wait_for_reply(start(*args, **kwargs))
+
+    async def wait_for_reply(self, pending: Any) -> Any:
+        answered: asyncio.Future[None] = self.loop.create_future()
+        pending.rawlink(lambda _: self.post(lambda: _resolve(answered)))
+        sent_s = now_s()
+        end_s = sent_s + self.session.operation_timeout_s
+        while not await _wait_done(answered, min(end_s, now_s() + self.session.timeout_s * PROBE_SHARE)):
+            if now_s() >= end_s:
+                raise outcome_unknown("time-out")
+            self.session.check_for_hang(sent_s)
+        return self.session.result(pending)
+
+    async def wait_connected(self, deadline_s: float | None) -> bool:
+        while True:
+            self._check_usable()
+            if self.session.connected:
+                return True
+            if not await self._wait_or_state_change(self.loop.create_future(), deadline_s):
+                return False
+
+    async def run_blocking(self, function: Callable[[], T]) -> T:
+        return await self.loop.run_in_executor(None, function)
+
+    def new_wakeup(self) -> Wakeup:
+        return _AsyncWakeup(self)
+
+    def new_mutex(self) -> asyncio.Lock:
+        return asyncio.Lock()
+
+    def caller(self) -> Hashable:
+        return asyncio.current_task(self.loop)
+
+    def _check_usable(self) -> None:
+        if asyncio.get_running_loop() is not self.loop:
+            raise ConnectError("this connection belongs to another event loop: call loggos.connect_async() in each")
+        self.session.check_usable()
+
+    async def _wait_or_state_change(self, future: asyncio.Future[None], deadline_s: float | None) -> bool:
+        """Until the future is done, or the session changes its state, which makes it done. False when the deadline passed."""
+        self._waiting[future] = None
+        try:
+            return await _wait_done(future, deadline_s)
+        finally:
+            del self._waiting[future]
+
+    def _session_changed(self) -> None:
+        self.post(self._wake_waiters)
+
+    def _wake_waiters(self) -> None:
+        for future in self._waiting:
+            _resolve(future)
+
+    def _drain_inbox(self) -> None:
+        self._woken = False
+        while self._inbox:
+            self._inbox.popleft()()
+
+
+class _AsyncWakeup:
+    def __init__(self, driver: AsyncDriver) -> None:
+        self._driver = driver
+        self._notified: asyncio.Future[None] = driver.loop.create_future()
+
+    def notify(self, *_: object) -> None:
+        self._driver.post(lambda: _resolve(self._notified))
+
+    def clear(self) -> None:
+        if self._notified.done():
+            self._notified = self._driver.loop.create_future()
+
+    async def wait(self, deadline_s: float | None) -> bool:
+        self._driver.session.check_usable()
+        notified = await self._driver._wait_or_state_change(self._notified, deadline_s)
+        self._driver.session.check_usable()
+        return notified
+
+
+async def _wait_done(future: asyncio.Future[None], deadline_s: float | None) -> bool:
+    """Is the future done by then? It is not cancelled when it is not, nor when the waiting task is."""
+    if not future.done():
+        await asyncio.wait((future,), timeout=None if deadline_s is None else max(deadline_s - now_s(), 0.0))
+    return future.done()
+
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

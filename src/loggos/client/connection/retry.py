@@ -1,0 +1,38 @@
+"""Requests that may be sent again after a lost answer, because the second time changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from kazoo.exceptions import KazooException
+
+from loggos.client.connection.driver import Driver
+from loggos.client.connection.server_errors import explain_error
+from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.client.timeouts import now_s
+
+T = TypeVar("T")
+
+
+async def with_retry(driver: Driver, path: str, request: Callable[[], Awaitable[T]], failure: str) -> T:
+    """What `ask` gives, as soon as a server answers; it works at `path`.
+
+    ConnectError, which begins with `failure`: none did for as long as one answer may take. Refused, which does so too: one did.
+    """
+    seconds = driver.session.operation_timeout_s
+    end_s = now_s() + seconds
+    while await driver.wait_connected(end_s):
+        try:
+            return await request()
+        except OutcomeUnknown:
+            if now_s() >= end_s:
+                break
+        except KazooException as error:
+            raise await explain_error(driver, path, error, failure) from None
+    raise ConnectError(f"{failure} within {seconds:g} s: no server answered; check the cluster, then try again")
+
+
+async def read_with_retry(driver: Driver, read: Callable[[], Awaitable[T]], path: str) -> T:
+    """What `read` finds at a path."""
+    return await with_retry(driver, path, read, f"{path} could not be read")

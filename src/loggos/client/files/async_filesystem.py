@@ -1,0 +1,72 @@
+"""Files for asyncio: the same methods, to be awaited. Each runs in a thread, and goes on to its end there if it is cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from loggos.client.connection.awaitable_context import AwaitableContext
+from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.client.locking.held import BaseHeld
+
+
+class _AsyncProxy:
+    """`sync`: the thing itself, whose methods block."""
+
+    def __init__(self, sync: Any) -> None:
+        self.sync = sync
+
+    def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
+        if name.startswith("_") or not callable(getattr(type(self.sync), name, None)):
+            raise AttributeError(f"{name} is no method to be awaited: attributes are those of `.sync`")
+        return partial(asyncio.to_thread, getattr(self.sync, name))
+
+
+class AsyncFile(_AsyncProxy):
+    """`await file.read(…)`, `write`, `flush`, `close`; `async for line in file`."""
+
+    def __aiter__(self) -> AsyncIterator[Any]:
+        return _iterate_in_thread(lambda: iter(self.sync))
+
+    async def __aenter__(self) -> AsyncFile:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+        await asyncio.to_thread(self._leave, kind is not None)
+
+    def _leave(self, has_failed: bool) -> None:
+        """By a `with` of this thread, which is how a writer beneath wrappers learns of a failure."""
+        if not self.sync.closed:
+            with suppress(asyncio.CancelledError), self.sync:
+                if has_failed:
+                    raise asyncio.CancelledError
+
+
+class AsyncFileSystem(_AsyncProxy):
+    """`await fs.cat_file(path)`, and so every method of LoggosFileSystem. Give `fs.sync` to libraries that take fsspec."""
+
+    sync: LoggosFileSystem
+
+    def open(self, path: str, mode: str = "rb", **options: Any) -> AwaitableContext[AsyncFile]:
+        async def opened() -> AsyncFile:
+            return AsyncFile(await asyncio.to_thread(self.sync.open, path, mode, **options))
+
+        return AwaitableContext(opened())
+
+    def stream(self, path: str, start: int | None = None, end: int | None = None) -> AsyncIterator[bytes]:
+        return _iterate_in_thread(partial(self.sync.stream, path, start, end))
+
+    def walk(self, path: str, **options: Any) -> AsyncIterator[Any]:
+        return _iterate_in_thread(partial(self.sync.walk, path, **options))
+
+    def fenced(self, lock: str | BaseHeld, token: int | None = None) -> AsyncFileSystem:
+        return AsyncFileSystem(self.sync.fenced(lock, token))
+
+
+async def _iterate_in_thread(begin: Callable[[], Iterator[Any]]) -> AsyncIterator[Any]:
+    items = await asyncio.to_thread(begin)
+    while (item := await asyncio.to_thread(next, items, None)) is not None:
+        yield item

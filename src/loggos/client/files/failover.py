@@ -1,0 +1,186 @@
+"""Which node is asked: one on this machine if there is any, and the same until it fails; then the next.
+
+Rules: a request is sent again here only if it reads, or surely was not carried out; a change whose answer is lost is the caller's
+to settle. A cluster that has answered is waited for; an address at which nothing ever did is most likely wrong, and fails soon.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, TypeVar
+from urllib.parse import quote, urlencode, urlsplit
+
+from loggos.base.errors import ClientError
+from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.client.files.connections import ConnectionPool, RequestBody, Response
+from loggos.client.files.errors import RetriableError, UnencodableName, error_from_response
+from loggos.client.files.limits import BACKOFF_S, BACKOFF_S_MAX, CONF_BYTES_MAX, CONNECT_TIMEOUT_S, QUICK_CONNECT_S
+
+T = TypeVar("T")
+PREFIX: Final = "/webhdfs/v1"
+_SCHEMES: Final = {"": "http", "http": "http", "webhdfs": "http", "https": "https", "swebhdfs": "https"}
+
+
+@dataclass(frozen=True, slots=True)
+class WebHdfsRequest:
+    """`timeouts`: how many of them its node may be silent."""
+
+    method: str
+    path: str
+    query: dict[str, str]
+    body: RequestBody | None = None
+    timeouts: int = 1
+
+    @property
+    def target(self) -> str:
+        try:
+            return f"{PREFIX}{quote(self.path)}?{urlencode(self.query, quote_via=quote)}"
+        except UnicodeEncodeError as error:
+            raise UnencodableName(errno.EILSEQ, "the name is not UTF-8, as all names must be: rename it", error.object) from None
+
+
+def read_all(reply: Response) -> bytes:
+    with reply:
+        return reply.read()
+
+
+class NodeSelector:
+    """Those of the cell at `cluster` (ZooKeeper addresses), or exactly those that `webhdfs` names."""
+
+    def __init__(self, cluster: str, webhdfs: str, timeout_s: float) -> None:
+        self._name, self._timeout_s = webhdfs or cluster, timeout_s
+        self._members = [] if webhdfs else _origins(cluster.partition("/")[0] if "://" not in cluster else cluster, 2181)
+        self._origins = _origins(webhdfs, 9870) if webhdfs else []  # replaced, never changed: threads share it
+        self._connections = ConnectionPool()
+        self._has_answered = False
+        self._is_loggos = None if webhdfs else True
+
+    @property
+    def is_loggos(self) -> bool:
+        if self._is_loggos is None:
+            with self.send(WebHdfsRequest("GET", "/", {"op": "GETHOMEDIRECTORY"}), lambda reply: reply) as reply:
+                self._is_loggos = reply.headers.get("Server", "").startswith("Loggos")
+        return self._is_loggos
+
+    def send(self, request: WebHdfsRequest, take: Callable[[Response], T]) -> T:
+        """What `take` makes of the first success. ConnectError: nothing was done. OutcomeUnknown; or what the server refuses."""
+        deadline_s, pause_s = None, BACKOFF_S
+        errors: dict[str, str] = {}
+        if not self._origins:
+            self._discover(errors)
+        while True:
+            for origin in self._origins:
+                try:
+                    return take(self._send_to(origin, request))
+                except (RetriableError, OutcomeUnknown) as error:
+                    self.avoid(origin)
+                    if isinstance(error, OutcomeUnknown) and request.method != "GET":
+                        raise
+                    errors[origin] = str(error)
+            deadline_s = deadline_s or time.monotonic() + self._timeout_s
+            if not self._has_answered or time.monotonic() >= deadline_s:
+                advice = "check the address, and that the cluster runs"
+                raise ConnectError(f"no node serves files at {self._name} ({'; '.join(errors.values())}): {advice}")
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, BACKOFF_S_MAX)
+            self._discover(errors)
+
+    def avoid(self, origin: str) -> None:
+        """Make it the last choice."""
+        self._origins = sorted(self._origins, key=lambda other: other == origin)
+
+    def _send_to(self, origin: str, request: WebHdfsRequest) -> Response:
+        timeout_s = self._timeout_s * request.timeouts
+        at_once = request.body if "data" in request.query else None
+        reply = self._connections.exchange(origin, request.method, request.target, at_once, timeout_s)
+        self._has_answered = True
+        if reply.status == 307:
+            read_all(reply)
+            there = urlsplit(reply.headers.get("Location", ""))
+            origin = f"{there.scheme}://{there.netloc}" if there.netloc else origin
+            reply = self._connections.exchange(origin, request.method, f"{there.path}?{there.query}", request.body, timeout_s)
+        if reply.status >= 300:
+            raise error_from_response(reply.status, read_all(reply), request.path)
+        return reply
+
+    def _discover(self, errors: dict[str, str]) -> None:
+        """Ask members of the cell where their WebHDFS is, until one also tells of the others."""
+        found: list[str] = []
+        tries = [(member, CONNECT_TIMEOUT_S if member == self._members[-1] else QUICK_CONNECT_S) for member in self._members]
+        for member, connect_s in tries:
+            try:
+                address = _webhdfs_address(member, connect_s)
+            except OSError as error:
+                if isinstance(error, TimeoutError) and connect_s < CONNECT_TIMEOUT_S:
+                    tries.append((member, CONNECT_TIMEOUT_S))
+                elif isinstance(error, TimeoutError):
+                    self._has_answered = True  # busy rather than absent
+                errors[member] = f"{urlsplit(member).netloc}: {error.strerror or error}"
+                continue
+            if address is None:
+                errors[member] = f"{urlsplit(member).netloc} tells of no WebHDFS; name one with webhdfs= or --webhdfs"
+                continue
+            self._has_answered = True
+            found += _origins(address, 9870) if address else []
+            if address and (others := self._list_nodes(found[-1])):
+                self._origins = nearest_first([found[-1], *others])
+                return
+            errors[member] = f"{urlsplit(member).netloc} does not serve yet"
+        self._origins = list(dict.fromkeys([*found, *self._origins]))
+
+    def _list_nodes(self, origin: str) -> list[str]:
+        with suppress(RetriableError, OutcomeUnknown, ValueError, LookupError):
+            listing = json.loads(
+                read_all(self._connections.exchange(origin, "GET", f"{PREFIX}/?op=GETNODES", None, CONNECT_TIMEOUT_S))
+            )
+            return [f"http://{node['webhdfs']}" for node in listing["Nodes"] if node["webhdfs"]]
+        return []
+
+
+def nearest_first(origins: list[str]) -> list[str]:
+    """A task that was sent to its block's machine must not fetch that block through another."""
+    return sorted(dict.fromkeys(origins), key=lambda origin: not _is_local(urlsplit(origin).hostname))
+
+
+def _is_local(host: str | None) -> bool:
+    """Only an address of this machine can be bound. Nothing is sent."""
+    with suppress(OSError):
+        family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.bind(address)
+            return True
+    return False
+
+
+def _webhdfs_address(member: str, connect_s: float) -> str | None:
+    """By the four-letter word `conf`. "": the node has no leader just now, and does not say. None: it has none."""
+    address = urlsplit(member)
+    with socket.create_connection((address.hostname, address.port or 0), connect_s) as connection:
+        connection.settimeout(CONNECT_TIMEOUT_S)
+        connection.sendall(b"conf")
+        with connection.makefile("rb") as answer:
+            text = answer.read(CONF_BYTES_MAX).decode(errors="replace")
+    addresses = [line.removeprefix("webhdfs=") for line in text.splitlines() if line.startswith("webhdfs=")]
+    return addresses[0] if addresses else "" if "not currently serving" in text else None
+
+
+def _origins(addresses: str, usual_port: int) -> list[str]:
+    """Each as "http://host:port". ClientError: one is no address."""
+    found = []
+    for address in "".join(addresses.split()).strip(",").split(","):
+        try:
+            parts = urlsplit(address if "://" in address else f"//{address}")
+            host, port = (parts.hostname or "").encode("idna").decode(), parts.port
+            if not host or not host.isprintable() or parts.scheme not in _SCHEMES or parts.path.rstrip("/") not in ("", PREFIX):
+                raise ValueError(address)
+        except ValueError:
+            raise ClientError(f"{address!r} is no address: write HOST:PORT[,…], as 127.0.0.1:{usual_port}") from None
+        port = port or {"http": 80, "https": 443}.get(parts.scheme, usual_port)
+        found.append(f"{_SCHEMES[parts.scheme]}://{f'[{host}]' if ':' in host else host}:{port}")
+    return found

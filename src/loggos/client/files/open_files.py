@@ -1,0 +1,294 @@
+"""Open files: a reader of one version, a writer that publishes when it is closed, and an appender whose flush is hflush."""
+
+from __future__ import annotations
+
+import dis
+import errno
+import io
+import logging
+import os
+import sys
+import traceback
+import weakref
+from functools import partial
+from tempfile import SpooledTemporaryFile
+from typing import Any, Final, Literal
+
+from fsspec.spec import AbstractBufferedFile
+
+from loggos.client.files.atomic_write import AtomicUpload, body_of
+from loggos.client.files.connections import RequestBody
+from loggos.client.files.errors import os_error
+from loggos.client.files.limits import LINE_BYTES, MEMORY_BYTES
+from loggos.client.files.webhdfs import FileStatus, WebHdfs
+
+_logger = logging.getLogger("loggos.client")
+# Packages whose wrappers close the file beneath them without passing on the exception of a `with` block.
+_WRAPPERS: Final = ("fsspec", "pandas", "pyarrow", "gzip", "bz2", "lzma", "zipfile", "tarfile", "codecs", "compression")
+
+
+class Reader(AbstractBufferedFile):  # type: ignore[misc]
+    """The file as long as it was when it was opened, behind any of fsspec's caches."""
+
+    def __init__(self, fs: Any, path: str, version: FileStatus, details: dict[str, Any], **options: Any) -> None:
+        self._version = version
+        self.details = details
+        if details["type"] == "directory":
+            raise os_error(errno.EISDIR, path)
+        super().__init__(fs, path, "rb", **options)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """The copy reads the same version, and not whatever has the name when it is unpickled."""
+        reopen = partial(Reader, block_size=self.blocksize, cache_type=self.cache.name if self.cache else "none", size=self.size)
+        return reopen, (self.fs, self.path, self._version, self.details), {"loc": self.loc}
+
+    def _fetch_range(self, start: int, end: int) -> bytes:
+        return b"".join(self.fs.api.read(self.path, self._version, start, min(end, self.size)))
+
+    def readline(self, size: int | None = -1) -> bytes:
+        """fsspec's own copies a whole block for each line."""
+        line = bytearray()
+        most = self.size if size is None or size < 0 else size
+        while piece := self.read(min(LINE_BYTES, most - len(line))):
+            head, end, rest = piece.partition(b"\n")
+            line += head + end
+            if end:
+                self.loc -= len(rest)
+                break
+        return bytes(line)
+
+    def readlines(self) -> list[bytes]:
+        return io.BytesIO(self.read()).readlines()
+
+
+class _Output(io.BufferedIOBase):
+    """One that belongs to the process that opened it: a forked child that ends leaves it alone."""
+
+    def __init__(self, path: str, position: int = 0) -> None:
+        self.path, self._position, self._process = path, position, os.getpid()
+        self._error: BaseException | None = None  # why data was lost; later writes and close() raise it again
+        self.wrapper: weakref.ref[io.IOBase] | None = None  # a layer above, which may hold buffered data
+
+    def writable(self) -> bool:
+        return True
+
+    def tell(self) -> int:
+        return self._position
+
+    def _bytes_of(self, data: Any) -> memoryview:
+        if self.closed or self._process != os.getpid():
+            raise ValueError(f"{self.path} is closed, or was opened by another process")
+        if self._error is not None:
+            raise self._error
+        view = memoryview(data)
+        return view.cast("B") if view.c_contiguous and view.nbytes else memoryview(view.tobytes())
+
+
+class Writer(_Output):
+    """`autocommit`: closing publishes it; otherwise `commit` does, as fsspec's transactions want."""
+
+    mode = "wb"
+
+    def __init__(self, path: str, draft: AtomicUpload, part_bytes: int, autocommit: bool) -> None:
+        super().__init__(path)
+        self._draft, self._part_bytes, self._autocommit = draft, part_bytes, autocommit
+        self._part = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115 (closed with the writer)
+        self._is_abandoned = False
+        self._is_decided = False
+
+    def write(self, data: Any) -> int:
+        rest = view = self._bytes_of(data)
+        try:
+            while rest:
+                rest = rest[self._part.write(rest[: self._part_bytes - self._part.tell()]) :]
+                if self._part.tell() == self._part_bytes:
+                    self._send()
+        except BaseException as error:
+            self._error = error
+            self._draft.discard()
+            raise
+        self._position += len(view)
+        return len(view)
+
+    def _send(self) -> None:
+        self._draft.add(body_of(self._part, self._part.tell()))
+        self._part.seek(0)
+
+    def close(self) -> None:
+        """Writes the file or raises, unless the caller is a wrapper that is being abandoned."""
+        if self._process != os.getpid():
+            self.discard()
+        elif self._is_abandoned:
+            self.__del__()
+        elif (caller := _failed_caller()) is not None:
+            if caller == "__del__":
+                self.__del__()  # no exception reaches the program, so this logs the loss
+            self.discard()
+        elif self._error is not None:
+            self.discard()
+            raise self._error
+        elif not self.closed:
+            self._finish()
+
+    def _finish(self) -> None:
+        try:
+            self._send()
+            self._part.close()
+            super().close()
+            if self._autocommit:
+                self._publish()
+        except BaseException as error:
+            self._error = error
+            self.discard()
+            raise
+
+    def commit(self) -> None:
+        _outermost(self).close()
+        self.close()
+        self._publish()
+
+    def _publish(self) -> None:
+        if not self._is_decided:
+            self._is_decided = True
+            self._draft.publish()
+
+    def _dealloc_warn(self, _: object) -> None:
+        """CPython's text and buffered wrappers call this when they are garbage collected, just before they close the file."""
+        self._is_abandoned = True
+
+    def discard(self) -> None:
+        """Close it, and leave its path as it was."""
+        self._is_decided = True
+        super().close()
+        if self._process == os.getpid():
+            self._draft.discard()
+            self._part.close()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            self.close()
+        else:
+            self.discard()
+
+    def __del__(self) -> None:
+        if not self.closed and self._process == os.getpid():
+            _logger.warning("%r was never closed, so it was not written: use `with`, or call close()", self.path)
+            self.discard()
+
+
+def _outermost(file: io.IOBase) -> io.IOBase:
+    wrapper = file.wrapper() if isinstance(file, _Output) and file.wrapper else None
+    return file if wrapper is None else _outermost(wrapper)
+
+
+def _failed_caller() -> Literal["__exit__", "__del__"] | None:
+    """Returns "__exit__" if close() comes from a wrapper whose `with` block raised, and "__del__" if from one that is collected.
+
+    Text wrappers, `fsspec.open` and pandas just close the file then. If any other code is on the stack between that `with` and
+    this call, the program has asked for the close, and the file must be written.
+    """
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        code = frame.f_code
+        if code.co_code[frame.f_lasti] == dis.opmap["WITH_EXCEPT_START"]:
+            return "__exit__"
+        module = str(frame.f_globals.get("__name__"))
+        if module != __name__ and module.partition(".")[0] not in _WRAPPERS and code.co_qualname != "closing.__exit__":
+            return None
+        if code.co_name == "__del__":
+            # fsspec's zip file system closes its file only here, even after its own close().
+            return None if code.co_qualname == "ZipFileSystem.__del__" else "__del__"
+        if code.co_name == "__exit__":
+            arguments = [each for value in frame.f_locals.values() for each in (value if type(value) is tuple else [value])]
+            if any(isinstance(each, BaseException) for each in arguments):
+                return "__exit__"
+    return None
+
+
+class TextWriter(io.TextIOWrapper):
+    """A text file whose `__exit__` has a Python frame, in which `_failed_caller` finds the exception of an ExitStack."""
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+
+class Appender(_Output):
+    """When `flush` returns, every reader that opens the file sees what was written. One `write` is never split.
+
+    After a failed flush, every write and the close raise its error: later bytes would follow a gap.
+    """
+
+    mode = "ab"
+
+    def __init__(self, path: str, api: WebHdfs, length: int) -> None:
+        super().__init__(path, length)
+        self._api, self._waiting = api, bytearray()
+
+    def seekable(self) -> bool:
+        """A text wrapper asks for the position only if this is true. Otherwise it writes a byte order mark on every append."""
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        """Returns the position, and raises unless the target is the end of the file."""
+        if offset or whence == os.SEEK_SET:
+            raise io.UnsupportedOperation(f"{self.path} is open for appending, so it can only be written at its end")
+        return self._position
+
+    def write(self, data: Any) -> int:
+        view = self._bytes_of(data)
+        self._waiting += view
+        self._position += len(view)
+        if len(self._waiting) >= MEMORY_BYTES:
+            self.flush()
+        return len(view)
+
+    def flush(self) -> None:
+        if self._error is not None:
+            raise self._error
+        data, self._waiting = bytes(self._waiting), bytearray()
+        if data and self._process == os.getpid():
+            try:
+                self._api.once("APPEND", self.path, RequestBody(len(data), lambda: [data]))
+            except BaseException as error:
+                self._error = error
+                raise
+
+    def __del__(self) -> None:
+        if self._error is None:
+            self.close()
+
+
+class CompressingWriter(_Output):
+    """Closes the file beneath a compressor too, which most of them leave to the garbage collector."""
+
+    def __init__(self, compressor: Any, file: Writer | Appender) -> None:
+        super().__init__(file.path)
+        self._compressor, self._file = compressor, file
+        file.wrapper = weakref.ref(self)
+
+    def write(self, data: Any) -> int:
+        view = self._bytes_of(data)
+        self._compressor.write(view)
+        self._position += len(view)
+        return len(view)
+
+    def flush(self) -> None:
+        if isinstance(self._file, Appender) and not self._file.closed:
+            self._compressor.flush()
+            self._file.flush()
+
+    def close(self) -> None:
+        super().close()
+        if not self._file.closed:
+            with self._file:
+                self._compressor.close()
+        self._file.close()
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def _dealloc_warn(self, source: object) -> None:
+        if isinstance(self._file, Writer):
+            self._file._dealloc_warn(source)
+
+    def __del__(self) -> None:
+        """What becomes of one that is dropped is the file's to say."""

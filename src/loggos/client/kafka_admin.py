@@ -1,0 +1,299 @@
+"""What people ask of topics and groups, on Loggos and on Apache Kafka alike. Gives plain data; the command line shows it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Final
+
+from loggos.base.errors import ClientError
+from loggos.protocols.kafka.client import Kafka, KafkaFailure, raise_for_error
+from loggos.protocols.kafka.errors import Code
+from loggos.protocols.kafka.topic_config import NO_EFFECT
+
+Rows = list[dict[str, Any]]
+LATEST: Final = -1
+EARLIEST: Final = -2
+_TOPIC: Final = 2  # the kind of resource that a topic is
+_SET, _DELETE = 0, 1
+_SET_BY_TOPIC: Final = 1  # where a setting comes from
+_TIMEOUT_MS: Final = 30_000
+# Apache Kafka creates __consumer_offsets at the first request about a group, and loads it after each restart.
+_COORDINATOR_NOT_READY: Final = (Code.COORDINATOR_NOT_AVAILABLE, Code.COORDINATOR_LOAD_IN_PROGRESS, Code.NOT_COORDINATOR)
+_LEADER_NOT_READY: Final = (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.LEADER_NOT_AVAILABLE)
+
+
+# --- topics --------------------------------------------------------------------------------------------------------------
+
+
+def _metadata(kafka: Kafka, names: Sequence[str] | None) -> list[Any]:
+    wanted = None if names is None else [{"name": name} for name in names]
+    return list(kafka.any().ask("Metadata", {"topics": wanted, "allow_auto_topic_creation": False}).topics)
+
+
+def _describe_topics(kafka: Kafka, names: Sequence[str] | None) -> list[Any]:
+    topics = _metadata(kafka, names)
+    for topic in topics if names is not None else ():
+        raise_for_error(topic.error_code, f"topic {topic.name}")
+    return sorted(topics, key=lambda topic: str(topic.name))
+
+
+def topics(kafka: Kafka) -> Rows:
+    """All topics: partitions, replicas, and how many partitions lack a leader or replicas in sync."""
+    return [
+        {
+            "topic": topic.name,
+            "partitions": len(topic.partitions),
+            "copies": max([len(one.replica_nodes) for one in topic.partitions], default=0),
+            "without_leader": sum(1 for one in topic.partitions if one.leader_id < 0),
+            "behind": sum(1 for one in topic.partitions if len(one.isr_nodes) < len(one.replica_nodes)),
+        }
+        for topic in _describe_topics(kafka, None)
+    ]
+
+
+def topic(kafka: Kafka, name: str) -> dict[str, Any]:
+    """One topic: its partitions with their first offset and the one after their last, the settings that are its own, and why some
+    of them have no effect."""
+    (found,) = _describe_topics(kafka, [name])
+    keys = [(name, one.partition_index) for one in found.partitions]
+    first, last = offsets(kafka, keys, EARLIEST), offsets(kafka, keys, LATEST)
+    partitions = [
+        {
+            "partition": one.partition_index,
+            "leader": one.leader_id,
+            "replicas": list(one.replica_nodes),
+            "in_sync": list(one.isr_nodes),
+            "start": first.get((name, one.partition_index)),
+            "end": last.get((name, one.partition_index)),
+        }
+        for one in sorted(found.partitions, key=lambda one: int(one.partition_index))
+    ]
+    resource = {"resource_type": _TOPIC, "resource_name": name, "configuration_keys": None}
+    (response,) = kafka.any().ask("DescribeConfigs", {"resources": [resource], "include_documentation": True}).results
+    raise_for_error(response.error_code, f"settings of {name}", response.error_message)
+    own = [one for one in response.configs if one.config_source == _SET_BY_TOPIC]
+    idle = {one.name: one.documentation for one in own if (one.documentation or "").startswith(NO_EFFECT)}
+    return {"topic": name, "partitions": partitions, "settings": {one.name: one.value for one in own}, "without_effect": idle}
+
+
+def create(kafka: Kafka, name: str, partitions: int, copies: int, settings: Mapping[str, str]) -> None:
+    """Numbers below 1: as many as the brokers' configuration says."""
+    configs = [{"name": key, "value": value} for key, value in settings.items()]
+    wanted = {"name": name, "num_partitions": max(partitions, 0) or -1, "replication_factor": max(copies, 0) or -1}
+    message = {"topics": [{**wanted, "configs": configs}], "timeout_ms": _TIMEOUT_MS}
+    _on_controller(kafka, "CreateTopics", message, "topics", f"topic {name} was not made")
+    _await_partitions(kafka, name, partitions)
+
+
+def _await_partitions(kafka: Kafka, name: str, count: int) -> None:
+    """Wait until the brokers serve a topic's new partitions. Apache Kafka's controller answers before they do."""
+
+    def check() -> None:
+        (found,) = _describe_topics(kafka, [name])
+        led = [(name, one.partition_index) for one in found.partitions if one.leader_id >= 0]
+        if len(found.partitions) < count or len(offsets(kafka, led, EARLIEST)) < len(led):
+            raise KafkaFailure(f"topic {name} is not served yet", Code.LEADER_NOT_AVAILABLE)
+
+    with suppress(KafkaFailure):  # the change is made, however long the brokers take
+        kafka.retry(check, _LEADER_NOT_READY)
+
+
+def drop(kafka: Kafka, name: str) -> None:
+    message = {"topics": [{"name": name}], "topic_names": [name], "timeout_ms": _TIMEOUT_MS}
+    _on_controller(kafka, "DeleteTopics", message, "responses", f"topic {name} was not removed")
+
+
+def alter(kafka: Kafka, name: str, partitions: int, settings: Mapping[str, str], defaults: Iterable[str]) -> None:
+    """More partitions (0: as many as there are), other settings; those in `defaults` are the topic's own no more."""
+    if partitions:
+        message = {"topics": [{"name": name, "count": partitions, "assignments": None}], "timeout_ms": _TIMEOUT_MS}
+        _on_controller(kafka, "CreatePartitions", message, "results", f"topic {name} keeps its partitions")
+        _await_partitions(kafka, name, partitions)
+    changes = [{"name": key, "config_operation": _SET, "value": value} for key, value in settings.items()]
+    changes += [{"name": key, "config_operation": _DELETE, "value": None} for key in defaults]
+    if changes:
+        message = {"resources": [{"resource_type": _TOPIC, "resource_name": name, "configs": changes}]}
+        _on_controller(kafka, "IncrementalAlterConfigs", message, "responses", f"topic {name} keeps its settings")
+
+
+def _on_controller(kafka: Kafka, api: str, message: Mapping[str, Any], answers: str, what: str) -> None:
+    controller = kafka.any().ask("Metadata", {"topics": []}).controller_id
+    connection = kafka.broker(controller) if controller in kafka.brokers() else kafka.any()
+    (answer,) = getattr(connection.ask(api, message), answers)
+    raise_for_error(answer.error_code, what, getattr(answer, "error_message", None))
+
+
+def offsets(kafka: Kafka, places: Iterable[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
+    """Of these partitions: LATEST, EARLIEST, or the first record of that time or later. Those without a leader, and those
+    of a deleted topic, are missing."""
+    wanted = set(places)
+    by_leader: dict[int, list[tuple[str, int]]] = {}
+    for topic in _metadata(kafka, sorted({name for name, _ in wanted})) if wanted else ():
+        if topic.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
+            raise_for_error(topic.error_code, f"topic {topic.name}")
+        for one in topic.partitions:
+            if (topic.name, one.partition_index) in wanted and one.leader_id >= 0:
+                by_leader.setdefault(one.leader_id, []).append((topic.name, one.partition_index))
+    found = {}
+    for leader, asked in by_leader.items():
+        topics = [{"name": name, "partitions": [{"partition_index": number, "timestamp": timestamp}]} for name, number in asked]
+        for answer in kafka.broker(leader).ask("ListOffsets", {"replica_id": -1, "topics": topics}).topics:
+            for one in answer.partitions:
+                if one.error_code == Code.NONE:
+                    found[answer.name, one.partition_index] = one.offset
+    return found
+
+
+def explain_partition(kafka: Kafka, name: str, number: str) -> list[str]:
+    """Describe a partition's leader and replicas, as far as Kafka's protocol reveals them."""
+    (found,) = _describe_topics(kafka, [name])
+    one = next((one for one in found.partitions if str(one.partition_index) == number), None)
+    if one is None:
+        raise KafkaFailure(f"topic {name} has no partition {number}: name one from 0 to {len(found.partitions) - 1}")
+    leader = f"broker {one.leader_id} leads, in epoch {one.leader_epoch}" if one.leader_id >= 0 else "there is no leader"
+    lines = [f"{leader}; in sync are brokers {list(one.isr_nodes)}"]
+    for node in one.replica_nodes:
+        if node in one.offline_replicas:
+            lines.append(f"the replica on broker {node} is offline")
+        elif node not in one.isr_nodes:
+            lines.append(f"the replica on broker {node} is online, but not in sync")
+    return lines
+
+
+# --- groups --------------------------------------------------------------------------------------------------------------
+
+
+def groups(kafka: Kafka) -> Rows:
+    """All groups, by the brokers that look after them."""
+    return kafka.retry(lambda: _groups(kafka), _COORDINATOR_NOT_READY)
+
+
+def _groups(kafka: Kafka) -> Rows:
+    found = []
+    for node in kafka.brokers():
+        response = kafka.broker(node).ask("ListGroups", {})
+        raise_for_error(response.error_code, f"broker {node} does not list its groups")
+        found += [{"group": one.group_id, "state": one.group_state, "broker": node} for one in response.groups]
+    return sorted(found, key=lambda group: str(group["group"]))
+
+
+def group(kafka: Kafka, name: str) -> dict[str, Any]:
+    """One group: its members, and how far it is in each partition. `lag`: records that it has not committed yet."""
+    return kafka.retry(lambda: _group(kafka, name), _COORDINATOR_NOT_READY)
+
+
+def explain_group(kafka: Kafka, name: str) -> list[str]:
+    """Describe a group's state and members. Kafka's protocol does not reveal the reason for a rebalance."""
+    found = group(kafka, name)
+    members = [f"member {one['member']} is client {one['client']} at {one['host']}" for one in found["members"]]
+    return [f"the group is {found['state'].lower()}", *members, "the reasons for its rebalances are in its coordinator's log"]
+
+
+def _group(kafka: Kafka, name: str) -> dict[str, Any]:
+    coordinator = kafka.coordinator(name)
+    (response,) = coordinator.ask("DescribeGroups", {"groups": [name]}).groups
+    if response.error_code and response.error_code != Code.GROUP_ID_NOT_FOUND:
+        raise_for_error(response.error_code, f"group {name}", response.error_message)
+    if response.error_code or response.group_state == "Dead":
+        response = _consumer_group(coordinator, name) or response
+    committed = _committed(coordinator, name)
+    if not committed and (response.error_code or response.group_state == "Dead"):
+        raise KafkaFailure(f"there is no group {name}", Code.GROUP_ID_NOT_FOUND)
+    ends = offsets(kafka, committed, LATEST)
+    positions = [
+        {"topic": place[0], "partition": place[1], "offset": offset, "end": ends.get(place), "lag": _lag(ends.get(place), offset)}
+        for place, offset in sorted(committed.items())
+    ]
+    members = [{"member": one.member_id, "client": one.client_id, "host": one.client_host} for one in response.members]
+    return {"group": name, "state": response.group_state, "members": members, "positions": positions}
+
+
+def _consumer_group(coordinator: Any, name: str) -> Any:
+    """Groups with group.protocol=consumer are described by a request of their own; None: it is none."""
+    try:
+        (response,) = coordinator.ask("ConsumerGroupDescribe", {"group_ids": [name]}).groups
+    except KafkaFailure:  # a broker that has no such groups
+        return None
+    return None if response.error_code else response
+
+
+def positions(kafka: Kafka, name: str) -> dict[tuple[str, int], int]:
+    """What a group has committed."""
+    return kafka.retry(lambda: _committed(kafka.coordinator(name), name), _COORDINATOR_NOT_READY)
+
+
+def _lag(end: int | None, offset: int) -> int | None:
+    return None if end is None else max(end - offset, 0)
+
+
+def _committed(coordinator: Any, name: str) -> dict[tuple[str, int], int]:
+    response = coordinator.ask("OffsetFetch", {"group_id": name, "topics": None, "groups": [{"group_id": name, "topics": None}]})
+    answer = response.groups[0] if response.groups else response
+    raise_for_error(answer.error_code, f"positions of group {name}")
+    return {
+        (topic.name, one.partition_index): one.committed_offset
+        for topic in answer.topics
+        for one in topic.partitions
+        if one.committed_offset >= 0
+    }
+
+
+def reset(kafka: Kafka, name: str, topic_name: str, to: str) -> Rows:
+    """Put a group that has no members elsewhere in a topic: earliest, latest, an offset, or a time. Gives the positions."""
+    (found,) = _describe_topics(kafka, [topic_name])
+    keys = [(topic_name, one.partition_index) for one in found.partitions]
+    first = _all_offsets(kafka, keys, EARLIEST)
+    last = _all_offsets(kafka, keys, LATEST)
+    if to.isdecimal():
+        wanted = {place: min(max(int(to), first[place]), last[place]) for place in last}
+    elif to in ("earliest", "latest"):
+        wanted = first if to == "earliest" else last
+    else:
+        at = _all_offsets(kafka, keys, _parse_time_ms(to))
+        wanted = {place: at[place] if at[place] >= 0 else last[place] for place in last}
+    place(kafka, name, wanted)
+    return [{"partition": number, "offset": offset} for (_, number), offset in sorted(wanted.items())]
+
+
+def _all_offsets(kafka: Kafka, keys: Sequence[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
+    """As `offsets`, but raises KafkaFailure unless every partition answers, so that no group is reset in part."""
+
+    def ask() -> dict[tuple[str, int], int]:
+        found = offsets(kafka, keys, timestamp)
+        if missing := ", ".join(f"{name}/{number}" for name, number in keys if (name, number) not in found):
+            reason = (
+                f"no offset was changed, because no leader answers for {missing}: try again when `loggos topic show` lists one"
+            )
+            raise KafkaFailure(reason, Code.LEADER_NOT_AVAILABLE)
+        return found
+
+    return kafka.retry(ask, (Code.LEADER_NOT_AVAILABLE,))
+
+
+def place(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -> None:
+    """Put a group without members there, in each of these partitions."""
+    kafka.retry(lambda: _commit(kafka, name, positions), _COORDINATOR_NOT_READY)
+
+
+def _commit(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -> None:
+    topics: dict[str, Rows] = {}
+    for (topic_name, number), offset in sorted(positions.items()):
+        topics.setdefault(topic_name, []).append({"partition_index": number, "committed_offset": offset})
+    message = {"group_id": name, "topics": [{"name": topic_name, "partitions": one} for topic_name, one in topics.items()]}
+    for answer in kafka.coordinator(name).ask("OffsetCommit", message).topics:
+        for one in answer.partitions:
+            in_use = "it has members: stop them first" if one.error_code == Code.UNKNOWN_MEMBER_ID else None
+            raise_for_error(one.error_code, f"group {name} stays where it is in {answer.name}/{one.partition_index}", in_use)
+
+
+def _parse_time_ms(text: str) -> int:
+    try:
+        since_epoch_s = datetime.fromisoformat(re.sub(r"Z$", "+00:00", text)).timestamp()
+        return max(int(since_epoch_s * 1000), 0)  # ListOffsets gives negative timestamps other meanings
+    except ValueError:
+        raise ClientError(
+            f"{text!r} is no place in a topic: write earliest, latest, an offset, or a time as 2026-01-31T12:00"
+        ) from None

@@ -1,0 +1,179 @@
+"""Standing in a queue (lock_node.py) until one's turn has come, whatever the connection does meanwhile.
+
+Rules: who gives up, is interrupted or cancelled leaves no place behind. A session that ends on the way takes the place with it:
+then one begins afresh. What is won was confirmed on the leader's word if one had to wait for it.
+Must not know: what the place is good for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar
+
+from kazoo.exceptions import KazooException, NoNodeError
+
+from loggos.client.connection.server_errors import explain_lock_error
+from loggos.client.errors import LockTimeout, OutcomeUnknown, Unreachable
+from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.lock_node import LockNode, NodeCreator, QueueWaiter, child_path
+from loggos.client.locking.node_names import NodeNaming, in_order
+from loggos.client.timeouts import now_s
+
+H = TypeVar("H")
+
+
+class Contender(NamedTuple):
+    """One in the queue: the holder first."""
+
+    token: int
+    identifier: str
+    path: str
+
+
+class LockQueue:
+    """A queue as one contender sees it. It holds no state: any number of threads and tasks may use one."""
+
+    failure = "the lock at {} was not acquired"  # how errors begin
+
+    def __init__(self, context: RecipeContext, path: str, identifier: bytes, naming: NodeNaming) -> None:
+        self.path = path
+        self._context, self._driver, self._session = context, context.driver, context.session
+        self._identifier, self._naming = identifier, naming
+
+    async def acquire(
+        self, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H], began_s: float | None = None
+    ) -> H:
+        """What `hold` makes of the place whose turn has come. LockTimeout when that takes longer; None: never.
+
+        `began_s`: since when it is waited for, if not from now on.
+        """
+        deadline_s = None if seconds is None else (now_s() if began_s is None else began_s) + seconds
+        while True:
+            try:
+                held = await self._attempt(deadline_s, seconds, make_hold)
+            except KazooException as error:
+                raise await explain_lock_error(self._driver, self.path, error) from error.__cause__
+            if held is not None:
+                return held
+
+    async def names(self) -> list[str]:
+        """The nodes of those who stand in the queue, first in line first."""
+        await self._driver.call(self._session.client.sync_async, self.path)
+        try:
+            return self._in_order(await self._driver.call(self._session.client.get_children_async, self.path))
+        except NoNodeError:
+            return []
+
+    async def contenders(self, limit: int | None = None) -> list[Contender]:
+        """The holder and those who wait, in order. A look at a moving queue: for people and tests."""
+        found: list[Contender] = []
+        for path in [child_path(self.path, name) for name in await self.names()]:
+            if len(found) == limit:
+                break
+            try:
+                data, stat = await self._driver.call(self._session.client.get_async, path)
+            except NoNodeError:
+                continue
+            found.append(Contender(int(stat.czxid), data.decode("utf-8", "replace"), path))
+        return found
+
+    def _new_waiter(self, node: LockNode) -> QueueWaiter:
+        """By which rule a place may be held."""
+        return QueueWaiter(self._driver, node)
+
+    def _in_order(self, names: list[str]) -> list[str]:
+        """The contenders among all that lies there, first in line first."""
+        return in_order(names)
+
+    # --- one attempt: everything within one session ---------------------------------------------------------------------
+
+    async def _attempt(
+        self, deadline_s: float | None, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H]
+    ) -> H | None:
+        """None when the session ended on the way: begin afresh. LockTimeout when the deadline passes."""
+        creator = NodeCreator(self._driver, self.path, self._identifier, self._naming)
+        node: LockNode | None = None
+        try:
+            node = await self._create_node(creator, deadline_s, seconds)
+            if node is not None and await self._wait_until_first(node, deadline_s, seconds) and self._is_current(node):
+                return make_hold(self._context, node)
+        except Exception:
+            await self._remove_node(creator, node)
+            raise
+        except BaseException:  # an interrupt from the keyboard, a cancelled task: they must not wait for an answer
+            self._start_removal(creator, node)
+            raise
+        await self._remove_node(creator, node)
+        return None
+
+    def _is_current(self, node: LockNode) -> bool:
+        """Did the session that owns the place live on until now?"""
+        return node.epoch == self._session.epoch
+
+    async def _remove_node(self, creator: NodeCreator, node: LockNode | None) -> None:
+        removed = self._start_removal(creator, node)
+        if removed is not None:
+            try:
+                await self._driver.wait_for_reply(removed)
+            except (OutcomeUnknown, KazooException):
+                pass  # gone already, or the keeper sees to it
+
+    def _start_removal(self, creator: NodeCreator, node: LockNode | None) -> Any:
+        if node is None and not creator.maybe_created:
+            return None
+        return self._context.watchdog.remove_node(self.path, creator.guid, None if node is None else node.path)
+
+    async def _create_node(self, creator: NodeCreator, deadline_s: float | None, seconds: float | None) -> LockNode | None:
+        while True:
+            await self._wait_connected(deadline_s, seconds)
+            try:
+                return await creator.attempt()
+            except OutcomeUnknown:
+                if self._session.epoch != creator.epoch:
+                    return None
+                self._check_deadline(deadline_s, seconds)
+
+    async def _wait_until_first(self, node: LockNode, deadline_s: float | None, seconds: float | None) -> bool:
+        """True when the place is first and known to stand; False when it is gone."""
+        waiter = self._new_waiter(node)
+        waited = False
+        while True:
+            try:
+                first = await waiter.is_first()
+                if first and waited:
+                    first = await waiter.confirm()
+                if first is None:
+                    return False
+                if first:
+                    return True
+                waited = True
+                if deadline_s is not None and now_s() >= deadline_s:
+                    raise await self.timeout_error(seconds)
+                await waiter.wait(deadline_s)
+            except OutcomeUnknown:
+                waited = True
+                if not self._is_current(node):
+                    return False
+                self._check_deadline(deadline_s, seconds)
+                await self._wait_connected(deadline_s, seconds)
+
+    async def _wait_connected(self, deadline_s: float | None, seconds: float | None) -> None:
+        if not await self._driver.wait_connected(deadline_s):
+            self._check_deadline(deadline_s, seconds)
+
+    def _check_deadline(self, deadline_s: float | None, seconds: float | None) -> None:
+        """After a connection was lost, or while there is none."""
+        if deadline_s is not None and now_s() >= deadline_s:
+            raise Unreachable(f"{self.failure.format(self.path)} within {seconds:g} s: no server answered; check the cluster")
+
+    async def timeout_error(self, seconds: float | None) -> LockTimeout:
+        """What to raise when the time is up."""
+        advice = "wait longer or see what it does"
+        try:
+            first = await self.contenders(limit=1)
+            if first and self._context.watchdog.is_monitoring(first[0].path):
+                advice = "that is this very connection: release what an earlier `acquire` gave"
+        except (OutcomeUnknown, KazooException):
+            first = []
+        holder = f"held by {first[0].identifier!r} (token {first[0].token})" if first else "the holder could not be read"
+        return LockTimeout(f"{self.failure.format(self.path)} within {seconds:g} s: {holder}; {advice}")

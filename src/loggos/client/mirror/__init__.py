@@ -1,0 +1,17 @@
+"""`loggos topic mirror`: copies topics, their settings and the offsets of groups from one Kafka-compatible cluster to another.
+
+Each partition is copied in order to the partition with the same number. The records and a checkpoint commit in one transaction
+of the target, so an interrupted mirror resumes without duplicates. docs/decisions/0022-mirror-checkpoints.md has the reasons.
+"""
+
+from importlib.util import find_spec
+
+from loggos.base.errors import ClientError
+
+if find_spec("confluent_kafka") is None:
+    raise ClientError("loggos topic mirror needs a Kafka client: pip install 'loggos[streams]'")
+
+from loggos.client.mirror.checkpoints import PAIRS, Pair, counterpart
+from loggos.client.mirror.runner import Done, Mirror
+
+__all__ = ["PAIRS", "Done", "Mirror", "Pair", "counterpart"]

@@ -1,0 +1,189 @@
+"""Decides where the copy of a partition resumes, and finds the ways in which it differs from its source."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from loggos.client import kafka_admin
+from loggos.client.mirror.checkpoints import Pair, counterpart
+from loggos.client.mirror.cluster import MirrorCluster, TopicSnapshot
+from loggos.protocols.kafka.topic_config import COMPACT, DELETE
+
+COPY_AGAIN: Final = "Delete the topic at the target to copy it again, or continue with --accept-differences"
+_GROWTH_TOLERATED: Final = 1.25  # batch headers and transaction markers differ between a copy and its source
+
+
+class DifferenceHandler(Protocol):
+    """Receives a difference between a copy and its source. Raises KafkaFailure unless the user accepts differences."""
+
+    def __call__(self, what: str, remedy: str = COPY_AGAIN) -> None: ...
+
+
+@dataclass(frozen=True)
+class TopicAudit:
+    """One topic on both clusters at the time `now_ms`."""
+
+    source_cluster: MirrorCluster
+    target_cluster: MirrorCluster
+    source: TopicSnapshot
+    target: TopicSnapshot
+    now_ms: int
+    differs: DifferenceHandler
+
+    def resume_point(self, number: int, history: Sequence[Pair], is_added: bool) -> Pair:
+        """Returns the checkpoint from which to copy. `is_added`: the partition did not exist when the mirror last ran."""
+        name = self.source.name
+        start = self.source.starts[number]
+        fresh = Pair(name, number, start, self.target.ends[number], self.source.id, self.target.id, is_first=True)
+        if not history or self._is_target_new(history[-1]):
+            if self._target_has_record(number, 0):
+                self.differs(f"{name}/{number} at the target has records without a checkpoint, which the copy might duplicate")
+            if is_added and start > 0:
+                self.differs(f"offsets 0 to {start - 1} of {name}/{number} were deleted at the source before they were copied")
+            return fresh
+        last = history[-1]
+        if last.source_id not in ("", self.source.id):
+            self.differs(f"{name} at the source is not the topic that was copied: it was re-created, or is on another cluster")
+            return fresh
+        if self.source.ends[number] < last.source:
+            self.differs(f"{name}/{number} at the source ends before offset {last.source}, to which it was copied")
+            return fresh
+        if self.target.ends[number] < last.target:
+            self.differs(f"{name}/{number} at the target ends before offset {last.target}, to which it was written")
+            return fresh
+        if not (last.source_id and last.target_id) and not self._matches_without_ids(history):
+            return fresh
+        return self._verify_checkpoint(history)
+
+    def _is_target_new(self, last: Pair) -> bool:
+        if last.target_id:
+            return last.target_id != self.target.id
+        return self.target.ends[last.partition] == 0 < last.target
+
+    def _target_has_record(self, number: int, offset: int) -> bool:
+        """Whether the target has a committed record at or after this offset."""
+        start = max(offset, self.target.starts[number])
+        return self.target_cluster.first_record(self.target.name, number, start, self.target.ends[number]) is not None
+
+    def _verify_checkpoint(self, history: Sequence[Pair]) -> Pair:
+        last = history[-1]
+        where = f"{last.topic}/{last.partition}"
+        point = replace(last, source_id=self.source.id, target_id=self.target.id)
+        start = self.source.starts[last.partition]
+        if start > last.source:
+            self.differs(f"offsets {last.source} to {start - 1} of {where} were deleted at the source before they were copied")
+            point = replace(point, source=start, is_first=False)
+        if self._target_has_record(last.partition, last.target):
+            self.differs(f"{where} at the target has records from another producer, after offset {last.target}")
+            point = replace(point, target=self.target.ends[last.partition], is_first=False)
+        self._check_target_start(history)
+        self._check_tombstones(history)
+        return point
+
+    def _matches_without_ids(self, history: Sequence[Pair]) -> bool:
+        """Checks by content what checkpoints without topic ids say. Returns whether the copy can resume from the last one."""
+        last = history[-1]
+        name = last.topic
+        number = last.partition
+        target_start = self.target.starts[number]
+        for before, after in pairwise(history):
+            span = max(after.source - before.source, 0)
+            if after.target - before.target > span + 1:  # more than the records and one marker: aborted records, or duplicates
+                records = self.target_cluster.records(name, number, max(before.target, target_start), after.target)
+                if sum(1 for _ in records) > span:
+                    self.differs(f"{name}/{number} at the target has duplicate or foreign records before offset {after.target}")
+        if last.source <= self.source.starts[number] or last.target <= target_start:
+            return True
+        original = self.source_cluster.first_record(name, number, last.source - 1, last.source)
+        copy = self.target_cluster.first_record(name, number, last.target - 1, last.target)
+        if original is None or copy is None:  # compacted, or a transaction marker
+            return True
+        if (original.key(), original.value(), original.headers()) != (copy.key(), copy.value(), copy.headers()):
+            self.differs(f"the last copied record of {name}/{number} differs from its original: one of the topics was re-created")
+            return False
+        if original.timestamp()[1] != copy.timestamp()[1]:
+            self.differs(f"{name}/{number} at the target has other timestamps than at the source")
+        return True
+
+    def _check_target_start(self, history: Sequence[Pair]) -> None:
+        """Finds records that the target has deleted, although the source's retention still covers them."""
+        last = history[-1]
+        topic_partition = (last.topic, last.partition)
+        target_start = self.target.starts[last.partition]
+        start = self.source.starts[last.partition]
+        if target_start == 0:
+            return
+        if DELETE in self.source.policies:
+            # Whole segments expire, and the clusters cut them differently: either may be the first to delete what is due.
+            limit_bytes = int(self.source.settings["retention.bytes"])
+            if limit_bytes >= 0 and self.source_cluster.size_bytes(*topic_partition) >= limit_bytes:
+                return
+            retention_ms = int(self.source.settings["retention.ms"])
+            if 0 <= retention_ms < self.now_ms:
+                start = kafka_admin.offsets(self.source_cluster.admin, [topic_partition], self.now_ms - retention_ms).get(
+                    topic_partition, start
+                )
+        if start < 0:  # everything is due
+            return
+        kept = self.source_cluster.first_record(*topic_partition, start, last.source)
+        if kept is not None and self._was_copied_before(history, kept.offset(), target_start):
+            self.differs(
+                f"{topic_partition[0]}/{topic_partition[1]} at the target starts at offset {target_start}, and lacks records of the source"
+            )
+
+    def _was_copied_before(self, history: Sequence[Pair], offset: int, target_offset: int) -> bool:
+        """Whether the copy of the source's record at `offset` was written before `target_offset`."""
+        after = next(pair for pair in history if pair.source > offset)
+        if counterpart(history, after.topic, after.partition, offset) >= target_offset:
+            return False
+        # The translation errs towards earlier offsets, by commit markers and by gaps in the source. Counting does not.
+        copied = self.source_cluster.records(after.topic, after.partition, offset, after.source)
+        return after.target - sum(1 for _ in copied) < target_offset
+
+    def check_size(self, target: TopicSnapshot, number: int) -> None:
+        """Finds a copy that retention.bytes will cut shorter than its source, usually because only the source is compressed."""
+        limit_bytes = int(target.settings["retention.bytes"])
+        if DELETE not in target.policies or limit_bytes < 0:
+            return
+        target_bytes = self.target_cluster.size_bytes(target.name, number)
+        if target_bytes <= limit_bytes:
+            return
+        source_bytes = self.source_cluster.size_bytes(target.name, number)
+        source_record_bytes = source_bytes / max(self.source.ends[number] - self.source.starts[number], 1)
+        target_record_bytes = target_bytes / max(target.ends[number] - target.starts[number], 1)
+        is_source_full = 0 <= int(self.source.settings["retention.bytes"]) <= source_bytes
+        if not is_source_full or target_record_bytes > source_record_bytes * _GROWTH_TOLERATED:
+            sizes = f"{target_bytes:,} bytes at the target and {source_bytes:,} at the source"
+            what = f"{target.name}/{number} has {sizes}: retention.bytes={limit_bytes} may delete records that the source keeps"
+            self.differs(what, "Raise retention.bytes at the target at once, or continue with --accept-differences")
+
+    def _check_tombstones(self, history: Sequence[Pair]) -> None:
+        """Finds keys whose tombstone was written and compacted away at the source since the last complete copy."""
+        last = history[-1]
+        topic_partition = (last.topic, last.partition)
+        start = self.source.starts[last.partition]
+        end = self.source.ends[last.partition]
+        is_recent = self.now_ms - last.complete_ms < int(self.source.settings["delete.retention.ms"])
+        if COMPACT not in self.source.policies or is_recent or end == last.source:
+            return
+        first = 0
+        if DELETE in self.source.policies and start > 0:
+            # A key may also have left the source by retention, so only transactions that were copied from `start` on count.
+            first = next((pair.target for pair in history if pair.source >= start), last.target)
+        live: set[bytes | None] = set()
+        for record in self.target_cluster.records(*topic_partition, max(first, self.target.starts[last.partition]), last.target):
+            if record.value() is None:
+                live.discard(record.key())
+            else:
+                live.add(record.key())
+        for record in self.source_cluster.records(*topic_partition, start, end):
+            live.discard(record.key())
+        if live:
+            example = min(repr(key)[:80] for key in live)
+            what = f"{topic_partition[0]}/{topic_partition[1]} at the target has keys that the source has deleted ({len(live):,}, such as {example})"
+            self.differs(f"{what}: their tombstones expired before they were copied")

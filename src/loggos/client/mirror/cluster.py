@@ -1,0 +1,275 @@
+"""The source or the target of a mirror: its topics' metadata, and bounded reads of their records."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing
+from dataclasses import dataclass
+from itertools import chain, groupby
+from time import monotonic, sleep
+from typing import Any, Final, TypeVar
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
+
+from loggos.client import kafka_admin
+from loggos.protocols.kafka.client import BrokerConnection, Kafka, KafkaFailure, raise_for_error
+from loggos.protocols.kafka.errors import Code
+
+R = TypeVar("R")
+Chunks = Generator[list[Any], None, None]
+TIMEOUT_S: Final = 30.0
+STALLED_S: Final = 120.0  # longer than librdkafka's transaction timeout, after which a killed mirror's transaction is aborted
+POLL_S: Final = 0.1
+RECORD_BYTES: Final = 1_000_000_000  # the most that librdkafka allows: the target decides what is too large
+_CONNECTION_AGE_S: Final = 60.0  # Kafka closes an idle connection after 10 minutes, load balancers sooner
+_TOPIC_RESOURCE: Final = 2
+_SET_BY_TOPIC: Final = 1
+CHUNK_RECORDS: Final = 200  # amortises the calls; more would hold more large records in memory
+_FETCH_BYTES: Final = 1 << 20
+_BATCH_HEADER: Final = struct.Struct(">qi9xhi")  # base offset, length, attributes, last offset delta
+_LENGTH_END: Final = 12  # a batch's length counts from here
+_TRANSACTIONAL: Final = 0x10
+_CONTROL: Final = 0x20
+_NOT_YET: Final = (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.LEADER_NOT_AVAILABLE)
+_CONSUMER: Final = {
+    "enable.auto.commit": False,
+    "auto.offset.reset": "error",  # a reset would skip deleted records in silence
+    "isolation.level": "read_committed",
+    "enable.partition.eof": True,
+    "allow.auto.create.topics": False,
+    "fetch.wait.max.ms": 50,
+    "fetch.queue.backoff.ms": 10,
+    "receive.message.max.bytes": RECORD_BYTES,
+    "log_level": 0,
+}
+
+
+@dataclass(frozen=True)
+class TopicSnapshot:
+    """A topic at one moment. `id` is empty before Kafka 2.8. `starts` and `ends` (the high watermarks) are indexed by partition.
+    `settings` are the effective ones, and `overrides` those among them that are set on the topic."""
+
+    name: str
+    id: str
+    starts: list[int]
+    ends: list[int]
+    settings: Mapping[str, str]
+    overrides: Mapping[str, str]
+
+    @property
+    def policies(self) -> set[str]:
+        return {word.strip() for word in self.settings["cleanup.policy"].split(",")} - {""}
+
+
+class MirrorCluster:
+    """Connections to one cluster. `group` only names the consumer, which never joins a group."""
+
+    def __init__(self, servers: str, group: str, clock: Callable[[], float] = monotonic) -> None:
+        self.servers = servers
+        self._clock = clock
+        self._admin = Kafka(servers)
+        self._connected_s = clock()
+        self._known_brokers: list[str] = []  # they take over if the bootstrap servers go down
+        self._unreachable_s: float | None = None  # since when requests have had no answer
+        self._consumer: Any = Consumer({"bootstrap.servers": servers, "group.id": group, **_CONSUMER})
+
+    def __enter__(self) -> MirrorCluster:
+        return self
+
+    def __exit__(self, *details: Any) -> None:
+        self._consumer.close()
+        self._admin.__exit__(*details)
+
+    @property
+    def admin(self) -> Kafka:
+        """Connections for administrative requests. They are renewed, because brokers close those that idle during a long copy."""
+        if self._clock() - self._connected_s > _CONNECTION_AGE_S:
+            self.reconnect()
+        return self._admin
+
+    def reconnect(self) -> None:
+        self._admin.__exit__(None, None, None)
+        self._admin = Kafka(",".join([self.servers, *self._known_brokers]))
+        self._connected_s = self._clock()
+
+    def _retry(self, request: Callable[[], R]) -> R:
+        """Repeats a request that got no answer, so that a copy survives a broker's restart as librdkafka does.
+
+        All requests share one time-out, or a cluster that stays down would cost it again for every topic.
+        """
+        while True:
+            try:
+                result = request()
+            except KafkaFailure as failure:
+                if failure.code is not None:
+                    self._unreachable_s = None
+                    raise
+                if self._unreachable_s is None:
+                    self._unreachable_s = monotonic()
+                if monotonic() - self._unreachable_s > TIMEOUT_S:
+                    raise
+                self.reconnect()
+                sleep(POLL_S)
+            else:
+                self._unreachable_s = None
+                return result
+
+    def commit_offsets(self, group: str, offsets: Mapping[tuple[str, int], int]) -> None:
+        self._retry(lambda: kafka_admin.place(self.admin, group, offsets))
+
+    def _metadata(self, name: str) -> Any:
+        (found,) = self.admin.any().ask("Metadata", {"topics": [{"name": name}], "allow_auto_topic_creation": False}).topics
+        raise_for_error(found.error_code, f"topic {name} at {self.servers}")
+        return found
+
+    def _leader(self, metadata: Any, partition: int) -> BrokerConnection:
+        leaders = {one.partition_index: one.leader_id for one in metadata.partitions}
+        return self.admin.broker(leaders.get(partition, -1))
+
+    def size_bytes(self, name: str, partition: int) -> int:
+        """Returns the size of a partition's log on its leader, which is what retention.bytes limits."""
+        request = {"topics": [{"topic": name, "partitions": [partition]}]}
+        response = self._retry(lambda: self._leader(self._metadata(name), partition).ask("DescribeLogDirs", request))
+        raise_for_error(response.error_code, f"size of {name}/{partition} at {self.servers}")
+        sizes = [one.partition_size for directory in response.results for topic in directory.topics for one in topic.partitions]
+        return int(max(sizes, default=0))
+
+    def topic_id(self, name: str) -> str:
+        return _id_text(self._retry(lambda: self._metadata(name)).topic_id)
+
+    def topic(self, name: str) -> TopicSnapshot:
+        """Describes a topic. Raises KafkaFailure if it does not exist or a partition has no leader."""
+        return self._retry(lambda: self._describe(name))
+
+    def _describe(self, name: str) -> TopicSnapshot:
+        metadata = self._metadata(name)
+        self._known_brokers = [f"{host}:{port}" for host, port in self.admin.brokers().values()]
+        keys = [(name, number) for number in range(len(metadata.partitions))]
+        starts = kafka_admin.offsets(self.admin, keys, kafka_admin.EARLIEST)
+        ends = kafka_admin.offsets(self.admin, keys, kafka_admin.LATEST)
+        for key in keys:
+            if key not in starts or key not in ends:
+                why = f"{name}/{key[1]} has no leader at {self.servers}: try again when it has"
+                raise KafkaFailure(why, Code.LEADER_NOT_AVAILABLE)
+        resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}
+        (result,) = self.admin.any().ask("DescribeConfigs", {"resources": [resource]}).results
+        raise_for_error(result.error_code, f"settings of {name} at {self.servers}", result.error_message)
+        configs = [one for one in result.configs if one.value is not None]
+        return TopicSnapshot(
+            name,
+            _id_text(metadata.topic_id),
+            [starts[key] for key in keys],
+            [ends[key] for key in keys],
+            {one.name: one.value for one in configs},
+            {one.name: one.value for one in configs if one.config_source == _SET_BY_TOPIC},
+        )
+
+    def await_topic(self, name: str, is_ready: Callable[[TopicSnapshot], bool] = lambda topic: True) -> TopicSnapshot:
+        """Describes a topic once it is ready. Brokers learn of a change after the controller, and elect leaders in seconds."""
+        deadline = monotonic() + TIMEOUT_S
+        while monotonic() < deadline:
+            try:
+                topic = self.topic(name)
+                if is_ready(topic):
+                    return topic
+            except KafkaFailure as failure:
+                if failure.code not in _NOT_YET:
+                    raise
+            sleep(POLL_S)
+        raise KafkaFailure(f"{name} at {self.servers} lacks a leader or its new settings after {TIMEOUT_S:.0f} s: try again")
+
+    def read(self, name: str, positions: dict[int, int], ends: Mapping[int, int], patience_s: float = 0) -> Chunks:
+        """Yields chunks of the committed records from `positions` to `ends`, by partition, and advances `positions`. An empty
+        chunk stands for a pause. A position stays short of its end if an open transaction blocks it for `patience_s`. One read
+        runs at a time."""
+        left = {number: ends[number] for number in positions if positions[number] < ends[number]}
+        if not left:
+            return
+        blocked: set[int] = set()
+        self._consumer.list_topics(name, TIMEOUT_S)  # or librdkafka looks an unknown topic up at its next 1 s tick
+        self._consumer.assign([TopicPartition(name, number, positions[number]) for number in left])
+        progress_s = monotonic()
+        try:
+            while left and not (left.keys() <= blocked and monotonic() - progress_s >= patience_s):
+                if monotonic() - progress_s > STALLED_S + patience_s:
+                    raise KafkaFailure(f"{name}/{min(left)} at {self.servers} cannot be read: check its leader, and try again")
+                first = self._consumer.poll(POLL_S)
+                if first is None:
+                    yield []
+                    continue
+                messages = [first, *self._consumer.consume(CHUNK_RECORDS - 1, 0)]
+                records = []
+                runs: Iterator[tuple[Any, Iterator[Any]]] = groupby(messages, Message.partition)
+                for number, run in runs:
+                    records += _advance(list(run), positions, left.get(number), blocked)
+                    if number in left and positions[number] >= left[number]:
+                        del left[number]
+                        self._consumer.incremental_unassign([TopicPartition(name, number)])
+                if records:
+                    yield records
+                progress_s = monotonic()
+        finally:
+            self._consumer.unassign()
+
+    def records(self, name: str, partition: int, start: int, end: int) -> Iterator[Any]:
+        """Yields the committed records of one partition in this range, up to the first open transaction."""
+        return chain.from_iterable(self.read(name, {partition: start}, {partition: end}))
+
+    def first_record(self, name: str, partition: int, start: int, end: int) -> Any:
+        """Returns the first committed record in this range, or None."""
+        with closing(self.read(name, {partition: start}, {partition: end})) as chunks:
+            return next(chain.from_iterable(chunks), None)
+
+    def has_records(self, topic: TopicSnapshot) -> bool:
+        spans = enumerate(zip(topic.starts, topic.ends, strict=True))
+        return any(self.first_record(topic.name, number, start, end) is not None for number, (start, end) in spans)
+
+    def is_all_uncommitted(self, name: str, partition: int, start: int, end: int) -> bool:
+        """Whether this range has only records of transactions that do not end in it. librdkafka does not show that, so this
+        reads the batch headers."""
+        metadata = self._metadata(name)
+        leader = self._leader(metadata, partition)
+        while start < end:
+            wanted = {"partition": partition, "fetch_offset": start, "partition_max_bytes": _FETCH_BYTES}
+            topics = [{"topic": name, "topic_id": metadata.topic_id, "partitions": [wanted]}]
+            response = leader.ask("Fetch", {"max_bytes": _FETCH_BYTES, "topics": topics})
+            raise_for_error(response.error_code, f"{name}/{partition} at {self.servers}")
+            found = response.responses[0].partitions[0]
+            raise_for_error(found.error_code, f"{name}/{partition} at {self.servers}")
+            batches = found.records or b""
+            if len(batches) < _BATCH_HEADER.size:
+                return False
+            at = 0
+            while start < end and at + _BATCH_HEADER.size <= len(batches):
+                base, length, attributes, last_delta = _BATCH_HEADER.unpack_from(batches, at)
+                if attributes & (_TRANSACTIONAL | _CONTROL) != _TRANSACTIONAL:
+                    return False
+                start = base + last_delta + 1
+                at += _LENGTH_END + length
+        return True
+
+
+def _advance(messages: list[Any], positions: dict[int, int], end: int | None, blocked: set[int]) -> list[Any]:
+    """Return the wanted records among consecutive messages of one partition. `end` is None once the partition is read."""
+    errors = [error for error in map(Message.error, messages) if error is not None]
+    for error in errors:
+        if error.code() != KafkaError._PARTITION_EOF:
+            raise KafkaException(error)
+    if end is None:
+        return []
+    last = messages[-1]
+    number = last.partition()
+    if last.error() is None:
+        blocked.discard(number)
+        positions[number] = min(last.offset() + 1, end)
+    else:  # the last stable offset
+        blocked.add(number)
+        positions[number] = min(last.offset(), end)
+    if not errors and last.offset() < end:
+        return messages
+    return [message for message in messages if message.error() is None and message.offset() < end]
+
+
+def _id_text(topic_id: bytes) -> str:
+    return topic_id.hex() if any(topic_id) else ""

@@ -1,0 +1,221 @@
+"""One run of the mirror: prepares and copies each topic, then moves the groups."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import closing
+from time import time
+from typing import Final, NamedTuple
+
+from confluent_kafka import KafkaError, KafkaException
+
+from loggos.client import kafka_admin
+from loggos.client.mirror import settings
+from loggos.client.mirror.audit import COPY_AGAIN, TopicAudit
+from loggos.client.mirror.checkpoints import PAIRS, Checkpoints, counterpart
+from loggos.client.mirror.cluster import STALLED_S, MirrorCluster, TopicSnapshot
+from loggos.client.mirror.topic_copy import TopicCopy
+from loggos.client.mirror.writer import MirrorWriter
+from loggos.protocols.kafka.client import Kafka, KafkaFailure
+from loggos.protocols.kafka.errors import Code
+
+PATIENCE_S: Final = 5.0  # how long to wait for an open transaction
+# A record may fit its topic's limit only when compressed. Uncompressed comes first, because every consumer can read it.
+_CODECS: Final = ("none", "gzip", "zstd")
+Say = Callable[[str], None]
+
+
+class Done(NamedTuple):
+    """The result of a run. `checked` counts the partitions whose copy was verified."""
+
+    records: int
+    topics: int
+    groups: int
+    checked: int
+
+
+class Mirror:
+    """Copies `topics` (all but internal ones, if empty) between two lists of brokers. `say` receives progress and warnings.
+
+    With `accept_differences`, a copy that differs from its source continues with a warning.
+    """
+
+    def __init__(
+        self,
+        source: str,
+        target: str,
+        topics: Sequence[str],
+        say: Say,
+        *,
+        accept_differences: bool = False,
+        patience_s: float = PATIENCE_S,
+    ) -> None:
+        self._source = source
+        self._target = target
+        self._report = say
+        self._accepts_differences = accept_differences
+        self._patience_s = patience_s
+        self._copied: Counter[str] = Counter()
+        with Kafka(source) as kafka:
+            known = [str(row["topic"]) for row in kafka_admin.topics(kafka)]
+        missing = [name for name in topics if name not in known]
+        if missing:
+            raise KafkaFailure(f"there is no topic {missing[0]} at {source}", Code.UNKNOWN_TOPIC_OR_PARTITION)
+        if PAIRS in topics:
+            raise KafkaFailure(f"{PAIRS} holds the checkpoints of its own cluster and cannot be mirrored: leave it out")
+        self.topics = list(dict.fromkeys(topics)) or [name for name in known if not name.startswith("__") and name != PAIRS]
+
+    def run(self, copies: int = 0) -> Done:
+        """Copies what the source has now. `copies` is the replication factor of new topics; 0 is the target's default.
+
+        Raises KafkaFailure, after copying the other topics and moving their groups, if a topic could not be copied faithfully.
+        """
+        self._copied.clear()
+        audits: dict[str, TopicAudit] = {}
+        failures = []
+        with MirrorCluster(self._source, PAIRS) as source, MirrorCluster(self._target, PAIRS) as target:
+            checkpoints = Checkpoints(target, self.topics)
+            supported = checkpoints.create_topic(copies)
+            self._catch_up(target, checkpoints)
+            for name in self.topics:
+                try:
+                    original = source.topic(name)
+                    self._create(original, target, copies, supported)
+                    prepared = self._adjust(original, target, checkpoints)
+                    audits[name] = self._copy(source, target, prepared, checkpoints)
+                except KafkaFailure as failure:
+                    failures.append(failure)
+                    source.reconnect()  # a broken connection must not fail the remaining topics
+                    target.reconnect()
+                except KafkaException as error:
+                    failures.append(KafkaFailure(f"{name} was copied in part; the next run resumes: {error.args[0].str()}"))
+            self._catch_up(target, checkpoints)
+            source.reconnect()  # a broker may have restarted during the copy
+            target.reconnect()
+            groups, unmoved = self._move_groups(source, target, audits, checkpoints)
+            failures += unmoved
+        if failures:
+            raise KafkaFailure("\n".join(map(str, failures)), failures[0].code)
+        return Done(self._copied.total(), len(self.topics), groups, sum(len(audit.source.ends) for audit in audits.values()))
+
+    def _on_difference(self, what: str, remedy: str = COPY_AGAIN) -> None:
+        if not self._accepts_differences:
+            raise KafkaFailure(f"{what}. {remedy}")
+        self._report(f"warning: {what}")
+
+    def _catch_up(self, target: MirrorCluster, checkpoints: Checkpoints) -> None:
+        try:
+            if checkpoints.catch_up(self._patience_s):
+                return
+            for name in self.topics:  # a killed run may have left the transaction open
+                MirrorWriter(target, name).close()
+            if checkpoints.catch_up(self._patience_s):
+                return
+            self._report(f"waiting for another mirror's transaction on {PAIRS} to end")
+            if checkpoints.catch_up(STALLED_S):
+                return
+            reason = "another mirror's transaction is still open"
+        except KafkaException as error:
+            reason = error.args[0].str()
+        raise KafkaFailure(f"cannot read the checkpoints in {PAIRS} at {self._target}: {reason}. Run the mirror again")
+
+    def _create(self, source: TopicSnapshot, cluster: MirrorCluster, copies: int, supported: Collection[str]) -> None:
+        """Creates the target topic if it is missing."""
+        name = source.name
+        try:
+            cluster.topic_id(name)
+        except KafkaFailure as failure:
+            if failure.code != Code.UNKNOWN_TOPIC_OR_PARTITION:
+                raise
+            overrides = settings.copied_overrides(source, supported)
+            kafka_admin.create(cluster.admin, name, len(source.ends), copies, overrides)
+            for key in sorted(source.overrides.keys() - overrides.keys()):
+                self._report(f"{name}: the setting {key}={source.overrides[key]} is not copied")
+
+    def _adjust(self, source: TopicSnapshot, cluster: MirrorCluster, checkpoints: Checkpoints) -> TopicSnapshot:
+        """Adds missing partitions to the target topic, and overrides the defaults that would lose or change records."""
+        name = source.name
+        count = len(source.ends)
+        target = cluster.await_topic(name)
+        if len(target.ends) > count:
+            where = f"{len(target.ends)} partitions at the target and {count} at the source"
+            self._report(f"warning: {name} has {where}: producers there will send a key to another partition than its copies")
+        needed = settings.required_changes(source, target)
+        for key in sorted(needed.keys() & target.overrides.keys() & settings.ESSENTIAL):
+            what = f"{name} at the target has {key}={target.overrides[key]}, which would delete or change copied records"
+            self._on_difference(what, f"Set {key}={needed[key]} there, or continue with --accept-differences")
+        changes = {key: value for key, value in needed.items() if key not in target.overrides}
+        if not changes and len(target.ends) >= count:
+            return target
+        if not checkpoints.links(source, target) and cluster.has_records(target):  # before an unrelated topic is changed
+            self._on_difference(f"{name} at the target has records that no checkpoint attributes to this source topic")
+        kafka_admin.alter(cluster.admin, name, count if len(target.ends) < count else 0, changes, ())
+        for key, value in changes.items():
+            self._report(f"{name}: set {key}={value} at the target, whose default is {target.settings[key]}")
+        return cluster.await_topic(name, lambda topic: len(topic.ends) >= count and changes.keys() <= topic.overrides.keys())
+
+    def _copy(
+        self, source: MirrorCluster, target: MirrorCluster, prepared: TopicSnapshot, checkpoints: Checkpoints
+    ) -> TopicAudit:
+        """Copies one topic, and returns its state before the copy."""
+        name = prepared.name
+
+        def on_commit(records: int) -> None:
+            self._copied[name] += records
+            self._report(f"{name}: {self._copied[name]:,} records")
+
+        for codec in _CODECS:
+            try:
+                with closing(MirrorWriter(target, name, int(prepared.settings["max.message.bytes"]), codec)) as writer:
+                    self._catch_up(target, checkpoints)
+                    now_ms = int(time() * 1000)
+                    audit = TopicAudit(source, target, source.topic(name), target.topic(name), now_ms, self._on_difference)
+                    if audit.target.id != prepared.id or len(audit.source.ends) > len(audit.target.ends):
+                        raise KafkaFailure(f"{name} was re-created or extended during the copy: run the mirror again")
+                    copy = TopicCopy(audit, writer, checkpoints)
+                    copy.run(self._patience_s, on_commit)
+                    if copy.overdue:
+                        self._report(f"warning: {copy.overdue:,} records of {name} are older than its retention.ms at the target")
+                    return audit
+            except KafkaException as error:
+                if error.args[0].code() != KafkaError.MSG_SIZE_TOO_LARGE:
+                    raise
+        raise KafkaFailure(f"a record of {name} is too large for the target: raise max.message.bytes there, and run again")
+
+    def _move_groups(
+        self, source: MirrorCluster, target: MirrorCluster, audits: Mapping[str, TopicAudit], checkpoints: Checkpoints
+    ) -> tuple[int, list[KafkaFailure]]:
+        """Commits each group's translated offsets, unless it has read further at the target. Returns a count and the failures."""
+        moved = 0
+        failures = []
+        for row in kafka_admin.groups(source.admin):
+            group = str(row["group"])
+            if group.startswith(PAIRS):
+                continue
+            try:
+                positions = {
+                    topic_partition: _translated(audits[topic_partition[0]], checkpoints, topic_partition[1], offset)
+                    for topic_partition, offset in kafka_admin.positions(source.admin, group).items()
+                    if topic_partition[0] in audits and checkpoints.history(*topic_partition)
+                }
+                if not positions:
+                    continue
+                reached = kafka_admin.positions(target.admin, group)
+                further = {
+                    topic_partition: max(offset, reached.get(topic_partition, 0)) for topic_partition, offset in positions.items()
+                }
+                kafka_admin.place(target.admin, group, further)
+                moved += 1
+            except KafkaFailure as failure:
+                if failure.code == Code.UNKNOWN_MEMBER_ID:  # the group already consumes from the target
+                    self._report(str(failure))
+                else:
+                    failures.append(failure)
+        return moved, failures
+
+
+def _translated(audit: TopicAudit, checkpoints: Checkpoints, partition: int, offset: int) -> int:
+    """Translates a group's offset. One before the target's start would make a consumer reset, by default to the end."""
+    name = audit.target.name
+    return max(counterpart(checkpoints.history(name, partition), name, partition, offset), audit.target.starts[partition])

@@ -1,0 +1,148 @@
+"""Copies one topic from its checkpoints to the end that the source had when it was audited."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing
+from typing import Any, Final
+
+from confluent_kafka import Message
+from msgspec.structs import replace
+
+from loggos.base.limits import MIRROR_TRANSACTION_RECORDS
+from loggos.client.mirror.audit import TopicAudit
+from loggos.client.mirror.checkpoints import Checkpoints, Pair
+from loggos.client.mirror.cluster import CHUNK_RECORDS
+from loggos.client.mirror.writer import MirrorWriter
+from loggos.protocols.kafka.client import KafkaFailure
+from loggos.protocols.kafka.topic_config import DELETE
+
+TRANSACTION_BYTES: Final = 32 << 20  # bounds the memory, and the duration of a transaction
+
+
+class TopicCopy:
+    """`checkpoints` must have been read after `writer` fenced its predecessors."""
+
+    def __init__(self, audit: TopicAudit, writer: MirrorWriter, checkpoints: Checkpoints) -> None:
+        self._audit = audit
+        self._writer = writer
+        self._name = audit.source.name
+        histories = [checkpoints.history(self._name, number) for number in range(len(audit.source.ends))]
+        # The first transaction of a copy has a checkpoint for every partition, so one without was added since.
+        ids = (audit.source.id, audit.target.id)
+        is_begun = any(history and (history[-1].source_id, history[-1].target_id) == ids for history in histories)
+        self._points = [audit.resume_point(number, history, is_begun) for number, history in enumerate(histories)]
+        self._unsaved = [
+            point for point, history in zip(self._points, histories, strict=True) if not history or point != history[-1]
+        ]
+        self._next_offsets = list(audit.target.ends)  # where each partition's next record lands if nothing else writes
+        retention_ms = int(audit.target.settings["retention.ms"])
+        expires = DELETE in audit.target.policies and retention_ms >= 0
+        self._due_before_ms = audit.now_ms - retention_ms if expires else 0
+        self.overdue = 0  # copied records that the target's retention may delete at once
+
+    def run(self, patience_s: float, on_commit: Callable[[int], None]) -> None:
+        """Copies the records, and reports the size of each transaction. Waits `patience_s` for open source transactions."""
+        audit = self._audit
+        if self._unsaved:
+            self._writer.begin((), ())
+            self._commit(self._unsaved)
+        ends = dict(enumerate(audit.source.ends))
+        positions = {point.partition: point.source for point in self._points}
+        behind = [number for number in ends if positions[number] < ends[number]]
+        with closing(audit.source_cluster.read(self._name, positions, ends, patience_s)) as chunks:
+            for batch in _batches(chunks):
+                self._write(batch)
+                on_commit(len(batch))
+        blocked = [
+            number
+            for number in behind
+            if positions[number] < ends[number]
+            and not audit.source_cluster.is_all_uncommitted(self._name, number, positions[number], ends[number])
+        ]
+        if behind:
+            # These checkpoints pass trailing markers and aborted records, whose deletion would otherwise look like a loss.
+            self._writer.begin((), ())
+            self._commit([self._final(number, positions[number], number not in blocked) for number in behind])
+        if blocked:
+            where = f"offset {positions[blocked[0]]} of {self._name}/{blocked[0]}"
+            raise KafkaFailure(f"an open transaction at {where} of the source hides later records: run again when it has ended")
+        self._check_target()
+
+    def _final(self, number: int, position: int, is_complete: bool) -> Pair:
+        complete_ms = self._audit.now_ms if is_complete else 0
+        return replace(self._points[number], source=position, is_first=False, complete_ms=complete_ms)
+
+    def _write(self, records: Sequence[Any]) -> None:
+        written = self._writer.begin(records, self._timestamps(records))
+        lasts = dict(zip(map(Message.partition, records), records, strict=True))
+        pairs = []
+        for number, offsets in written.items():
+            first = min(offsets)
+            end = max(offsets) + 1
+            self._check_gap(number, first)
+            if end - first != len(offsets):  # never accepted: offset translation relies on contiguous records
+                raise KafkaFailure(f"another producer writes to {self._name}/{number} at the target: stop it, and run again")
+            self._next_offsets[number] = end + 1  # after the commit marker
+            source_end = lasts[number].offset() + 1
+            pairs.append(replace(self._points[number], source=source_end, target=end, is_first=False, complete_ms=0))
+        self._commit(pairs)
+
+    def _timestamps(self, records: Sequence[Any]) -> list[int]:
+        """Returns the timestamps with which to write these records, and counts the overdue ones."""
+        timestamps = [timestamp for _, timestamp in map(Message.timestamp, records)]
+        if 0 in timestamps:  # librdkafka would replace it with the current time
+            record = records[timestamps.index(0)]
+            where = f"offset {record.offset()} of {self._name}/{record.partition()}"
+            self._audit.differs(f"{where} has the timestamp 0, which can only be copied as 1 ms")
+            timestamps = [timestamp or 1 for timestamp in timestamps]
+        if min(timestamps) < self._due_before_ms:
+            self.overdue += sum(0 <= timestamp < self._due_before_ms for timestamp in timestamps)
+        return timestamps
+
+    def _check_gap(self, number: int, end: int) -> None:
+        """Looks for foreign records between the mirror's last write and this offset."""
+        if end <= self._next_offsets[number]:
+            return
+        start = max(self._points[number].target, self._audit.target.ends[number])
+        if self._audit.target_cluster.first_record(self._name, number, start, end) is not None:
+            self._audit.differs(f"{self._name}/{number} at the target has records from another producer, after offset {start}")
+
+    def _commit(self, pairs: Sequence[Pair]) -> None:
+        self._check_ids()
+        self._writer.commit(pairs)
+        for pair in pairs:
+            self._points[pair.partition] = pair
+
+    def _check_ids(self) -> None:
+        """Clients follow a topic's name, so they would continue in a re-created topic without an error."""
+        audit = self._audit
+        for cluster, topic in ((audit.source_cluster, audit.source), (audit.target_cluster, audit.target)):
+            if cluster.topic_id(self._name) != topic.id:
+                raise KafkaFailure(f"{self._name} at {cluster.servers} was re-created during the copy: run the mirror again")
+
+    def _check_target(self) -> None:
+        self._check_ids()
+        target = self._audit.target_cluster.await_topic(self._name)
+        for point in self._points:
+            if target.ends[point.partition] < point.target:
+                where = f"{self._name}/{point.partition}"
+                raise KafkaFailure(f"{where} at the target lost records during the copy: delete the topic there, and run again")
+            self._check_gap(point.partition, target.ends[point.partition])
+            self._audit.check_size(target, point.partition)
+
+
+def _batches(chunks: Iterable[list[Any]]) -> Iterator[list[Any]]:
+    """Joins chunks of records into transactions. An empty chunk stands for a pause of the source, and ends one."""
+    batch: list[Any] = []
+    size = 0
+    for chunk in chunks:
+        batch += chunk
+        size += sum(map(len, chunk)) + sum(map(len, filter(None, map(Message.key, chunk))))
+        is_full = len(batch) + CHUNK_RECORDS > MIRROR_TRANSACTION_RECORDS or size >= TRANSACTION_BYTES
+        if batch and (is_full or not chunk):
+            yield batch
+            batch = []
+            size = 0
+    if batch:
+        yield batch

@@ -1,0 +1,169 @@
+"""The newest known state of something in the tree, for whoever reads it and for whoever wants to hear of the next one.
+
+Rules: one follower reads, in the background, and it alone shows what it read, so nobody sees an older state after a newer one: a
+session reads in order, and a new session reads behind a `sync` first. A broken connection or a lost session only delays. States
+in between may be left out, the last one never is. Reading costs no request.
+Must not know: what is followed.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from kazoo.exceptions import KazooException
+
+from loggos.base.errors import ClientError
+from loggos.base.limits import FOLLOW_RETRY_S
+from loggos.client.connection.driver import ChangeNotifier, Driver, Wakeup, run_sync
+from loggos.client.connection.server_errors import explain_error
+from loggos.client.connection.session import now_s
+from loggos.client.errors import ConnectError, OutcomeUnknown, Refused
+from loggos.client.locking.context import RecipeContext
+
+S = TypeVar("S")
+_LOGGER = logging.getLogger("loggos.client")
+
+
+@dataclass(frozen=True, slots=True)
+class CacheEntry(Generic[S]):
+    """`number` grows with each different state, from 1; `read` is the number of the read that last confirmed it."""
+
+    number: int
+    read: int
+    state: S
+
+
+class WatchedCache(Generic[S]):
+    """`read(steps, bell)` gives the state and leaves watches that ring the bell. Any thread may call what has no underscore."""
+
+    def __init__(self, context: RecipeContext, path: str, read: Callable[[Driver, Wakeup], Awaitable[S]]) -> None:
+        self.path = path
+        self._context, self._read = context, read
+        self._entry: CacheEntry[S] | None = None
+        self._error: Refused | None = None  # why the server does not let us read
+        self._reads = 0  # begun so far
+        self._notifier = ChangeNotifier(context.driver)
+        self._subscribers: list[_Subscriber[S]] = []
+        self._wakeup = context.background.driver().new_wakeup()
+        context.background.spawn(self._refresh_loop())
+
+    def current(self) -> S:
+        """The newest state. ConnectError after the end of its Cluster, when it would silently be an old one."""
+        self._context.session.check_usable()
+        assert self._entry is not None, "`first` comes before"
+        return self._entry.state
+
+    def watch(self, callback: Callable[[S], object]) -> None:
+        """Call back with the state as it is, and after every change."""
+        subscriber = _Subscriber(self, callback)
+        self._subscribers.append(subscriber)
+        self._context.call_soon(subscriber.deliver)
+
+    # --- steps ------------------------------------------------------------------------------------------------------------
+
+    async def wait_loaded(self) -> None:
+        """Until there is a state to show. ConnectError when none could be read in time."""
+        deadline_s = now_s() + self._context.session.operation_timeout_s
+        if not await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: True), deadline_s):
+            raise ConnectError(
+                f"{self.path} could not be read within {self._context.session.operation_timeout_s:g} s: "
+                "no server answers; check the cluster, then try again"
+            )
+
+    def states(self) -> Iterator[S]:
+        """For threads: the state as it is, then the newest one after each change. Ends with the Cluster."""
+        number = 0
+        while (entry := run_sync(self._next(number))) is not None:
+            number = entry.number
+            yield entry.state
+
+    async def async_states(self) -> AsyncIterator[S]:
+        """The same for asyncio."""
+        number = 0
+        while (entry := await self._next(number)) is not None:
+            number = entry.number
+            yield entry.state
+
+    async def _next(self, number: int) -> CacheEntry[S] | None:
+        """The first state that is shown with a higher number; None at the end."""
+        try:
+            await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: entry.number > number), None)
+        except ConnectError:
+            return None
+        return self._entry
+
+    async def refresh(self) -> None:
+        """Until what is shown was read after this call; without a connection only for the time of one answer."""
+        wanted = self._reads + 1
+        self._wakeup.notify()
+        deadline_s = now_s() + self._context.session.operation_timeout_s
+        await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: entry.read >= wanted), deadline_s)
+
+    def _entry_matches(self, condition: Callable[[CacheEntry[S]], bool]) -> bool:
+        if self._entry is None and self._error is not None:
+            raise self._error
+        return self._entry is not None and condition(self._entry)
+
+    # --- the follower -----------------------------------------------------------------------------------------------------
+
+    async def _refresh_loop(self) -> None:
+        driver, wakeup = self._context.background.driver(), self._wakeup
+        session, epoch = self._context.session, -1
+        while True:
+            await driver.wait_connected(None)
+            wakeup.clear()
+            self._reads = read = self._reads + 1
+            try:
+                if epoch != session.epoch:
+                    epoch = session.epoch
+                    await driver.call(session.client.sync_async, self.path)
+                state = await self._read(driver, wakeup)
+            except OutcomeUnknown:
+                continue
+            except KazooException as error:
+                self._publish_error(await explain_error(driver, self.path, error, f"{self.path} cannot be followed"))
+                await wakeup.wait(now_s() + FOLLOW_RETRY_S)
+                continue
+            self._error = None
+            self._publish(read, state)
+            await wakeup.wait(None)
+
+    def _publish(self, read: int, state: S) -> None:
+        old = self._entry
+        changed = old is None or old.state != state
+        self._entry = CacheEntry((old.number if old else 0) + changed, read, state)
+        self._notifier.notify_all()
+        if changed:
+            for subscriber in tuple(self._subscribers):
+                self._context.call_soon(subscriber.deliver)
+
+    def _publish_error(self, error: Refused) -> None:
+        if str(error) != str(self._error):
+            _LOGGER.error("%s; the last known state stays", error)
+        self._error = error
+        self._notifier.notify_all()
+
+
+def check_callback(callback: Callable[..., object]) -> None:
+    """ClientError for one that would never run."""
+    if inspect.iscoroutinefunction(callback):
+        raise ClientError("a coroutine function cannot be called back: use `async for … in ….changes()` in a task of your own")
+
+
+class _Subscriber(Generic[S]):
+    """One callback, which hears of the newest state that it has not heard of."""
+
+    def __init__(self, cache: WatchedCache[S], callback: Callable[[S], object]) -> None:
+        self._cache, self._callback = cache, callback
+        self._delivered = 0
+
+    def deliver(self) -> None:
+        entry = self._cache._entry
+        if entry is None or entry.number <= self._delivered:
+            return
+        self._delivered = entry.number
+        self._callback(entry.state)

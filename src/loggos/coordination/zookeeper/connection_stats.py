@@ -1,0 +1,91 @@
+"""What one client has asked for and how long it took, for people who look at connections."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.base.interfaces import Clock
+from loggos.coordination.metrics import Counters
+from loggos.coordination.zookeeper.codec import OP_CREATE_SESSION
+from loggos.coordination.zookeeper.requests import CLASS_OF, OTHER
+
+_NEVER_S: Final = float("inf")
+
+
+class ConnectionStats:
+    """Counts in the node's figures, too. Every request passes here: an addition or two for each, and nothing else."""
+
+    __slots__ = (
+        "_clock",
+        "_counters",
+        "_connects",
+        "_min_s",
+        "last_opcode",
+        "last_s",
+        "last_xid",
+        "max_s",
+        "received",
+        "total_s",
+    )
+
+    def __init__(self, clock: Clock, counters: Counters) -> None:
+        self._clock, self._counters = clock, counters
+        self.received = self.last_opcode = self.last_xid = self._connects = 0
+        self.last_s = self.total_s = self.max_s = 0.0
+        self._min_s = _NEVER_S
+
+    def record_connect(self) -> None:
+        """The connect request counts as received; how long it took is no request's latency."""
+        self.received += 1
+        self._connects = 1
+        self.last_opcode = OP_CREATE_SESSION
+        self._counters.packets_received += 1
+
+    def record_writes(self, count: int) -> None:
+        self.received += count
+        counters = self._counters
+        counters.writes += count
+        counters.packets_received += count
+
+    def record_request(self, opcode: int) -> None:
+        """One that is no write."""
+        self.received += 1
+        counters = self._counters
+        counters.packets_received += 1
+        counters.requests[CLASS_OF.get(opcode, OTHER)] += 1
+
+    def record_immediate_read(self, opcode: int, xid: int) -> None:
+        """A read that was alone and is answered now: all that is counted of it, in one call."""
+        self.last_opcode, self.last_xid = opcode, xid
+        self.received += 1
+        self._min_s = 0.0
+        counters = self._counters
+        counters.packets_received += 1
+        counters.requests["reads"] += 1
+        counters.latency_count += 1
+        counters.latency_min_s = 0.0
+
+    def record_latency(self, since_s: float, count: int) -> None:
+        """`count` requests that came at `since_s` are answered now."""
+        seconds = self._clock.monotonic() - since_s
+        self.last_s = seconds
+        self.total_s += seconds * count
+        if seconds > self.max_s:
+            self.max_s = seconds
+        if seconds < self._min_s:
+            self._min_s = seconds
+        self._counters.record_latency(seconds, count)
+
+    def record_zero_latency(self) -> None:
+        """A request was answered at once."""
+        self._counters.latency_count += 1
+        self._counters.latency_min_s = self._min_s = 0.0
+
+    @property
+    def min_s(self) -> float:
+        """0 while nothing was answered."""
+        return 0.0 if self._min_s == _NEVER_S else self._min_s
+
+    def average_s(self, outstanding: int) -> float:
+        """Of all that was received but so much; what was answered at once took no time."""
+        return self.total_s / max(self.received - self._connects - outstanding, 1)

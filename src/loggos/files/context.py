@@ -1,0 +1,97 @@
+"""What files are given in a data process: their section of the configuration, and the process (app/services/base.py has one)."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import TYPE_CHECKING, Annotated, Final, Protocol, TypeVar
+
+import msgspec
+
+from loggos.base.interfaces import Environment
+from loggos.files.limits import BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, REPLICATION_MAX, SLICE_ITEMS
+from loggos.files.state_machine import REGISTRATION, FilesStateMachine
+from loggos.node.config import NodeConfig
+from loggos.node.members.registration import RegistrationManager
+from loggos.node.members.state_machine import MembersStateMachine
+
+if TYPE_CHECKING:
+    from loggos.node.remote.client import RemoteLog
+
+WEBHDFS: Final = "webhdfs"  # protocols, among a part's addresses
+BLOCKS: Final = "blocks"
+
+Item = TypeVar("Item")
+Count = Annotated[int, msgspec.Meta(ge=0)]
+Positive = Annotated[int, msgspec.Meta(ge=1)]
+Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
+
+
+class FilesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """[files]; docs/guides/webhdfs.md says what each key means."""
+
+    port: Port = 9870
+    block_port: Port = 0
+    replication: Annotated[int, msgspec.Meta(ge=1, le=REPLICATION_MAX)] = 3
+    block_bytes: Annotated[int, msgspec.Meta(ge=BLOCK_BYTES_MIN, le=BLOCK_BYTES_MAX, multiple_of=512)] = 128 << 20
+    redirects: bool = True
+    superuser: str = ""
+    groups: dict[str, tuple[str, ...]] = {}
+    trusted: tuple[str, ...] = ()
+    trash_minutes: Count = 0
+    gone_after_s: Count = 60
+    scrub_hours: Count = 7 * 24
+    scrub_bytes_per_s: Positive = 16 << 20
+    repack_s: Positive = 600
+
+    def __post_init__(self) -> None:
+        """ValueError: a network that is none."""
+        for network in self.trusted:
+            try:
+                ipaddress.ip_network(network, strict=False)
+            except ValueError:
+                raise ValueError(f"files.trusted has {network!r}: write an address, or a network such as 10.0.0.0/8") from None
+
+
+class LockBinder(Protocol):
+    def bind(self, path: bytes, token: int, holder: bytes, on_done: Callable[[bool | None], None]) -> None: ...
+
+
+class FilesContext(Protocol):
+    @property
+    def config(self) -> NodeConfig: ...
+    @property
+    def section(self) -> FilesConfig: ...
+    @property
+    def env(self) -> Environment: ...
+    @property
+    def log(self) -> RemoteLog: ...
+    @property
+    def machine(self) -> FilesStateMachine: ...
+    @property
+    def members(self) -> MembersStateMachine: ...
+    @property
+    def registration(self) -> RegistrationManager: ...
+    @property
+    def locks(self) -> LockBinder: ...
+
+
+def address_of(context: FilesContext, node: int, protocol: str) -> str:
+    """Where a node's data process speaks it, or did last; "" if it does not say."""
+    part = context.members.registrations.get((node, REGISTRATION))
+    return next((address.at for address in part.addresses if address.protocol == protocol), "") if part else ""
+
+
+async def paced(items: Iterable[Item], every: int = SLICE_ITEMS) -> AsyncIterator[Item]:
+    """The same, with turns of the loop in between."""
+    for count, item in enumerate(items, 1):
+        yield item
+        if not count % every:
+            await asyncio.sleep(0)
+
+
+def resolve_future(future: asyncio.Future[Item], value: Item) -> None:
+    """Unless whoever waited has given up."""
+    if not future.done():
+        future.set_result(value)

@@ -1,0 +1,221 @@
+"""Moves bytes that lie badly: out of blocks of which less than half is used, so that those can go; and the many small appends of
+a file into one extent. Blocks do not know their files, so all leaves are looked through, and only when there is space to gain.
+
+A full disk takes no ordinary writes. Its blocks are compacted instead: each is rewritten without its unused bytes on the nodes
+that hold it, into a part of their reserve, so every node gets back more than it lends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from loggos.files.blocks import extents, placement
+from loggos.files.blocks.records import Block
+from loggos.files.commands import AcquireLease, ReleaseLease, RelocateExtents
+from loggos.files.context import paced
+from loggos.files.errors import FilesError
+from loggos.files.limits import (
+    BLOCK_BYTES_MAX,
+    COMPACTION_BLOCKS_MAX,
+    COMPACTION_MS,
+    MERGE_EXTENTS,
+    MERGE_GROWTH,
+    MERGE_PACKETS_MAX,
+    REPACK_BATCH_FILES,
+)
+from loggos.files.namespace.records import File, Leaf, name_of, name_prefix, value_of
+from loggos.files.namespace.tree import ResolvedPath
+from loggos.files.service import FileService
+from loggos.files.store import block_format
+from loggos.files.store.block_format import SUM_BYTES, IoSizes
+from loggos.files.store.block_writer import BlockWriter
+from loggos.files.store.pipeline import WritePipeline
+
+logger = logging.getLogger(__name__)
+
+
+class _ExtentRun(NamedTuple):
+    """Extents of a file, as `RelocateExtents` names them."""
+
+    leaf: int
+    name: str
+    first: int
+    old: bytes
+    replication: int
+
+    def relocate_to(self, new: bytes) -> RelocateExtents:
+        return RelocateExtents(self.leaf, self.name, self.first, self.old, new)
+
+
+async def merge_appends(files: FileService, resolved: ResolvedPath) -> None:
+    """If the file's last extents are many and small. What was gathered before is left alone until it has many of its like."""
+    file, name = resolved.node, resolved.names[-1]
+    if isinstance(file, File) and (first := extents.count(file.extents) - MERGE_EXTENTS) >= 0:
+        tail, leaf = file.extents[first * extents.SIZE :], files.machine.tree.leaf_of(resolved.directories[-1], name_prefix(name))
+        sizes = [size for _, _, size in extents.unpack(tail)]
+        is_worth = sum(sizes) < MERGE_PACKETS_MAX * files.SIZES.packet and MERGE_GROWTH * sizes[0] <= sum(sizes)
+        if is_worth and leaf is not None and file.id not in files.merging_appends:
+            files.merging_appends.add(file.id)
+            await _move(files, [_ExtentRun(leaf.key, name, first, tail, file.replication)])
+            files.merging_appends.remove(file.id)
+
+
+async def repack(files: FileService) -> None:
+    """For ever."""
+    period_s = files.context.section.repack_s
+    due_s = files.env.loop.time() + period_s
+    failed: set[int] = set()  # blocks that are not compacted again in this period
+    while True:
+        await asyncio.sleep(min(period_s, COMPACTION_MS / 1000))
+        if not files.has_joined.is_set() or not files.is_first_live_node:
+            continue
+        if full := {store.node for store in files.machine.blocks.stores if store.is_full and store.is_in_service}:
+            await _compact_round(files, full, failed)
+        if files.env.loop.time() >= due_s:
+            due_s = files.env.loop.time() + period_s
+            failed.clear()
+            bad = {block.id async for block in paced(files.machine.blocks.all.walk()) if _needs_repacking(block, files.SIZES)}
+            if bad:
+                await _evacuate(files, bad)
+
+
+async def _compact_round(files: FileService, full: set[int], failed: set[int]) -> None:
+    chosen = await _worth_compacting(files, full, failed)
+    runs: dict[int, list[_ExtentRun]] = {block.id: [] for block in chosen}
+    async for leaf in paced(files.machine.tree.leaves.walk() if chosen else (), every=2):
+        for run in _runs_in(leaf, runs):
+            runs[next(extents.unpack(run.old))[0]].append(run)
+    for block in chosen:
+        try:
+            await _compact(files, block, runs[block.id])
+        except FilesError as error:
+            logger.warning("block %d cannot be compacted, and is tried again later: %s", block.id, error)
+            failed.add(block.id)
+
+
+async def _worth_compacting(files: FileService, full: set[int], failed: set[int]) -> list[Block]:
+    """Returns the emptiest blocks of the full nodes whose used bytes fit into their holders' reserves together."""
+    candidates = []
+    async for block in paced(files.machine.blocks.all.walk()):
+        is_wasteful = not block.lease and block.length - block.used_bytes > files.SIZES.waste
+        if is_wasteful and block.id not in failed and full.intersection(block.holders):
+            candidates.append(block)
+    if not candidates:
+        return []
+    budget = {node: status.compaction_free for node, status in (await files.peers.statuses()).items()}
+    chosen: list[Block] = []
+    for block in sorted(candidates, key=lambda each: each.used_bytes / each.length):
+        holders = placement.in_service_holders(block, files.machine.blocks.stores)
+        size = block_format.count(block.used_bytes, block.piece) * block.piece
+        if _has_enough_holders(files, block, holders) and all(size <= budget.get(node, -1) for node in holders):
+            chosen.append(block)
+            for node in holders:
+                budget[node] -= size
+        if len(chosen) == COMPACTION_BLOCKS_MAX:
+            break
+    return chosen
+
+
+def _has_enough_holders(files: FileService, block: Block, holders: list[int]) -> bool:
+    return len(holders) >= files.pipelines.min_replicas(block.target_replication)
+
+
+async def _compact(files: FileService, block: Block, runs: list[_ExtentRun]) -> None:
+    holders = placement.in_service_holders(block, files.machine.blocks.stores)
+    if not runs or not _has_enough_holders(files, block, holders):
+        return
+    lease = await files.sender.prepare(AcquireLease())
+    try:
+        pipeline = await files.pipelines.begin_in_reserve(lease, block.piece, block.target_replication, holders)
+        moved = await _rewrite(files, pipeline, block.piece, runs)
+        if not pipeline.is_intact:
+            raise files.pipelines.not_enough_nodes(block.target_replication)
+        await files.sender.prepare(pipeline.commit(is_last=True))
+        await asyncio.gather(*[files.sender.send(run.relocate_to(moved[run.old])) for run in runs])
+    finally:
+        files.sender.send(ReleaseLease(lease))
+
+
+async def _rewrite(files: FileService, pipeline: WritePipeline, piece: int, runs: list[_ExtentRun]) -> dict[bytes, bytes]:
+    """Writes the runs back to back, and returns the new extent for each old one."""
+    step = files.SIZES.packet // piece * (piece - SUM_BYTES)  # whole pieces, so that no padding comes between two writes
+    moved: dict[bytes, bytes] = {}
+    pending = b""
+    for old in dict.fromkeys([run.old for run in runs]):
+        size = extents.length(old)
+        moved[old] = extents.pack(pipeline.block, pipeline.length + len(pending), size)
+        for start in range(0, size, step):
+            pending += await _read(files, extents.subrange(old, start, start + step))
+            if len(pending) >= step:
+                await pipeline.write([pending[:step]], step, bypasses_cache=True)
+                pending = pending[step:]
+    if pending:
+        await pipeline.write([pending], len(pending), bypasses_cache=True)
+    await pipeline.flush()
+    return moved
+
+
+def _needs_repacking(block: Block, sizes: IoSizes) -> bool:
+    """Of a block that cannot be repaired, the files that do not need its lost piece are saved this way."""
+    unused = block.length - block.used_bytes
+    is_shared = block.piece == sizes.pack_piece or unused > 0
+    return not block.lease and (unused > max(block.used_bytes, sizes.waste) if block.holders else is_shared)
+
+
+async def _evacuate(files: FileService, blocks: Collection[int]) -> None:
+    runs, size = list[_ExtentRun](), 0
+    async for leaf in paced(files.machine.tree.leaves.walk(), every=2):
+        for run in _runs_in(leaf, blocks):
+            runs.append(run)
+            size += extents.length(run.old)
+            if len(runs) == REPACK_BATCH_FILES or size >= files.SIZES.packet:
+                await _move(files, runs)
+                runs, size = [], 0
+    await _move(files, runs)
+
+
+def _runs_in(leaf: Leaf, blocks: Collection[int]) -> Iterator[_ExtentRun]:
+    for entry in leaf.entries:
+        if isinstance(file := value_of(entry), File):
+            for number, extent in enumerate(extents.unpack(file.extents)):
+                if extent[0] in blocks:
+                    yield _ExtentRun(leaf.key, name_of(entry), number, extents.pack(*extent), file.replication)
+
+
+async def _move(files: FileService, runs: list[_ExtentRun]) -> None:
+    """The small ones all at once. What cannot be moved stays where it is."""
+    small: list[tuple[_ExtentRun, bytes]] = []
+    for run in runs:
+        with suppress(FilesError):
+            if extents.length(run.old) < files.SIZES.packet_payload:
+                small.append((run, await _read(files, run.old)))
+            else:
+                await _move_large(files, run)
+    await asyncio.gather(*[_move_small(files, run, data) for run, data in small])
+
+
+async def _read(files: FileService, content: bytes) -> bytes:
+    files.machine.blocks.committed_length(content)
+    return b"".join(
+        [part for place in files.locate(content) async for packet in files.reader.read_range(*place) for part in packet]
+    )
+
+
+async def _move_small(files: FileService, run: _ExtentRun, data: bytes) -> None:
+    with suppress(FilesError):
+        await files.packer(run.replication).store([data], len(data), run.relocate_to)
+
+
+async def _move_large(files: FileService, run: _ExtentRun) -> None:
+    lease = await files.sender.prepare(AcquireLease())
+    try:
+        writer = BlockWriter(files, lease, run.replication, BLOCK_BYTES_MAX)
+        while data := await _read(files, extents.subrange(run.old, writer.size, writer.size + writer.next_write_size)):
+            await writer.write([data], len(data))
+        await files.sender.submit(run.relocate_to(await writer.finish()))
+    finally:
+        files.sender.send(ReleaseLease(lease))

@@ -1,0 +1,194 @@
+"""Keeps this node's shelf as the log says that it should be: fetches the replicas that fall to it, the rarest first, says which
+of its own are gone, and deletes those that the log does not name.
+
+Deleting is safe because a node comes to hold a block in two ways only: from the block's first entry on, or by its own `ReplicaCopied`,
+whose outcome it awaits. And this copy of the state is past all that an earlier process of this node sent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import logging
+from collections.abc import Iterable
+
+from loggos.base.errors import OutOfSpaceError, StorageError
+from loggos.base.ids import Index
+from loggos.base.state_machine import Command
+from loggos.files.blocks import placement
+from loggos.files.blocks.records import Block
+from loggos.files.commands import JoinStore, ReplicaCopied, SealBlock, SetFull, TrimReplicas
+from loggos.files.context import paced
+from loggos.files.errors import FilesError
+from loggos.files.limits import (
+    CONCURRENT_COPIES_MAX,
+    COPY_RETRY_MS,
+    COPY_RETRY_MS_MAX,
+    COPY_TRIES,
+    DELETION_DELAY_MS,
+    DISK_ERROR_BACKOFF_MS,
+    RECONCILE_INTERVAL_MS,
+)
+from loggos.files.service import FileService
+from loggos.files.state_machine import FILES, ChangeResult
+from loggos.node.log_listeners import BaseLogListener
+
+logger = logging.getLogger(__name__)
+
+
+class BlockReconciler(BaseLogListener):
+    """`lacking`: blocks with fewer live replicas than they should have, and how many they have."""
+
+    def __init__(self, files: FileService) -> None:
+        self._files, self._block_store, self._node, self._loop = files, files.block_store, files.node, files.env.loop
+        self._blocks, self._stores = files.machine.blocks.all, files.machine.blocks.stores
+        self._changed, self._stores_changed = self._blocks.watch(), self._stores.watch()
+        self.under_replicated: dict[int, int] = {}
+        self._epoch = 0  # under which it has joined
+        self._must_join = asyncio.Event()
+        self._down_since_s: dict[int, float] = {}
+        self._gone: list[int] = []
+        self._garbage: dict[int, float] = {}  # since when
+        self._fetch_queue: list[tuple[int, int]] = []  # a heap: live replicas, block
+        self._fetching: dict[int, None] = {}
+        self._failed: dict[int, tuple[int, float]] = {}  # how often, and when to try again
+        self._backoff_until_s = 0.0
+        files.context.log.subscribe(FILES, self)
+
+    def batch_done(self, index: Index) -> None:
+        if self._files.sender.epoch not in (0, self._epoch):
+            self._must_join.set()
+
+    def restored(self) -> None:
+        self._stores_changed[self._node] = None  # so all is looked at
+        self._must_join.set()
+
+    async def join(self) -> None:
+        """For ever, under each epoch."""
+        files, location = self._files, self._files.context.config.place
+        while True:
+            await self._must_join.wait()
+            self._must_join.clear()
+            if files.sender.epoch not in (0, self._epoch):
+                self._epoch = files.sender.epoch
+                async for block in paced(self._blocks.walk()):
+                    self.audit(block)
+                rack = "/".join([name for name in (location.region, location.zone, location.rack) if name])
+                await files.sender.send(JoinStore(rack, files.superuser.user))
+                files.has_joined.set()
+
+    def audit(self, block: Block) -> None:
+        if block.length and self._node in block.holders and block.id not in self._block_store.held:
+            self._files.reader.report_corrupt(block.id, self._node)
+
+    async def run(self) -> None:
+        files = self._files
+        await files.has_joined.wait()
+        while True:
+            await self._block_store.measure_space()
+            is_full = self._block_store.is_full or self._loop.time() < self._backoff_until_s
+            if is_full != self._stores[self._node].is_full:
+                await files.sender.send(SetFull(is_full))
+            for packer in files.packers.values():
+                packer.close_if_idle()
+            last: asyncio.Future[ChangeResult] | None = None
+            async for number in paced(self._blocks_to_check()):
+                if (change := self._reconcile(number)) is not None:
+                    last = files.sender.send(change)
+            self._fetch_more()
+            await self._delete_garbage()
+            if last is not None:
+                await last
+            await asyncio.sleep(RECONCILE_INTERVAL_MS / 1000)
+
+    def _blocks_to_check(self) -> Iterable[int]:
+        """The blocks to look at: all, when something is different about a node."""
+        now_s, timeout_s = self._loop.time(), self._files.context.section.gone_after_s
+        self._down_since_s = {each.node: self._down_since_s.get(each.node, now_s) for each in self._stores if not each.is_live}
+        gone = [node for node, since_s in self._down_since_s.items() if now_s - since_s >= timeout_s]
+        due = (
+            self._changed
+            | self._block_store.arrived
+            | {number: None for number, (_, at_s) in self._failed.items() if at_s <= now_s}
+        )
+        if self._stores_changed or gone != self._gone:
+            due |= dict.fromkeys([*self._blocks.keys(), *self._block_store.held, *self.under_replicated])
+            self._gone, self._fetch_queue, self._failed = gone, [], {}
+        for seen in (self._changed, self._stores_changed, self._block_store.arrived):
+            seen.clear()
+        return due
+
+    def _reconcile(self, number: int) -> Command | None:
+        """Gives what the log should be told."""
+        block, stores = self._blocks.get(number), self._stores
+        self.under_replicated.pop(number, None)
+        if number in self._block_store.held and self.is_garbage(number):
+            self._garbage.setdefault(number, self._loop.time())
+        if block is None or not block.length:
+            self._failed.pop(number, None)
+            return None
+        self.audit(block)
+        if (live := len(placement.live_holders(block, stores))) < block.target_replication:
+            self.under_replicated[number] = live
+        if placement.replication_target(block, stores, self._gone) != self._node:
+            self._failed.pop(number, None)
+        elif not block.is_sealed:
+            return SealBlock(number)
+        elif self._failed.get(number, (0, 0.0))[1] <= self._loop.time():
+            heapq.heappush(self._fetch_queue, (live, number))
+        return (
+            TrimReplicas(number)
+            if placement.excess_replicas(block, stores) and placement.in_service_holders(block, stores)[0] == self._node
+            else None
+        )
+
+    # --- deleting --------------------------------------------------------------------------------------------------------------
+
+    def is_garbage(self, number: int) -> bool:
+        block = self._blocks.get(number)
+        if block is None:
+            return number <= self._files.machine.ids.last  # else its writer has heard of it sooner
+        return self._node not in (*block.holders, *block.damaged)
+
+    async def _delete_garbage(self) -> None:
+        old_s = self._loop.time() - DELETION_DELAY_MS / 1000
+        for number in [number for number, since_s in self._garbage.items() if since_s <= old_s]:
+            if number not in self._fetching:
+                del self._garbage[number]
+                try:
+                    if self.is_garbage(number):
+                        await self._block_store.remove(number)
+                except (StorageError, OutOfSpaceError) as error:
+                    logger.warning("block %d cannot be deleted, and is tried again: %s", number, error)
+                    self._garbage[number] = old_s + DISK_ERROR_BACKOFF_MS / 1000
+
+    # --- fetching --------------------------------------------------------------------------------------------------------------
+
+    def _fetch_more(self) -> None:
+        while self._fetch_queue and len(self._fetching) < CONCURRENT_COPIES_MAX:
+            block = self._blocks.get(heapq.heappop(self._fetch_queue)[1])
+            if block is None or block.id in self._fetching or self._failed.get(block.id, (0, 0.0))[1] > self._loop.time():
+                continue
+            if placement.replication_target(block, self._stores, self._gone) == self._node:
+                self._fetching[block.id] = None
+                self._files.env.spawner.spawn(self._fetch(block), "fetch-block")
+
+    async def _fetch(self, block: Block) -> None:
+        try:
+            await self.copy(block)
+        except (FilesError, StorageError, OutOfSpaceError, FileNotFoundError) as error:
+            times = self._failed.get(block.id, (0, 0.0))[0]
+            self._failed[block.id] = times + 1, self._loop.time() + min(COPY_RETRY_MS << times, COPY_RETRY_MS_MAX) / 1000
+            if not times and block.id in self._blocks:
+                logger.warning("block %d cannot be copied to this node, and is tried again: %s", block.id, error)
+            others = [each for each in self._stores if each.accepts_replicas and each.node not in (self._node, *block.holders)]
+            if times + 1 >= COPY_TRIES and others and not isinstance(error, FilesError):
+                self._backoff_until_s = self._loop.time() + DISK_ERROR_BACKOFF_MS / 1000
+        del self._fetching[block.id]
+        self._fetch_more()
+
+    async def copy(self, block: Block) -> None:
+        files = self._files
+        await self._block_store.receive(block.id, files.reader.read_for_copy(block))
+        if await files.sender.send(ReplicaCopied(block.id)) == 0 and block.move is None:
+            files.peers.status.repaired += 1

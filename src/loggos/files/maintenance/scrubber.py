@@ -1,0 +1,77 @@
+"""Reads this node's replicas from time to time, slowly, so that damage is found while other replicas are whole.
+
+How far it is stands in a file (scrub.mark: when the pass began i64, the next block i64, 0 when it is over), so a node that
+restarts often still comes to all of them. That file is only a hint.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from contextlib import suppress
+from typing import Final
+
+from loggos.base.errors import OutOfSpaceError, StorageError
+from loggos.base.interfaces import File
+from loggos.files.limits import SCRUB_CHECKPOINT_MS
+from loggos.files.service import FileService
+from loggos.files.store.transfer_protocol import BlockRequestError
+
+logger = logging.getLogger(__name__)
+
+_NAME: Final = "scrub.mark"
+_MARK: Final = struct.Struct(">qq")
+
+
+async def scrub(files: FileService) -> None:
+    """For ever."""
+    await files.has_joined.wait()
+    disk, clock, requested = files.env.disk, files.env.clock, files.peers.scrub_requested
+    every_ms = files.context.section.scrub_hours * 3_600_000
+    checkpoint, began_ms, first = None, 0, 0
+    with suppress(StorageError, OutOfSpaceError, struct.error):
+        checkpoint = await disk.open(_NAME, create=_NAME not in await disk.list(""))
+        began_ms, first = _MARK.unpack(await checkpoint.read(0, _MARK.size))
+    while True:
+        if not first:
+            wait_s = min(max(began_ms + every_ms - clock.wall_ms(), 0), every_ms) / 1000 if every_ms else None
+            with suppress(TimeoutError):
+                await asyncio.wait_for(requested.wait(), wait_s)
+            requested.clear()
+            began_ms = clock.wall_ms()
+        await _one_pass(files, checkpoint, began_ms, first)
+        first = 0
+
+
+async def _one_pass(files: FileService, checkpoint: File | None, began_ms: int, first: int) -> None:
+    async def save_position(block: int) -> float:
+        if checkpoint is not None:
+            with suppress(StorageError, OutOfSpaceError):
+                await checkpoint.write(0, [_MARK.pack(began_ms, block)])
+        return files.env.loop.time()
+
+    blocks, damaged = sorted(number for number in files.block_store.held if number >= first), 0
+    saved_s = await save_position(first or 1)
+    for number in blocks:
+        damaged += await _is_damaged(files, number)
+        if files.env.loop.time() - saved_s > SCRUB_CHECKPOINT_MS / 1000:
+            saved_s = await save_position(number + 1)
+    await save_position(0)
+    files.peers.status.scrub_passes += 1
+    if blocks:
+        logger.info("%d replicas were scrubbed, %d of them damaged", len(blocks), damaged)
+
+
+async def _is_damaged(files: FileService, number: int) -> bool:
+    block = files.machine.blocks.all.get(number)
+    if block is None or files.node not in block.holders:
+        return False
+    await files.block_store.close_handle(number)  # a file that is open can be read though it was deleted
+    for first, count in files.reader.packets(block, 0, block.length):
+        found = await files.reader.read_replica(files.node, block, first, count, bypasses_cache=True)
+        if isinstance(found, BlockRequestError) or not all(found):
+            return await files.reader.report_corrupt(number, files.node) == 1
+        files.peers.status.scrubbed_bytes += count * block.piece
+        await asyncio.sleep(count * block.piece / files.context.section.scrub_bytes_per_s)
+    return False

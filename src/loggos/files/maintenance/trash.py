@@ -1,0 +1,62 @@
+"""The trash as Hadoop keeps it: clients rename what they delete into /user/NAME/.Trash/Current. That becomes a checkpoint named
+by its time (UTC) once an hour, or once an interval if that is shorter; checkpoints older than the interval are deleted."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Final
+
+from loggos.files.commands import Caller, Delete, Rename, UserChange
+from loggos.files.context import paced
+from loggos.files.namespace import traversal
+from loggos.files.namespace.records import Directory
+from loggos.files.namespace.tree import InodeTree
+from loggos.files.service import FileService
+
+_CHECKPOINT: Final = "%y%m%d%H%M%S"
+_CHECKPOINT_MINUTES: Final = 60
+
+
+def home(user: str) -> str:
+    return f"/user/{user}"
+
+
+def root(user: str) -> str:
+    return f"{home(user)}/.Trash"
+
+
+def users(tree: InodeTree) -> Iterator[str]:
+    if isinstance(homes := tree.resolve(["user"]).node, Directory):
+        yield from (user for user, _ in traversal.children(tree, homes))
+
+
+def roots(tree: InodeTree, of: Iterable[str]) -> Iterator[tuple[str, Directory]]:
+    """Of those of these users that have one."""
+    for user in of:
+        if isinstance(trash := tree.resolve(["user", user, ".Trash"]).node, Directory):
+            yield root(user), trash
+
+
+def due_changes(tree: InodeTree, by: Caller, now_ms: int, minutes: int) -> Iterator[UserChange]:
+    now = datetime.fromtimestamp(now_ms // 1000, UTC)
+    for path, trash in roots(tree, users(tree)):
+        for name, _ in traversal.children(tree, trash):
+            if name == "Current":
+                yield Rename(by, f"{path}/{name}", f"{path}/{now.strftime(_CHECKPOINT)}")
+            stamp = name.partition("-")[0]  # Hadoop numbers those of one second
+            with suppress(ValueError):
+                age = now - datetime.strptime(stamp, _CHECKPOINT).replace(tzinfo=UTC)
+                if len(stamp) == len(_CHECKPOINT) and age.total_seconds() >= minutes * 60:
+                    yield Delete(by, f"{path}/{name}", recursive=True)
+
+
+async def run_emptier(files: FileService) -> None:
+    """For ever, where there is a trash."""
+    while minutes := files.context.section.trash_minutes:
+        await asyncio.sleep(60 * min(minutes, _CHECKPOINT_MINUTES))
+        if files.has_joined.is_set() and files.is_first_live_node:
+            async for change in paced(due_changes(files.machine.tree, files.superuser, files.env.clock.wall_ms(), minutes)):
+                await files.sender.send(change)

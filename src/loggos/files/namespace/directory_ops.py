@@ -1,0 +1,147 @@
+"""The rules that give names and take them away. Each gives 1 for what WebHDFS calls true."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from loggos.files.commands import Caller, ChangeHandlers, ChangeOrigin, Delete, MakeDirectories, Rename, RenameMode
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.ids import IdAllocator
+from loggos.files.namespace import acls, checks, paths
+from loggos.files.namespace.leases import LeaseManager
+from loggos.files.namespace.records import STICKY, Directory, Inode, usage
+from loggos.files.namespace.snapshots import SnapshotManager
+from loggos.files.namespace.tree import InodeTree, ResolvedPath
+
+_OWNER_WRITE_EXECUTE = 0o300
+
+
+class DirectoryOps:
+    def __init__(self, ids: IdAllocator, tree: InodeTree, leases: LeaseManager, snapshots: SnapshotManager) -> None:
+        self._ids, self._tree, self._leases, self._snapshots = ids, tree, leases, snapshots
+        self.rename_listeners: list[Callable[[str, str], None]] = []  # local to this process; not part of the state
+        self.handlers: ChangeHandlers = {MakeDirectories: self.make_directories, Rename: self.rename, Delete: self.delete}
+
+    def make_directories(self, change: MakeDirectories, origin: ChangeOrigin) -> int:
+        resolved = checks.resolve_for_write(self._tree, change.by, change.path)
+        if isinstance(resolved.node, Directory):
+            return 1
+        if resolved.node is not None:
+            raise FilesError(ErrorKind.EXISTS, f"Path is not a directory: {change.path}")
+        self.check_new(change.by, resolved, 0)
+        resolved = self.make_parents(change.by, resolved, change.mode, change.unmasked, origin.now_ms)
+        self._make(change.by, resolved, change.mode, change.unmasked, origin.now_ms)
+        return 1
+
+    def check_new(self, by: Caller, resolved: ResolvedPath, space: int) -> None:
+        """May something be made there, with the parents that are missing?"""
+        checks.check_parent_is_directory(resolved)
+        checks.check_parent_write(by, resolved)
+        checks.check_new_names(resolved)
+        checks.check_child_limit(resolved)
+        checks.check_quotas(resolved, resolved.parents_missing + 1, space)
+
+    def make_parents(self, by: Caller, resolved: ResolvedPath, mode: int, unmasked: int | None, now_ms: int) -> ResolvedPath:
+        if not resolved.parents_missing:
+            return resolved
+        unmasked = None if unmasked is None else unmasked & ~STICKY | _OWNER_WRITE_EXECUTE
+        for depth in range(len(resolved.directories), len(resolved.names)):
+            self._make(by, self._tree.resolve(resolved.names[:depth]), mode & ~STICKY | _OWNER_WRITE_EXECUTE, unmasked, now_ms)
+        return self._tree.resolve(resolved.names)
+
+    def _make(self, by: Caller, resolved: ResolvedPath, mode: int, unmasked: int | None, now_ms: int) -> None:
+        parent, number = resolved.directories[-1], self._ids.next()
+        mode, acl = acls.inherit(parent, mode, unmasked, is_directory=True)
+        directory = Directory(number, number, by.user, parent.group, mode, now_ms, acl=acl)
+        self._tree.directories.put(directory)
+        self._tree.put(resolved, directory, now_ms)
+
+    def delete(self, change: Delete, origin: ChangeOrigin) -> int:
+        """Permissions deeper in the tree are the door's to check: that takes as long as the tree is large."""
+        resolved = checks.resolve_for_write(self._tree, change.by, change.path)
+        if resolved.node is None or not resolved.names:
+            return 0
+        checks.check_parent_write(change.by, resolved)
+        if isinstance(resolved.node, Directory):
+            if resolved.node.children and not change.recursive:
+                raise FilesError(ErrorKind.NOT_EMPTY, f"`{change.path} is non empty': Directory is not empty")
+            if resolved.node.children:
+                checks.check_access(change.by, resolved.node, change.path, checks.READ | checks.WRITE | checks.EXECUTE)
+            self._snapshots.check_no_snapshots(change.path)
+        self.remove(resolved, origin.now_ms)
+        return 1
+
+    def remove(self, resolved: ResolvedPath, now_ms: int) -> None:
+        node = checks.require_inode(resolved)
+        self._tree.put(resolved, None, now_ms)
+        self._tree.release(node)
+        self._path_changed(node, resolved.path, None)
+
+    def _path_changed(self, node: Inode, old: str, new: str | None) -> None:
+        if isinstance(node, Directory):
+            self._snapshots.path_changed(old, new)
+        if isinstance(node, Directory) or self._leases.lease_on(node) is not None:
+            self._leases.path_changed(old, new)
+
+    def rename(self, change: Rename, origin: ChangeOrigin) -> int:
+        tree, by, is_lenient = self._tree, change.by, change.onto is RenameMode.MOVE_INTO
+        source, target = checks.resolve_for_write(tree, by, change.path), checks.resolve_for_write(tree, by, change.target)
+        if is_lenient and isinstance(target.node, Directory) and source.names:
+            target = checks.resolve_for_write(tree, by, paths.child(change.target, source.names[-1]))
+        if is_lenient and source.node is not None and source.names and source.names == target.names:
+            checks.check_parent_write(by, source)
+            return 1
+        if (obstacle := _rename_error(source, target, change.onto is RenameMode.OVERWRITE)) is not None:
+            if is_lenient:
+                return 0
+            raise obstacle
+        node = checks.require_inode(source)
+        self._check_move(by, source, target)
+        if target.node is not None:
+            self.remove(target, origin.now_ms)
+        tree.put(tree.resolve(source.names), None, origin.now_ms)
+        tree.put(tree.resolve(target.names), node, origin.now_ms)
+        self._path_changed(node, source.path, target.path)
+        for listener in self.rename_listeners:
+            listener(source.path, target.path)
+        return 1
+
+    def _check_move(self, by: Caller, source: ResolvedPath, target: ResolvedPath) -> None:
+        for resolved in (source, target):
+            checks.check_parent_write(by, resolved)
+            if isinstance(resolved.node, Directory):
+                self._snapshots.check_no_snapshots(
+                    resolved.path
+                )  # as in HDFS: so they never get into the trash, which could not expire
+        checks.check_new_names(target)
+        if target.node is None and source.directories[-1] is not target.directories[-1]:
+            checks.check_child_limit(target)
+        common = sum([one is other for one, other in zip(source.directories, target.directories, strict=False)])
+        comes, goes = usage(source.node), usage(target.node)
+        checks.check_quotas(target, comes.names - goes.names, comes.space - goes.space, common)
+
+
+def _rename_error(source: ResolvedPath, target: ResolvedPath, overwrites: bool) -> FilesError | None:
+    """Why one cannot become the other, whoever asks."""
+    old, new = source.path, target.path
+    if source.node is None:
+        return FilesError(ErrorKind.NOT_FOUND, f"rename source {old} is not found.")
+    if not source.names or not target.names:
+        return FilesError(ErrorKind.IO, f"rename {'destination' if source.names else 'source'} cannot be the root")
+    if old == new:
+        return FilesError(ErrorKind.EXISTS, f"The source {old} and destination {new} are the same")
+    if paths.is_within(new, old):
+        return FilesError(ErrorKind.IO, f"Rename destination {new} is a directory or file under source {old}")
+    if target.is_blocked:
+        return FilesError(ErrorKind.PARENT_NOT_DIRECTORY, f"rename destination parent {paths.parent(new)} is a file.")
+    if target.parents_missing:
+        return FilesError(ErrorKind.NOT_FOUND, f"rename destination parent {paths.parent(new)} not found.")
+    if target.node is None:
+        return None
+    if type(target.node) is not type(source.node):
+        return FilesError(ErrorKind.IO, f"Source {old} and destination {new} must both be directories")
+    if not overwrites:
+        return FilesError(ErrorKind.EXISTS, f"rename destination {new} already exists")
+    if isinstance(target.node, Directory) and target.node.children:
+        return FilesError(ErrorKind.IO, f"rename destination directory is not empty: {new}")
+    return None

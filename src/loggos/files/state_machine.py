@@ -1,0 +1,148 @@
+"""What the log knows of files: one machine, made of parts that each bring their tables and rules.
+
+It takes the batches of data processes (commands.py), each once, and keeps what came of the last one for its sender to read. A
+change that names a lock counts only while that is held. Why so: docs/decisions/0017-blocks-that-only-grow.md.
+"""
+
+from __future__ import annotations
+
+from itertools import groupby
+from typing import Any, ClassVar, Final, Union
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.events import Event, LockBound, LockReleased, RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
+from loggos.base.table import Record, Table
+from loggos.files.blocks.manager import BlockManager
+from loggos.files.commands import ChangeBatch, ChangeHandlers, ChangeOrigin, JoinStore, SweepDeleted, UserChange
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.ids import ROOT, IdAllocator
+from loggos.files.namespace.attributes import AttributeOps
+from loggos.files.namespace.directory_ops import DirectoryOps
+from loggos.files.namespace.file_ops import FileOps, batching_key
+from loggos.files.namespace.leases import LeaseManager
+from loggos.files.namespace.records import SUPERGROUP, Directory
+from loggos.files.namespace.snapshots import SnapshotManager
+from loggos.files.namespace.tree import InodeTree
+
+FILES: Final = 4  # the machine's id
+REGISTRATION: Final = "data"
+LOCK_HOLDER: Final = b"\0files"  # for whom locks are bound
+
+ChangeResult = int | tuple[ErrorKind, str]  # what a rule gave, or why it refused
+
+
+class BatchReceipt(Record, frozen=True):
+    """Of a node's data process. `epoch`: under which it may send, 0 for none. `done`: epoch and serial of its last batch."""
+
+    node: int
+    epoch: int
+    done: tuple[int, int]
+    results: tuple[ChangeResult, ...] = ()
+
+
+class BoundLock(Record, frozen=True):
+    token: int
+    path: bytes
+
+
+def lock_lost(token: int) -> FilesError:
+    return FilesError(ErrorKind.LOCK_LOST, f"The lock with the token {token} is not held, so nothing was changed: take it again")
+
+
+class FilesStateMachine(TableStateMachine):
+    ID = FILES
+    LEVEL = 4
+    HEARS = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
+
+    BLOCKS: ClassVar[type[BlockManager]] = BlockManager
+    TREE: ClassVar[type[InodeTree]] = InodeTree
+    LEASES: ClassVar[type[LeaseManager]] = LeaseManager
+    CONTENTS: ClassVar[type[FileOps]] = FileOps
+
+    def __init__(self) -> None:
+        self.receipts: Table[int, BatchReceipt] = Table(BatchReceipt, lambda receipt: receipt.node)
+        self.bound_locks: Table[int, BoundLock] = Table(BoundLock, lambda bound_locks: bound_locks.token)
+        self.ids = ids = IdAllocator()
+        self.blocks = blocks = self.BLOCKS()
+        self.tree = tree = self.TREE(ids, blocks)
+        self.leases = leases = self.LEASES(ids, blocks, tree)
+        self.snapshots = snapshots = SnapshotManager(tree)
+        self.names = names = DirectoryOps(ids, tree, leases, snapshots)
+        self.contents = self.CONTENTS(ids, blocks, tree, leases, names)
+        self._change_handlers: ChangeHandlers = {JoinStore: self._join}
+        for handlers in (
+            blocks.handlers,
+            leases.handlers,
+            snapshots.handlers,
+            names.handlers,
+            self.contents.handlers,
+            AttributeOps(tree).handlers,
+        ):
+            self._change_handlers.update(handlers)
+        every: Any = Union[tuple(self._change_handlers)]  # noqa: UP007 (made of values)
+        self._decode_change = msgspec.msgpack.Decoder(every).decode
+        namespace_tables = tree.directories, tree.leaves, tree.deleted, leases.all, snapshots.snapshottable, snapshots.all
+        tables = self.receipts, self.bound_locks, ids.table, blocks.stores, blocks.all, *namespace_tables
+        super().__init__(tables, {ChangeBatch: self._apply_batch, SweepDeleted: self._sweep})
+
+    def _apply_batch(self, batch: ChangeBatch, index: Index, stamps: Stamps) -> int:
+        """Gives how many changes were refused."""
+        if not self.is_applicable(batch):
+            raise CommandRejectedError("this batch was applied before, or its sender is fenced")
+        changes = [self._decode_change(change) for change in batch.changes]
+        origin = ChangeOrigin(batch.node, batch.epoch, stamps.wall_ms)
+        results: tuple[ChangeResult, ...] = ()
+        for group_key, (*some,) in groupby(changes, batching_key):
+            is_done = group_key and len(some) > 1 and self.contents.write_batch(some, origin)
+            results += (0,) * len(some) if is_done else tuple([self._apply_change(change, origin) for change in some])
+        self.receipts.put(replace(self.receipts[batch.node], done=(batch.epoch, batch.serial), results=results))
+        return sum([not isinstance(result, int) for result in results])
+
+    def is_applicable(self, batch: ChangeBatch) -> bool:
+        receipt = self.receipts.get(batch.node)
+        return receipt is not None and receipt.epoch == batch.epoch != 0 and (batch.epoch, batch.serial) > receipt.done
+
+    def _apply_change(self, change: Command, origin: ChangeOrigin) -> ChangeResult:
+        try:
+            if isinstance(change, UserChange):
+                self.check_lock(change.by.token)
+            return self._change_handlers[type(change)](change, origin)
+        except FilesError as error:
+            return error.kind, error.reason
+
+    def check_lock(self, token: int) -> None:
+        if token and token not in self.bound_locks:
+            raise lock_lost(token)
+
+    def _join(self, change: JoinStore, origin: ChangeOrigin) -> int:
+        self.blocks.join(origin.node, origin.epoch, change.rack)
+        if ROOT not in self.tree.directories:
+            self.tree.directories.put(Directory(ROOT, ROOT, change.superuser, SUPERGROUP, 0o755, origin.now_ms))
+        return 0
+
+    def _sweep(self, command: SweepDeleted, index: Index, stamps: Stamps) -> int:
+        self.tree.sweep()
+        return len(self.tree.deleted)
+
+    def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
+        match event:
+            case LockReleased(czxid=token) if token in self.bound_locks:
+                self.bound_locks.drop(token)
+                self.leases.abandon_all(lambda lease: lease.token == token, stamps.wall_ms)
+            case LockBound(path, token, holder) if holder == LOCK_HOLDER:
+                self.bound_locks.put(BoundLock(token, path))
+            case RegistrationLive(node, part, epoch) if part == REGISTRATION:
+                self.receipts.put(replace(self.receipts.get(node) or BatchReceipt(node, 0, (0, 0)), epoch=epoch))
+            case RegistrationDraining(node, part) if part == REGISTRATION:
+                self.blocks.leave(node)
+            case RegistrationFenced(node, part) if part == REGISTRATION and node in self.receipts:
+                self.receipts.put(replace(self.receipts[node], epoch=0))
+                self.blocks.leave(node)
+                self.leases.abandon_all(lambda lease: lease.node == node, stamps.wall_ms)
+            case _:
+                return False
+        return True

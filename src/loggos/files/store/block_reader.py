@@ -1,0 +1,163 @@
+"""Reading blocks: every piece is verified, and one that fails is taken from the next replica, which may be damaged elsewhere.
+Whoever finds damage tells the log."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from typing import cast
+
+from loggos.base.interfaces import Buffer
+from loggos.files.blocks.records import Block
+from loggos.files.change_sender import ChangeSender
+from loggos.files.commands import ReportCorrupt
+from loggos.files.context import FilesContext
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.limits import CONCURRENT_SCANS_MAX, SCANS_REMEMBERED
+from loggos.files.state_machine import ChangeResult
+from loggos.files.store import block_format
+from loggos.files.store.block_store import BlockStore
+from loggos.files.store.peers import BlockPeers
+from loggos.files.store.transfer_protocol import BlockRequest, BlockRequestError, FrameType
+
+logger = logging.getLogger(__name__)
+
+
+def _trim(found: list[memoryview], first: int, start: int, end: int) -> list[memoryview]:
+    payload = len(found[0])
+    found[-1] = found[-1][: end - (first + len(found) - 1) * payload]
+    found[0] = found[0][max(start - first * payload, 0) :]
+    return found
+
+
+class BlockReader:
+    def __init__(
+        self, context: FilesContext, sender: ChangeSender, peers: BlockPeers, block_store: BlockStore, sizes: block_format.IoSizes
+    ) -> None:
+        self._blocks, self._sender, self._peers, self._block_store, self._sizes = (
+            context.machine.blocks,
+            sender,
+            peers,
+            block_store,
+            sizes,
+        )
+        self._reports: dict[ReportCorrupt, asyncio.Future[ChangeResult]] = {}
+        self._scanned: dict[tuple[int, int], None] = {}  # block and start of the last long ranges
+        self._scans = 0  # that run
+
+    def packets(self, block: Block, start: int, end: int, size: int = 0) -> list[tuple[int, int]]:
+        """That hold this range: the first piece and the count of each."""
+        last, step = block_format.count(end, block.piece), max((size or self._sizes.packet) // block.piece, 1)
+        return [(first, min(step, last - first)) for first in range(start // (block.piece - block_format.SUM_BYTES), last, step)]
+
+    def read_range(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
+        """Packet by packet. Refusal: no replica has one of its pieces.
+
+        A long one comes into the page cache when it is read for the second time, so one pass over large files pushes nothing out.
+        """
+        if (
+            end - start <= self._sizes.streaming_threshold
+            or (block.id, start) in self._scanned
+            or self._scans >= CONCURRENT_SCANS_MAX
+        ):
+            return self._through_cache(block, start, end)
+        self._scanned[block.id, start] = None
+        if len(self._scanned) > SCANS_REMEMBERED:
+            del self._scanned[next(iter(self._scanned))]
+        return self._scan(block, start, end)
+
+    async def _through_cache(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
+        for first, count in self.packets(block, start, end):
+            yield _trim(await self.read(self._blocks.all.get(block.id) or block, first, count), first, start, end)
+
+    async def _scan(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
+        """From the disk of one replica, a stride ahead of the client. From its first fault on, the other way."""
+        strides, node = self.packets(block, start, end, self._sizes.stride), next(iter(self._sources(block)), self._peers.own_id)
+        calls = [
+            BlockRequest(FrameType.READ, block.id, first * block.piece, count * block.piece, bypasses_cache=True)
+            for first, count in strides
+        ]
+        asked = (self._peers.request(node, call) for call in calls)
+        ahead = next(asked)
+        self._scans += 1
+        try:
+            for first, count in strides:
+                stored, ahead = await ahead, next(asked, ahead)
+                if isinstance(stored, BlockRequestError) or not all(
+                    found := self._verify_and_report(node, block, first, count, stored)
+                ):
+                    break
+                yield (packet := _trim(cast("list[memoryview]", found), first, start, end))
+                start += sum(map(len, packet))
+        finally:
+            self._scans -= 1
+        if start < end:
+            async for packet in self._through_cache(block, start, end):
+                yield packet
+
+    def read_cached(self, block: Block, start: int, end: int) -> list[memoryview] | None:
+        """A short range, if this node's memory has it whole."""
+        first = start // (block.piece - block_format.SUM_BYTES)
+        count = block_format.count(end, block.piece) - first
+        if count * block.piece > self._sizes.packet or self._peers.own_id not in block.holders:
+            return None
+        stored = self._block_store.read_cached(block.id, first * block.piece, count * block.piece)
+        found = self.verify(block, first, count, stored) if stored else [None]
+        return _trim(cast("list[memoryview]", found), first, start, end) if all(found) else None
+
+    async def read_for_copy(self, block: Block) -> AsyncIterator[list[Buffer]]:
+        """All of it, as it belongs on a disk."""
+        for first, count in self.packets(block, 0, block.length):
+            found = await self.read(block, first, count, bypasses_cache=True)
+            yield [block_format.encode(block.id, block.piece, first, found, self._peers.allocate_buffer)]
+
+    async def read(self, block: Block, first: int, count: int, bypasses_cache: bool = False) -> list[memoryview]:
+        found: list[memoryview | None] = [None] * count
+        reason: list[str] = []
+        for node in self._sources(block):
+            got = await self.read_replica(node, block, first, count, bypasses_cache)
+            if not isinstance(got, BlockRequestError):
+                found = [one or other for one, other in zip(found, got, strict=True)] if reason else got
+                if all(found):
+                    return cast(list[memoryview], found)
+            reason.append(f"node {node}: {got if isinstance(got, BlockRequestError) else 'damaged or lost'}")
+        raise FilesError(ErrorKind.BLOCK_MISSING, f"Could not obtain block: blk_{block.id} ({'; '.join(reason)})")
+
+    def _sources(self, block: Block) -> list[int]:
+        peers, stores = self._peers, self._blocks.stores
+        rack = stores[peers.own_id].rack
+        order = lambda node: (peers.is_excluded(node), node in block.damaged, node != peers.own_id, stores[node].rack != rack)
+        return sorted((*block.holders, *block.damaged), key=order)
+
+    async def read_replica(
+        self, node: int, block: Block, first: int, count: int, bypasses_cache: bool
+    ) -> list[memoryview | None] | BlockRequestError:
+        """What one node has of these pieces."""
+        where = block.id, first * block.piece, count * block.piece
+        cached = self._block_store.read_cached(*where) if node == self._peers.own_id and not bypasses_cache else None
+        stored = cached or await self._peers.request(node, BlockRequest(FrameType.READ, *where, bypasses_cache=bypasses_cache))
+        return stored if isinstance(stored, BlockRequestError) else self._verify_and_report(node, block, first, count, stored)
+
+    def _verify_and_report(self, node: int, block: Block, first: int, count: int, stored: Buffer) -> list[memoryview | None]:
+        found = self.verify(block, first, count, stored)
+        if not all(found) and node in block.holders:
+            self.report_corrupt(block.id, node)
+        return found
+
+    def verify(self, block: Block, first: int, count: int, stored: Buffer) -> list[memoryview | None]:
+        return block_format.verify(block.id, block.piece, first, count, stored)
+
+    def report_corrupt(self, block: int, node: int) -> asyncio.Future[ChangeResult]:
+        change = ReportCorrupt(block, node)
+
+        def on_reported(done: asyncio.Future[ChangeResult]) -> None:
+            del self._reports[change]
+            if not done.cancelled() and done.result() == 1:
+                self._peers.status.damage_found += 1
+                logger.warning("block %d is damaged or lost on node %d, and is copied again: check that disk", block, node)
+
+        if change not in self._reports:
+            self._reports[change] = self._sender.send(change)
+            self._reports[change].add_done_callback(on_reported)
+        return self._reports[change]

@@ -1,0 +1,169 @@
+"""The replicas on this node's disk: one file for each, blocks/ID, and nothing beside it. What they mean, the log says.
+
+Every write is durable when it returns. A copy is made as ID.N.part and renamed when it is whole. Writes stop before the volume is
+full, for the log by which files are deleted must go on. Methods raise StorageError, OutOfSpaceError, FileNotFoundError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+from loggos.base.errors import OutOfSpaceError, StorageError
+from loggos.base.interfaces import Buffer, Disk, File
+from loggos.base.limits import BULK_RESERVE_BYTES, BULK_RESERVE_DIVISOR, DISK_RESERVE_BYTES, RESERVE_VOLUME_SHARE
+from loggos.files.limits import HANDLES_MAX
+
+DIRECTORY: Final = "blocks"
+_PART: Final = ".part"
+
+
+def path_of(block: int) -> str:
+    return f"{DIRECTORY}/{block}"
+
+
+class _Handle:
+    """`users`: the shelf is one while it keeps it."""
+
+    def __init__(self, file: File) -> None:
+        self.file, self.users = file, 1
+
+    async def release(self) -> None:
+        self.users -= 1
+        if not self.users:
+            await self.file.close()
+
+
+class BlockStore:
+    """`held`: the blocks that have a file. `arrived`: those that got one since the keeper last took them out."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self.held: dict[int, None] = {}
+        self.arrived: dict[int, None] = {}
+        self.capacity = self.free = 0  # bytes, without the reserve
+        self.compaction_reserve = 0  # the part of the reserve that compaction may use
+        self.compaction_free = 0  # bytes that compaction may still write
+        self.is_full = False
+        self._handles: dict[int, _Handle] = {}  # the one used last at the end
+        self._changes = 0  # of which file a name means
+
+    async def _make_directory(self) -> None:
+        await self._disk.make_directory(DIRECTORY)
+        await self._disk.sync_dir("")
+
+    async def open(self) -> None:
+        await self._make_directory()
+        for name in await self._disk.list(DIRECTORY):
+            if name.isdecimal():
+                self.held[int(name)] = None
+            elif name.endswith(_PART):
+                await self._disk.remove(f"{DIRECTORY}/{name}")
+        await self.measure_space()
+
+    async def measure_space(self) -> None:
+        """Once it was full, it takes a little more room to count as having some."""
+        volume = await self._disk.volume_bytes()
+        reserve = min(BULK_RESERVE_BYTES, volume // BULK_RESERVE_DIVISOR)
+        log_reserve = min(DISK_RESERVE_BYTES, volume // RESERVE_VOLUME_SHARE)  # below it, the log takes no writes
+        unreserved = await self._disk.free_bytes() - reserve
+        self.capacity, self.free = volume - reserve, max(unreserved, 0)
+        self.compaction_reserve = (reserve - log_reserve) * 3 // 4
+        self.compaction_free = max(unreserved + self.compaction_reserve, 0)
+        self.is_full = self.free <= (reserve // 8 if self.is_full else 0)
+
+    def _reserve_space(self, size: int, uses_reserve: bool = False) -> None:
+        fits = size <= self.compaction_free if uses_reserve else not self.is_full and size <= self.free
+        if not fits:
+            self.is_full = True
+            raise OutOfSpaceError("the disk has only its reserve left: delete files, or add disks")
+        self.free = max(self.free - size, 0)
+        self.compaction_free -= size
+
+    async def create(self, block: int, uses_reserve: bool = False) -> None:
+        """One that is there stays: this may come late, after a copy."""
+        self._reserve_space(0, uses_reserve)
+        if block not in self.held:
+            await (await self._disk.open(path_of(block), create=True)).close()
+            self.held[block] = self.arrived[block] = None
+        await self._disk.sync_dir(DIRECTORY)
+
+    async def write(self, block: int, offset: int, chunks: Sequence[Buffer], is_read: bool, uses_reserve: bool = False) -> None:
+        self._reserve_space(sum(map(len, chunks)), uses_reserve)
+        handle = await self._handle(block)
+        try:
+            handle.file.keep_cached = is_read
+            await self.write_durably(handle.file, offset, chunks)
+        finally:
+            await handle.release()
+
+    async def write_durably(self, file: File, offset: int, chunks: Sequence[Buffer]) -> None:
+        await file.write_sync(offset, chunks)
+
+    def read_cached(self, block: int, offset: int, size: int) -> Buffer | None:
+        """If that takes no waiting."""
+        handle = self._handles.get(block)
+        return None if handle is None else handle.file.read_cached(offset, size)
+
+    async def read(self, block: int, offset: int, size: int, bypasses_cache: bool) -> Buffer:
+        """Less, or nothing, of what is not there or cannot be read: the reader finds that damaged."""
+        try:
+            handle = await self._handle(block)
+        except FileNotFoundError:
+            return b""
+        try:
+            if bypasses_cache:
+                return await handle.file.read_uncached(offset, size)
+            return handle.file.read_cached(offset, size) or await handle.file.read(offset, size)
+        except StorageError:
+            return b""
+        finally:
+            await handle.release()
+
+    async def receive(self, block: int, packets: AsyncIterator[Sequence[Buffer]]) -> None:
+        """A whole replica, in the place of the one that may be here."""
+        self._changes += 1
+        part, offset = f"{path_of(block)}.{self._changes}{_PART}", 0
+        await self._make_directory()  # somebody may have deleted it
+        file = await self._disk.open(part, create=True)
+        file.keep_cached = False
+        try:
+            async for chunks in packets:
+                self._reserve_space(size := sum(map(len, chunks)))
+                await self.write_durably(file, offset, chunks)
+                offset += size
+            await self._disk.rename(part, path_of(block))
+            self.held[block] = self.arrived[block] = None
+            await self.close_handle(block)
+            await self._disk.sync_dir(DIRECTORY)
+        finally:
+            await file.close()
+            with suppress(FileNotFoundError):
+                await self._disk.remove(part)
+
+    async def remove(self, block: int) -> None:
+        with suppress(FileNotFoundError):
+            await self._disk.remove(path_of(block))
+        self.held.pop(block, None)
+        await self.close_handle(block)
+
+    async def close_handle(self, block: int) -> None:
+        """It is opened by its name when it is next used."""
+        self._changes += 1
+        if (handle := self._handles.pop(block, None)) is not None:
+            await handle.release()
+
+    async def _handle(self, block: int) -> _Handle:
+        """For the caller to let go of."""
+        handle = self._handles.pop(block, None)
+        if handle is None:
+            changes = self._changes
+            handle = _Handle(await self._disk.open(path_of(block)))
+            if block in self._handles or changes != self._changes:
+                return handle
+        self._handles[block] = handle
+        handle.users += 1
+        if len(self._handles) > HANDLES_MAX:
+            await self._handles.pop(next(iter(self._handles))).release()
+        return handle

@@ -1,0 +1,64 @@
+"""Many bytes into blocks of their own, one after another, under a lease."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from loggos.base.interfaces import Buffer
+from loggos.files.blocks import extents
+from loggos.files.limits import BLOCK_BYTES_MAX, REREPLICATION_WAIT_MS, RETRY_MS
+from loggos.files.service import FileService
+from loggos.files.store.pipeline import WritePipeline
+
+
+class BlockWriter:
+    """`write` as much as it `wants`, and less only at the end; then `finish`. Both raise Refusal."""
+
+    def __init__(self, files: FileService, lease: int, replication: int, block_size: int) -> None:
+        self._files, self._lease, self._replication = files, lease, replication
+        self._block_size = min(block_size, BLOCK_BYTES_MAX)
+        self._pipeline: WritePipeline | None = None
+        self.extents = b""  # of the blocks that are committed
+        self.size = 0
+
+    @property
+    def _is_long(self) -> bool:
+        return self.size >= self._files.SIZES.streaming_threshold
+
+    @property
+    def next_write_size(self) -> int:
+        """A long upload goes two packets at a time, which halves its syncs."""
+        most = self._files.SIZES.packet_payload * (2 if self._is_long else 1)
+        return min(most, self._block_size - (self._pipeline.length if self._pipeline else 0))
+
+    async def write(self, chunks: Sequence[Buffer], size: int) -> None:
+        if self._pipeline is None:
+            self._pipeline = await self._files.pipelines.begin(self._lease, self._files.SIZES.piece, self._replication)
+        expected = self._pipeline.length
+        start = await self._pipeline.write(chunks, size, self._is_long)
+        assert start == expected, "a short packet was not the last"
+        self.size += size
+        if not self.next_write_size or not self._pipeline.is_intact:
+            await self._end_block(self._pipeline)
+
+    async def _end_block(self, pipeline: WritePipeline) -> None:
+        await pipeline.flush()
+        if not pipeline.holders:
+            raise self._files.pipelines.not_enough_nodes(self._replication)
+        await self._files.sender.prepare(pipeline.commit(is_last=True))
+        self.extents += extents.pack(pipeline.block, 0, pipeline.length)
+        self._pipeline = None
+
+    async def finish(self) -> bytes:
+        """Gives the extents, once each block is safe: one that lost all holders but one has been copied by then."""
+        if self._pipeline is not None:
+            await self._end_block(self._pipeline)
+        files = self._files
+        for _ in range(REREPLICATION_WAIT_MS // RETRY_MS):
+            files.machine.leases.require(self._lease)
+            needed = files.pipelines.min_replicas(self._replication)
+            if all(len(files.machine.blocks.all[block].holders) >= needed for block, _, _ in extents.unpack(self.extents)):
+                return self.extents
+            await asyncio.sleep(RETRY_MS / 1000)
+        raise files.pipelines.not_enough_nodes(self._replication)

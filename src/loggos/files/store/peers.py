@@ -1,0 +1,146 @@
+"""All nodes' shelves, this one's too, behind one kind of call. Each call gets an answer in time; a node that failed one is
+shunned for a while."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.errors import OutOfSpaceError, StorageError
+from loggos.files.context import BLOCKS, FilesContext, address_of, resolve_future
+from loggos.files.limits import EXCLUSION_MS, PEER_CONNECTIONS_MAX, REPLICA_TIMEOUT_MS, RETRY_MS
+from loggos.files.state_machine import REGISTRATION
+from loggos.files.store.block_store import BlockStore
+from loggos.files.store.transfer_protocol import (
+    DISK_FULL,
+    BlockRequest,
+    BlockRequestError,
+    BlockResponse,
+    DataNodeStatus,
+    FrameType,
+    PeerClient,
+    PeerHandler,
+    hello,
+)
+from loggos.node.config import parse_address
+
+
+class BlockPeers:
+    """`status`: this node's, for others to count in. `scrub_requested`: somebody wants a pass. `failures`: each node's last."""
+
+    def __init__(self, context: FilesContext, block_store: BlockStore) -> None:
+        self._context, self._block_store, self._loop, self.own_id = context, block_store, context.env.loop, context.config.id
+        self.status, self.scrub_requested = DataNodeStatus(), asyncio.Event()
+        self.allocate_buffer = context.env.disk.allocate_buffer  # for what is to be written
+        self.failures: dict[int, str] = {}
+        self._excluded_until_s: dict[int, float] = {}
+        self._links: dict[int, PeerClient] = {}
+        self._incoming: dict[PeerHandler, bool] = {}
+        self._in_flight: dict[int, tuple[int, float, Callable[[BlockResponse], None]]] = {}  # node, since when, and who is told
+        self._count = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def is_excluded(self, node: int) -> bool:
+        return node in self._excluded_until_s and self._loop.time() < self._excluded_until_s[node]
+
+    def request(self, node: int, call: BlockRequest) -> asyncio.Future[BlockResponse]:
+        future: asyncio.Future[BlockResponse] = self._loop.create_future()
+        self.call(node, call, lambda answer: resolve_future(future, answer))
+        return future
+
+    def call(self, node: int, call: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
+        """`then` is called once."""
+        self._count += 1
+        self._in_flight[self._count] = node, self._loop.time(), callback
+        answered = partial(self._complete, self._count)  # in no cycle, which would keep the answer's bytes
+        self._timer = self._timer or self._loop.call_later(RETRY_MS / 1000, self._tick)
+        if node == self.own_id:
+            self._context.env.spawner.spawn(self._call_self(call, answered), "blocks-call")
+        elif (link := self._link(node)) is not None:
+            link.call(call, answered)
+        else:
+            answered(BlockRequestError("it is down"))
+
+    def _complete(self, number: int, answer: BlockResponse) -> None:
+        if (out := self._in_flight.pop(number, None)) is None:
+            return
+        node, since_s, callback = out
+        if isinstance(answer, BlockRequestError):
+            now_s = self._loop.time()
+            self.failures[node], self._excluded_until_s[node] = str(answer), now_s + EXCLUSION_MS / 1000 + 2 * (now_s - since_s)
+        callback(answer)
+
+    async def _call_self(self, call: BlockRequest, answered: Callable[[BlockResponse], None]) -> None:
+        answered(await self._handle(call, is_own=True))
+
+    def _is_down(self, node: int) -> bool:
+        part = self._context.members.registrations.get((node, REGISTRATION))
+        return part is None or part.is_fenced
+
+    def _link(self, node: int) -> PeerClient | None:
+        link = self._links.get(node)
+        if link is None or link.has_ended:
+            if self._is_down(node) or not (address := address_of(self._context, node, BLOCKS)):
+                return None
+            link = self._links[node] = PeerClient(
+                self._context.env, parse_address(address), hello(self._context.config.cell, node)
+            )
+        return link
+
+    def _tick(self) -> None:
+        """While calls are out."""
+        late_s = self._loop.time() - REPLICA_TIMEOUT_MS / 1000
+        for number, (node, since_s, _) in list(self._in_flight.items()):
+            if node == self.own_id and since_s < late_s:
+                self._complete(number, BlockRequestError("its disk does not answer"))
+            elif node != self.own_id and number in self._in_flight and (since_s < late_s or self._is_down(node)):
+                self._links[node].end("it does not answer")
+        self._timer = self._loop.call_later(RETRY_MS / 1000, self._tick) if self._in_flight else None
+
+    # --- being called ----------------------------------------------------------------------------------------------------------
+
+    def accept(self) -> PeerHandler:
+        """Where there are too many, the oldest that has not said hello makes way."""
+        if len(self._incoming) >= PEER_CONNECTIONS_MAX:
+            oldest = min(self._incoming, key=self._incoming.__getitem__)
+            del self._incoming[oldest]
+            oldest.abort()
+        return PeerHandler(self._context.env, hello(self._context.config.cell, self.own_id), self._handle, self._incoming)
+
+    async def _handle(self, call: BlockRequest, is_own: bool = False) -> BlockResponse:
+        """Memory keeps what is written only where it came in: that is where it is likely to be asked for."""
+        try:
+            match call.kind:
+                case FrameType.WRITE:
+                    await self._block_store.write(
+                        call.block, call.offset, call.chunks, is_own and not call.bypasses_cache, call.uses_reserve
+                    )
+                case FrameType.READ:
+                    return await self._block_store.read(call.block, call.offset, call.size, call.bypasses_cache)
+                case FrameType.CREATE:
+                    await self._block_store.create(call.block, call.uses_reserve)
+                case FrameType.STATUS:
+                    status = replace(self.status, capacity=self._block_store.capacity, free=self._block_store.free)
+                    return msgspec.msgpack.encode(replace(status, compaction_free=self._block_store.compaction_free))
+                case FrameType.SCRUB:
+                    self.scrub_requested.set()
+        except OutOfSpaceError:
+            return BlockRequestError(DISK_FULL)
+        except (StorageError, FileNotFoundError) as error:
+            return BlockRequestError(str(error))
+        return b""
+
+    async def statuses(self) -> dict[int, DataNodeStatus]:
+        """Of the live stores that answer."""
+        stores = self._context.machine.blocks.stores
+        asked = {store.node: self.request(store.node, BlockRequest(FrameType.STATUS)) for store in stores if store.is_live}
+        answers = {node: await answer for node, answer in asked.items()}
+        return {
+            node: msgspec.msgpack.decode(got, type=DataNodeStatus)
+            for node, got in answers.items()
+            if not isinstance(got, BlockRequestError)
+        }

@@ -1,0 +1,126 @@
+"""Small files share a block, a pack. While one batch of them is being synced the next gathers: one write, one sync and one
+message for each holder, and one entry of the log for all of them.
+
+A pack never loses a holder by a write: when one fails the pack ends as it was, and the batch goes into another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from loggos.base.interfaces import Buffer
+from loggos.base.state_machine import Command
+from loggos.files.batching import round_gap_s
+from loggos.files.blocks import extents
+from loggos.files.change_sender import ChangeSender, unwrap_result
+from loggos.files.commands import AcquireLease, ReleaseLease
+from loggos.files.context import FilesContext, resolve_future
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.limits import PACK_IDLE_MS, PLACEMENT_TIMEOUT_MS, ROUND_GAP_MS_MAX
+from loggos.files.state_machine import ChangeResult
+from loggos.files.store.block_format import IoSizes
+from loggos.files.store.pipeline import PipelineFactory, WritePipeline
+
+ChangeFactory = Callable[[bytes], Command]  # the change that gives these extents to a file
+
+
+class _SmallFile(NamedTuple):
+    chunks: Sequence[Buffer]
+    size: int
+    make_change: ChangeFactory
+    sent: asyncio.Future[asyncio.Future[ChangeResult] | ChangeResult | None]  # None: a holder has failed
+
+
+class SmallFilePacker:
+    """For files of one replication."""
+
+    def __init__(
+        self, context: FilesContext, sender: ChangeSender, pipelines: PipelineFactory, sizes: IoSizes, replication: int
+    ) -> None:
+        self._context, self._sender, self._pipelines, self._sizes, self._replication = (
+            context,
+            sender,
+            pipelines,
+            sizes,
+            replication,
+        )
+        self._loop = context.env.loop
+        self._queue: deque[_SmallFile] = deque()
+        self._has_work = asyncio.Event()
+        self._pack: WritePipeline | None = None
+        self._lease = 0
+        self._idle_since_s: float | None = None
+        context.env.spawner.spawn(self._run(), "packer")
+
+    async def store(self, chunks: Sequence[Buffer], size: int, make_change: ChangeFactory) -> int:
+        """Make the bytes durable, then the change. Gives what its rule gave; Refusal."""
+        until_s, tries = self._loop.time() + PLACEMENT_TIMEOUT_MS / 1000, 0
+        while True:
+            self._queue.append(small := _SmallFile(chunks, size, make_change, self._loop.create_future()))
+            self._has_work.set()
+            sent, tries = await small.sent, tries + 1
+            result = await sent if isinstance(sent, asyncio.Future) else sent
+            is_late = self._loop.time() > until_s
+            if result is None and is_late and tries > 2:  # one holder that hangs takes all the time there is
+                raise self._pipelines.not_enough_nodes(self._replication)
+            if result is not None and (isinstance(result, int) or result[0] is not ErrorKind.RETRY or is_late or tries > 2):
+                return unwrap_result(result)
+
+    def close_if_idle(self) -> None:
+        """Now and then."""
+        if self._idle_since_s is not None and self._lease:
+            is_unused = self._loop.time() - self._idle_since_s > PACK_IDLE_MS / 1000
+            if is_unused or not self._is_open():
+                self._close()
+
+    async def _run(self) -> None:
+        while True:
+            await self._has_work.wait()
+            self._idle_since_s = None
+            try:
+                await self._write(self._pack if self._pack and self._is_open() else await self._open_pack())
+            except FilesError as error:
+                while self._queue:
+                    resolve_future(self._queue.popleft().sent, (error.kind, error.reason))
+            if not self._queue:
+                self._has_work.clear()
+                self._idle_since_s = self._loop.time()
+
+    def _is_open(self) -> bool:
+        blocks, pack = self._context.machine.blocks, self._pack
+        if pack is None or not pack.is_intact or pack.length >= self._sizes.pack:
+            return False
+        block = blocks.all.get(pack.block)
+        return block is not None and not block.is_sealed and all(blocks.stores[node].accepts_replicas for node in pack.holders)
+
+    def _close(self) -> None:
+        """Behind the changes that name what is in it."""
+        if self._lease:
+            self._sender.send(ReleaseLease(self._lease))
+        self._pack, self._lease = None, 0
+
+    async def _open_pack(self) -> WritePipeline:
+        self._close()
+        self._lease = await self._sender.prepare(AcquireLease())
+        self._pack = await self._pipelines.begin(self._lease, self._sizes.pack_piece, self._replication)
+        return self._pack
+
+    async def _write(self, pack: WritePipeline) -> None:
+        batch, size, began_s = list[_SmallFile](), 0, self._loop.time()
+        while self._queue and size < self._sizes.packet:
+            batch.append(self._queue.popleft())
+            size += batch[-1].size
+        offset = await pack.write([chunk for small in batch for chunk in small.chunks], size)
+        await pack.flush()
+        committed = self._sender.send(pack.commit(is_last=False)) if pack.is_intact else None
+        for small in batch:
+            change = small.make_change(extents.pack(pack.block, offset, small.size))
+            resolve_future(small.sent, self._sender.send(change, waits_forever=False) if pack.is_intact else None)
+            offset += small.size
+        if committed is not None and size < self._sizes.packet:
+            if len(batch) > 1:  # or the clients fall into three small groups: at the disks, at the log, and on their way
+                await asyncio.wait([committed], timeout=2 * ROUND_GAP_MS_MAX / 1000)
+            await asyncio.sleep(began_s + round_gap_s(len(batch) + len(self._queue)) - self._loop.time())

@@ -1,0 +1,208 @@
+"""Calls between data processes about replicas: frames as between nodes (node/wire.py), many calls on one connection.
+
+    HELLO    first: protocol, the node that is meant, and the cell, as text
+    CREATE   call u64, block u64, offset u64, size u32, flags u8: make the block's file
+    WRITE    the same, and pieces; answered when they are durable
+    READ     the same; answered with what the disk has there
+    STATUS   answered with a Status in msgpack
+    SCRUB    begin a pass
+    DONE     call u64, and what was asked for
+    FAILED   call u64, and why, as text
+
+A late call harms nothing, so none carries an epoch: a block's bytes never differ, and they count only once the log says so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import Awaitable, Callable, Sequence
+from enum import IntEnum
+from typing import Final, NamedTuple, cast
+
+import msgspec
+
+from loggos.base.errors import LoggosError, PeerError
+from loggos.base.interfaces import Buffer, Environment
+from loggos.base.limits import PEER_FRAME_BYTES_MAX
+from loggos.files.limits import PEER_CALLS_MAX, REPLICA_CONNECT_MS
+from loggos.node.bulk_frames import BulkFrameReader
+from loggos.node.wire import frame
+
+_CALL: Final = struct.Struct(">QQQIB")
+_BYPASS_CACHE: Final = 1  # flags. A node that does not know _RESERVE reads it as _ONCE, and refuses the write if it is full
+_RESERVE: Final = 2
+_NUMBER: Final = struct.Struct(">Q")
+
+
+class FrameType(IntEnum):
+    HELLO = 1
+    CREATE = 2
+    WRITE = 3
+    READ = 4
+    STATUS = 5
+    SCRUB = 6
+    DONE = 7
+    FAILED = 8
+
+
+class BlockRequest(NamedTuple):
+    kind: FrameType
+    block: int = 0
+    offset: int = 0
+    size: int = 0
+    chunks: Sequence[Buffer] = ()
+    bypasses_cache: bool = False  # memory need not keep it: a read is from the disk itself
+    uses_reserve: bool = False  # a write that frees space, which a full disk still accepts
+
+
+class DataNodeStatus(msgspec.Struct, rename="camel"):
+    """What only a node itself knows. The counts are since its data process started."""
+
+    capacity: int = 0
+    free: int = 0
+    scrubbed_bytes: int = 0
+    scrub_passes: int = 0
+    damage_found: int = 0
+    repaired: int = 0
+    compaction_free: int = 0
+
+
+class BlockRequestError(LoggosError):
+    """A node did not do what it was called for, or did not say so."""
+
+
+BlockResponse = Buffer | BlockRequestError
+DISK_FULL: Final = "its disk is full"  # as a reason, word for word: trying again will not help
+
+
+def hello(cluster: str, node: int) -> bytes:
+    return f"blocks 1 {node} {cluster}".encode()
+
+
+class _Endpoint(asyncio.BufferedProtocol):
+    def __init__(self, env: Environment, received: Callable[[FrameType, memoryview], None]) -> None:
+        self._frames = BulkFrameReader(received, FrameType, env.disk.allocate_buffer)
+        self.transport: asyncio.Transport | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._frames.get_buffer()
+
+    def buffer_updated(self, nbytes: int) -> None:
+        try:
+            self._frames.buffer_updated(nbytes)
+        except (PeerError, struct.error):
+            self.abort()
+
+    def abort(self) -> None:
+        if self.transport is not None:
+            self.transport.abort()
+
+    def write(self, buffers: list[Buffer]) -> None:
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.writelines(buffers)
+
+
+class PeerClient(_Endpoint):
+    """One connection to another node. It takes calls before it is made; once it has ended, all have their answers."""
+
+    def __init__(self, env: Environment, address: tuple[str, int], greeting: bytes) -> None:
+        super().__init__(env, self._received)
+        self.has_ended = False
+        self._early = frame(FrameType.HELLO, greeting)
+        self._calls: dict[int, Callable[[BlockResponse], None]] = {}
+        self._count = 0
+        env.spawner.spawn(self._connect(env, address), "blocks-link")
+
+    async def _connect(self, env: Environment, address: tuple[str, int]) -> None:
+        try:
+            async with asyncio.timeout(REPLICA_CONNECT_MS / 1000):
+                await env.network.connect(*address, lambda: self)
+        except OSError:
+            self.end("it cannot be reached")
+        if self.has_ended:
+            self.abort()
+        early, self._early = self._early, []
+        self.write(early)
+
+    def call(self, call: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
+        self._count += 1
+        self._calls[self._count] = callback
+        flags = _BYPASS_CACHE * call.bypasses_cache | _RESERVE * call.uses_reserve
+        buffers = frame(call.kind, _CALL.pack(self._count, call.block, call.offset, call.size, flags), *call.chunks)
+        if self._early:
+            self._early += buffers
+        else:
+            self.write(buffers)
+
+    def _received(self, kind: FrameType, body: memoryview) -> None:
+        callback, rest = self._calls.pop(_NUMBER.unpack_from(body)[0], None), body[_NUMBER.size :]
+        if callback is None:
+            raise PeerError("an answer to no call")
+        callback(rest if kind is FrameType.DONE else BlockRequestError(str(rest, "utf-8", "replace")))
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.end("the connection broke")
+
+    def end(self, reason: str) -> None:
+        self.has_ended = True
+        self.abort()
+        calls, self._calls = self._calls, {}
+        for callback in calls.values():
+            callback(BlockRequestError(reason))
+
+
+class PeerHandler(_Endpoint):
+    """The other end. It reads no further calls while many are being answered, or answers are not taken. `all`: those that are
+    open, and whether each has said hello."""
+
+    def __init__(
+        self,
+        env: Environment,
+        greeting: bytes,
+        answer: Callable[[BlockRequest], Awaitable[BlockResponse]],
+        all: dict[PeerHandler, bool],
+    ) -> None:
+        super().__init__(env, self._received)
+        self._env, self._greeting, self._answer, self._all = env, greeting, answer, all
+        self._load = 0
+        all[self] = False
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._all.pop(self, None)
+
+    def _received(self, kind: FrameType, body: memoryview) -> None:
+        if not self._all.get(self):
+            if kind is not FrameType.HELLO or body != self._greeting:
+                raise PeerError("this is not the node that was looked for")
+            self._all[self] = True
+            return
+        number, block, offset, size, flags = _CALL.unpack_from(body)
+        if not FrameType.CREATE <= kind <= FrameType.SCRUB or size > PEER_FRAME_BYTES_MAX // 2 or offset >> 32:
+            raise PeerError("this is no call")
+        self._add_load(1)
+        call = BlockRequest(kind, block, offset, size, (body[_CALL.size :],), bool(flags & _BYPASS_CACHE), bool(flags & _RESERVE))
+        self._env.spawner.spawn(self._reply(number, call), "blocks-call")
+
+    async def _reply(self, number: int, call: BlockRequest) -> None:
+        answer = await self._answer(call)
+        kind, body = (
+            (FrameType.FAILED, str(answer).encode()) if isinstance(answer, BlockRequestError) else (FrameType.DONE, answer)
+        )
+        self.write(frame(kind, _NUMBER.pack(number), body))
+        self._add_load(-1)
+
+    def pause_writing(self) -> None:
+        self._add_load(PEER_CALLS_MAX)
+
+    def resume_writing(self) -> None:
+        self._add_load(-PEER_CALLS_MAX)
+
+    def _add_load(self, more: int) -> None:
+        was_busy = self._load >= PEER_CALLS_MAX
+        self._load += more
+        if was_busy != (self._load >= PEER_CALLS_MAX) and self.transport is not None and not self.transport.is_closing():
+            (self.transport.resume_reading if was_busy else self.transport.pause_reading)()

@@ -1,0 +1,150 @@
+"""Operations for whoever runs the cluster. But for GETSTATUS they are our own: Hadoop has commands for them, and no WebHDFS."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from typing import NamedTuple
+
+import msgspec
+
+from loggos.files.blocks import extents, placement
+from loggos.files.blocks.records import AdminState, Block
+from loggos.files.commands import MoveReplica, SetMode
+from loggos.files.context import WEBHDFS, address_of, paced
+from loggos.files.limits import FSCK_LISTED_MAX, MOVES_MAX
+from loggos.files.namespace import checks, traversal
+from loggos.files.namespace.records import Directory, usage
+from loggos.files.store import transfer_protocol
+from loggos.files.webhdfs.call import EMPTY, SHORT_MAX, Operations, WebHdfsCall, invalid_parameter, json, outside_domain
+from loggos.files.webhdfs.http import HttpResponse
+
+
+class _BlockCounts(NamedTuple):
+    """By node. `needed`: blocks that have too few replicas without it."""
+
+    blocks: Counter[int]
+    used: Counter[int]
+    needed: Counter[int]
+    moving: list[Block]
+
+
+async def _count_blocks(call: WebHdfsCall) -> _BlockCounts:
+    await call.files.read_barrier()
+    counts, stores = _BlockCounts(Counter(), Counter(), Counter(), []), call.machine.blocks.stores
+    async for block in paced(call.machine.blocks.all.walk()):
+        serving = placement.in_service_holders(block, stores)
+        for node in (*block.holders, *block.damaged):  # what is whole of a damaged replica may be the last copy
+            counts.blocks[node] += 1
+            counts.used[node] += block.length
+            counts.needed[node] += len(serving) - (node in serving) < block.target_replication
+        if placement.is_moving(block, stores):
+            counts.moving.append(block)
+    return counts
+
+
+async def fs_status(call: WebHdfsCall) -> HttpResponse:
+    counts, statuses = await _count_blocks(call), await call.files.peers.statuses()
+    free, capacity = sum([each.free for each in statuses.values()]), sum([each.capacity for each in statuses.values()])
+    return json({"FsStatus": {"used": sum([counts.used[node] for node in statuses]), "remaining": free, "capacity": capacity}})
+
+
+async def nodes(call: WebHdfsCall) -> HttpResponse:
+    counts, statuses, found = await _count_blocks(call), await call.files.peers.statuses(), []
+    for node in sorted(call.machine.blocks.stores.keys()):
+        store = call.machine.blocks.stores[node]
+        who = {"node": node, "webhdfs": address_of(call.files.context, node, WEBHDFS), "rack": store.rack, "live": store.is_live}
+        holds = {"blocks": counts.blocks[node], "used": counts.used[node], "needed": counts.needed[node]}
+        found.append(
+            {
+                **who,
+                "mode": store.mode.name.lower(),
+                **holds,
+                **msgspec.to_builtins(statuses.get(node, transfer_protocol.DataNodeStatus())),
+            }
+        )
+    return json({"Nodes": found})
+
+
+async def fsck(call: WebHdfsCall) -> HttpResponse:
+    """By what the log knows; the scrubber and readers keep that true. A block is missing when no live node has all of it."""
+    top, blocks = await call.require_inode(), call.machine.blocks
+    live, under_replicated = dict[int, int](), set[int]()  # replicas, by block; the blocks that have too few for these files
+    counts = {"damagedReplicas": 0, "missingFiles": 0}
+    missing: list[dict[str, object]] = []
+    async for path, node in paced(traversal.descendants(call.machine.tree, call.path, top)):
+        if isinstance(node, Directory):
+            checks.check_access(call.by, node, path, checks.READ | checks.EXECUTE)
+            continue
+        own = dict.fromkeys([number for number, _, _ in extents.unpack(node.extents) if number in blocks.all])
+        for block in [blocks.all[number] for number in own if number not in live]:
+            live[block.id] = len(placement.live_holders(block, blocks.stores))
+            counts["damagedReplicas"] += len(block.damaged)
+        under_replicated.update([number for number in own if 0 < live[number] < node.replication])
+        if lost := [{"path": path, "block": number} for number in own if not live[number]]:
+            counts["missingFiles"] += 1
+            missing += lost[: FSCK_LISTED_MAX - len(missing)]
+    sums = usage(top)
+    sizes = {"files": sums.files, "folders": sums.folders, "bytes": sums.length, "blocks": len(live)}
+    return json(
+        {"Fsck": {"healthy": not missing, **sizes, "underReplicated": len(under_replicated), **counts, "missing": missing}}
+    )
+
+
+async def set_node(call: WebHdfsCall) -> HttpResponse:
+    checks.check_superuser(call.by, "setNode")
+    if (mode := AdminState.__members__.get(call.required("mode").upper())) is None:
+        raise outside_domain("mode", call.text("mode"), "|".join(AdminState.__members__).lower())
+    call.required("node")
+    await call.files.sender.submit(SetMode(call.number("node", 0, 1, SHORT_MAX), mode))
+    return EMPTY
+
+
+async def scrub(call: WebHdfsCall) -> HttpResponse:
+    checks.check_superuser(call.by, "scrub")
+    await call.files.read_barrier()
+    for node in [store.node for store in call.machine.blocks.stores if store.is_live]:
+        await call.files.peers.request(node, transfer_protocol.BlockRequest(transfer_protocol.FrameType.SCRUB))
+    return EMPTY
+
+
+def _threshold(call: WebHdfsCall) -> float:
+    try:
+        percent = float(call.text("threshold") or 10)
+    except ValueError:
+        percent = math.nan
+    if not 0 <= percent <= 100:
+        raise invalid_parameter("threshold", f'"{call.text("threshold")}" is no percentage from 0 to 100.')
+    return percent / 100
+
+
+async def balance(call: WebHdfsCall) -> HttpResponse:
+    """Begins further moves once those under way are done."""
+    checks.check_superuser(call.by, "balance")
+    threshold, stores = _threshold(call), call.machine.blocks.stores
+    counts, statuses = await _count_blocks(call), await call.files.peers.statuses()
+    capacity = {node: status.capacity for node, status in statuses.items() if stores[node].is_in_service and status.capacity}
+    plan, moving = (
+        placement.BalancerPlan(stores, {node: counts.used[node] for node in capacity}, capacity, threshold),
+        counts.moving,
+    )
+    async for block in paced(() if moving else call.machine.blocks.all.walk()):
+        is_settled = (
+            len(moving) < MOVES_MAX
+            and block.length
+            and len(placement.in_service_holders(block, stores)) == block.target_replication
+        )
+        if is_settled and (move := plan.plan_move(block)):
+            await call.files.sender.submit(MoveReplica(block.id, *move))
+            moving.append(block)
+    return json({"Balance": {"moving": len(moving), "bytes": sum([block.length for block in moving])}})
+
+
+OPERATIONS: Operations = {
+    ("GET", "GETSTATUS"): fs_status,
+    ("GET", "GETNODES"): nodes,
+    ("GET", "FSCK"): fsck,
+    ("PUT", "SETNODE"): set_node,
+    ("PUT", "SCRUB"): scrub,
+    ("PUT", "BALANCE"): balance,
+}

@@ -1,0 +1,90 @@
+"""Files, folders and blocks in the JSON of WebHDFS, with keys in Hadoop's order."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from loggos.files.blocks import extents, placement
+from loggos.files.blocks.records import Block
+from loggos.files.context import BLOCKS, WEBHDFS, address_of
+from loggos.files.ids import ROOT
+from loggos.files.namespace.records import Directory, File, Inode
+from loggos.files.service import FileService
+from loggos.node.config import parse_address
+
+JsonObject = dict[str, Any]
+
+
+def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObject:
+    file = node if isinstance(node, File) else None
+    shape = {
+        "accessTime": node.accessed_ms,
+        "aclBit": True,
+        "blockSize": file.block_size if file else 0,
+        "childrenNum": node.children if isinstance(node, Directory) else 0,
+        "fileId": node.id,
+        "group": node.group,
+        "length": file.length if file else 0,
+        "modificationTime": node.modified_ms,
+        "owner": node.owner,
+        "pathSuffix": name,
+        "permission": f"{node.mode:o}",
+        "replication": file.replication if file else 0,
+        "snapshotEnabled": True,
+        "storagePolicy": 0,
+        "type": "FILE" if file else "DIRECTORY",
+    }
+    if not node.acl:
+        del shape["aclBit"]
+    if not has_snapshots and node.id != ROOT:
+        del shape["snapshotEnabled"]
+    return shape
+
+
+def blocks_of(files: FileService, file: File, start: int, end: int) -> Iterator[tuple[Block, int, int]]:
+    """Those that touch the range, each with the offset and length of what it holds of the file."""
+    offset = 0
+    for number, _, size in extents.unpack(file.extents):
+        if offset + size > start and offset < max(end, start + 1):
+            yield files.machine.blocks.all[number], offset, size
+        offset += size
+
+
+def _datanodes(files: FileService, block: Block) -> list[JsonObject]:
+    stores, found = files.machine.blocks.stores, []
+    for node in placement.live_holders(block, stores):
+        name = address_of(files.context, node, BLOCKS)
+        (host, port), web = parse_address(name), parse_address(address_of(files.context, node, WEBHDFS))[1]
+        where = {"hostName": host, "ipAddr": host, "name": name, "networkLocation": f"/{stores[node].rack or 'default-rack'}"}
+        ports = {"infoPort": web, "infoSecurePort": 0, "ipcPort": port, "xferPort": port}
+        found.append({"adminState": "NORMAL", "storageID": f"node-{node}", **where, **ports})
+    return found
+
+
+def location(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
+    nodes = _datanodes(files, block)
+    return {
+        "topologyPaths": [f"{node['networkLocation']}/{node['name']}" for node in nodes],
+        "corrupt": not block.holders,
+        "cachedHosts": [],
+        "names": [node["name"] for node in nodes],
+        "offset": offset,
+        "hosts": [node["hostName"] for node in nodes],
+        "length": size,
+        "storageTypes": ["DISK"] * len(nodes),
+    }
+
+
+def located_block(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
+    """The private form, which Java's clients before 3.4 ask for."""
+    nodes = _datanodes(files, block)
+    return {
+        "block": {"blockId": block.id, "blockPoolId": files.context.config.cell, "generationStamp": 1, "numBytes": size},
+        "blockToken": {"urlString": "AAAAAA"},  # an empty one
+        "cachedLocations": [],
+        "isCorrupt": not block.holders,
+        "locations": nodes,
+        "startOffset": offset,
+        "storageTypes": ["DISK"] * len(nodes),
+    }

@@ -1,0 +1,182 @@
+"""Operations that tell what is there. Each takes a read barrier first: WebHDFS says nothing of what its client has seen."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import msgspec
+
+from loggos.files.context import paced
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.limits import LISTING_ENTRIES
+from loggos.files.maintenance import trash
+from loggos.files.namespace import acls, checks, paths
+from loggos.files.namespace.records import Directory, File, Inode, usage
+from loggos.files.namespace.snapshots import SnapshotManager
+from loggos.files.namespace.tree import InodeTree
+from loggos.files.webhdfs import json_objects
+from loggos.files.webhdfs.call import EMPTY, JSON, LONG_MAX, Operations, WebHdfsCall, json, outside_domain
+from loggos.files.webhdfs.http import HttpResponse
+
+
+def _status(call: WebHdfsCall, node: Inode, name: str = "") -> json_objects.JsonObject:
+    return json_objects.status(
+        node, name, node.id in call.machine.snapshots.snapshottable and paths.SNAPSHOTS not in paths.split(call.path)
+    )
+
+
+async def file_status(call: WebHdfsCall) -> HttpResponse:
+    node = await call.require_inode()
+    shape = _status(call, node)
+    if isinstance(node, File) and call.flag("truncations"):  # lets a reader tell an append from a truncate and append
+        shape["truncations"] = node.truncations
+    return json({"FileStatus": shape})
+
+
+def _page(call: WebHdfsCall, after: str) -> tuple[Inode, list[json_objects.JsonObject]]:
+    """What is listed, and its entries behind that name."""
+    node = call.lookup()
+    if node is None:
+        raise FilesError(ErrorKind.NOT_FOUND, f"File {call.path} does not exist.")
+    if isinstance(node, File):
+        return node, [_status(call, node)]
+    checks.check_access(call.by, node, call.path, checks.READ | checks.EXECUTE)
+    return node, [_status(call, each, name) for name, each in _listing_source(call).page(node, after, LISTING_ENTRIES)]
+
+
+def _listing_source(call: WebHdfsCall) -> SnapshotManager | InodeTree:
+    return call.machine.snapshots if call.path.endswith(f"/{paths.SNAPSHOTS}") else call.machine.tree
+
+
+def _lines(page: list[json_objects.JsonObject]) -> bytes:
+    return b",\n".join(map(msgspec.json.encode, page))
+
+
+async def list_status(call: WebHdfsCall) -> HttpResponse:
+    """A long one page by page, as the client takes it."""
+    begin, end = b'{"FileStatuses":{"FileStatus":[\n', b"\n]}}\n"
+
+    async def rest(page: list[json_objects.JsonObject]) -> AsyncIterator[list[bytes]]:
+        while True:
+            node, page = _page(call, page[-1]["pathSuffix"])
+            if node.id != listed.id:
+                raise FilesError(ErrorKind.RETRY, f"{call.path} was replaced while it was being listed")
+            yield [b",\n", _lines(page)] if page else [end]
+            if not page:
+                return
+
+    await call.files.read_barrier()
+    listed, first = _page(call, "")
+    if len(first) < LISTING_ENTRIES:
+        return HttpResponse(200, [begin + _lines(first) + end], JSON)
+    return HttpResponse(200, [begin, _lines(first)], JSON, rest=rest(first))
+
+
+async def list_batch(call: WebHdfsCall) -> HttpResponse:
+    await call.files.read_barrier()
+    node, page = _page(call, call.text("startafter"))
+    left = _listing_source(call).count_after(node, page[-1]["pathSuffix"]) if page and isinstance(node, Directory) else 0
+    return json({"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": page}}, "remainingEntries": left}})
+
+
+async def _quota_fields(call: WebHdfsCall) -> tuple[Inode, json_objects.JsonObject]:
+    node, quotas = await call.require_inode(), [-1, -1]
+    if isinstance(node, Directory):
+        checks.check_access(call.by, node, call.path, checks.READ | checks.EXECUTE)
+        quotas = [-1 if quota is None else quota for quota in (node.name_quota, node.space_quota)]
+    return node, {"quota": quotas[0], "spaceConsumed": usage(node).space, "spaceQuota": quotas[1], "typeQuota": {}}
+
+
+async def content_summary(call: WebHdfsCall) -> HttpResponse:
+    node, shape = await _quota_fields(call)
+    sums, policy = usage(node), "Replicated" if isinstance(node, File) else ""
+    shape |= {"directoryCount": sums.folders, "ecPolicy": policy, "fileCount": sums.files, "length": sums.length}
+    shape |= {f"snapshot{what}": 0 for what in ("DirectoryCount", "FileCount", "Length", "SpaceConsumed")}  # none is in the sums
+    return json({"ContentSummary": dict(sorted(shape.items()))})
+
+
+async def quota_usage(call: WebHdfsCall) -> HttpResponse:
+    node, shape = await _quota_fields(call)
+    return json({"QuotaUsage": {"fileAndDirectoryCount": usage(node).names, **shape}})
+
+
+async def block_locations(call: WebHdfsCall) -> HttpResponse:
+    start, files = call.number("offset", 0), call.files
+    end = start + call.number("length", LONG_MAX)
+    file = checks.require_file(await call.require_inode(), call.path)
+    checks.check_access(call.by, file, call.path, checks.READ)
+    blocks = json_objects.blocks_of(files, file, start, end)
+    if call.op == "GETFILEBLOCKLOCATIONS":
+        return json({"BlockLocations": {"BlockLocation": [json_objects.location(files, *each) for each in blocks]}})
+    last = [
+        json_objects.located_block(files, *each) for each in json_objects.blocks_of(files, file, file.length - 1, file.length)
+    ]
+    shape = {
+        "fileLength": file.length,
+        "isLastBlockComplete": True,
+        "isUnderConstruction": call.machine.leases.lease_on(file) is not None,
+        "lastLocatedBlock": last[0] if last else None,
+        "locatedBlocks": [json_objects.located_block(files, *each) for each in blocks],
+    }
+    return json({"LocatedBlocks": shape})
+
+
+async def check_access(call: WebHdfsCall) -> HttpResponse:
+    if (action := call.required("fsaction")) not in acls.PERMISSION_STRINGS:
+        raise outside_domain("fsaction", action, "[r-][w-][x-]")
+    checks.check_access(call.by, await call.require_inode(), call.path, acls.PERMISSION_STRINGS.index(action))
+    return EMPTY
+
+
+async def home(call: WebHdfsCall) -> HttpResponse:
+    return json({"Path": trash.home(call.by.user)})
+
+
+async def trash_root(call: WebHdfsCall) -> HttpResponse:
+    return json({"Path": trash.root(call.by.user)})
+
+
+async def trash_roots(call: WebHdfsCall) -> HttpResponse:
+    await call.files.read_barrier()
+    tree, of_all = call.machine.tree, call.flag("allusers") and call.by.is_super
+    found = [
+        {"path": path, "length": 0, "isdir": True, "block_replication": 0, "blocksize": 0}
+        | {"modification_time": directory.modified_ms, "access_time": directory.accessed_ms}
+        | {"permission": f"{directory.mode:o}", "owner": directory.owner, "group": directory.group}
+        async for path, directory in paced(trash.roots(tree, trash.users(tree) if of_all else [call.by.user]))
+    ]
+    return json({"Paths": found or None})
+
+
+async def server_defaults(call: WebHdfsCall) -> HttpResponse:
+    section = call.files.context.section
+    shape = {
+        "replication": section.replication,
+        "encryptDataTransfer": False,
+        "defaultStoragePolicyId": 7,
+        "writePacketSize": 65_536,
+        "fileBufferSize": 4_096,
+        "checksumType": 2,  # CRC-32C
+        "trashInterval": section.trash_minutes,
+        "keyProviderUri": "",
+        "blockSize": section.block_bytes,
+        "bytesPerChecksum": 512,  # of GETFILECHECKSUM
+    }
+    return json({"FsServerDefaults": shape})
+
+
+OPERATIONS: Operations = {
+    ("GET", "GETFILESTATUS"): file_status,
+    ("GET", "GETFILELINKSTATUS"): file_status,
+    ("GET", "LISTSTATUS"): list_status,
+    ("GET", "LISTSTATUS_BATCH"): list_batch,
+    ("GET", "GETCONTENTSUMMARY"): content_summary,
+    ("GET", "GETQUOTAUSAGE"): quota_usage,
+    ("GET", "GETFILEBLOCKLOCATIONS"): block_locations,
+    ("GET", "GET_BLOCK_LOCATIONS"): block_locations,
+    ("GET", "CHECKACCESS"): check_access,
+    ("GET", "GETHOMEDIRECTORY"): home,
+    ("GET", "GETTRASHROOT"): trash_root,
+    ("GET", "GETTRASHROOTS"): trash_roots,
+    ("GET", "GETSERVERDEFAULTS"): server_defaults,
+}

@@ -1,0 +1,142 @@
+"""The port for WebHDFS: keeps its connections within bounds, turns requests into calls, and finds their operations."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from collections import Counter
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.base.errors import ClientError, InternalError
+from loggos.files.context import WEBHDFS, address_of, paced
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.limits import HTTP_IDLE_TIMEOUT_MS
+from loggos.files.namespace import checks, paths, traversal
+from loggos.files.service import FileService
+from loggos.files.webhdfs import admin, attributes, reads, snapshots, transfers, unsupported, writes
+from loggos.files.webhdfs.authentication import Authenticator
+from loggos.files.webhdfs.call import PREFIX, Operations, WebHdfsCall, error_reply, invalid_parameter
+from loggos.files.webhdfs.http import HttpConnection, HttpRequest, HttpResponse
+from loggos.node.origin_check import OriginCheck
+
+logger = logging.getLogger(__name__)
+
+OPERATIONS: Final[Operations] = {
+    **reads.OPERATIONS, **writes.OPERATIONS, **transfers.OPERATIONS, **attributes.OPERATIONS, **snapshots.OPERATIONS,
+    **admin.OPERATIONS, **unsupported.OPERATIONS,
+}  # fmt: skip
+_METHODS: Final = "HEAD, DELETE, POST, GET, OPTIONS, PUT"
+_ABSOLUTE: Final = re.compile(r"https?://([^/?]*)(.*)", re.IGNORECASE)
+_BY_ID: Final = re.compile(r"/\.reserved/\.inodes/([0-9]{1,19})(/.*)?")
+
+
+class _RejectedConnection(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+class WebHdfsServer:
+    """`calls`: by operation. `refusals`: by exception."""
+
+    def __init__(self, files: FileService, connections_max: int) -> None:
+        self._files, self._connections_max = files, connections_max
+        self._authenticator, self._origins = (
+            Authenticator(files.context.section, files.superuser.user),
+            OriginCheck(files.context.config),
+        )
+        self.connections: dict[HttpConnection, None] = {}
+        self.calls, self.errors = Counter[str](), Counter[str]()
+
+    def connection(self) -> asyncio.Protocol:
+        """Where there is no room, the one that has waited longest for its client makes way: an idle one if there is any."""
+        if len(self.connections) >= self._connections_max:
+            waiting = [each for each in self.connections if each.waits_since_s is not None]
+            if not waiting:
+                return _RejectedConnection()
+            self._close(min(waiting, key=lambda each: (not each.is_idle, each.waits_since_s)))
+        return HttpConnection(
+            self._files.env, self._handle, lambda reason: error_reply(FilesError(ErrorKind.ARGUMENT, reason)), self.connections
+        )
+
+    def _close(self, connection: HttpConnection) -> None:
+        del self.connections[connection]
+        connection.transport.abort()
+
+    async def close_idle_connections(self) -> None:
+        """For ever."""
+        while True:
+            await asyncio.sleep(HTTP_IDLE_TIMEOUT_MS / 10_000)
+            old_s = self._files.env.loop.time() - HTTP_IDLE_TIMEOUT_MS / 1000
+            for each in [each for each in self.connections if each.waits_since_s is not None and each.waits_since_s < old_s]:
+                self._close(each)
+
+    async def _handle(self, request: HttpRequest) -> HttpResponse:
+        try:
+            if not self._files.has_joined.is_set():
+                await self._files.wait_until_joined()
+            return await self._route(request)
+        except FilesError as refusal:
+            self.errors[refusal.kind.class_name] += 1
+            return error_reply(refusal)
+        except (ClientError, InternalError):
+            raise
+        except Exception as error:  # no request ends the process that others' files and topics are in
+            logger.exception("a request of WebHDFS has failed: %s %.200r", request.method, request.target)
+            return error_reply(
+                FilesError(ErrorKind.UNKNOWN, f"This node failed at the request ({error!r}): report that, with its log")
+            )
+
+    async def _route(self, request: HttpRequest) -> HttpResponse:
+        target, headers = request.target, request.headers
+        if target[0] != "/" and (absolute := _ABSOLUTE.fullmatch(target)):
+            target = absolute[2]
+            request.headers = headers = {**headers, "host": absolute[1]}
+        if request.is_http_10:
+            request.headers = headers = {"host": address_of(self._files.context, self._files.node, WEBHDFS), **headers}
+        if reason := self._origins.rejection_reason(
+            headers.get("host", ""), headers.get("origin"), headers.get("sec-fetch-site")
+        ):
+            raise FilesError(ErrorKind.SECURITY, reason)
+        path, _, query = target.partition("?")
+        if not paths.is_within(path, PREFIX):
+            return HttpResponse(404, [f"This is WebHDFS of Loggos: try {PREFIX}/?op=LISTSTATUS\n".encode()], "text/plain")
+        if request.method == "OPTIONS":
+            return HttpResponse(200, [_METHODS.encode()], "text/plain", f"Allow: {_METHODS.replace(' ', '')}\r\n")
+        call = WebHdfsCall(self._files, request, path[len(PREFIX) :], query)
+        call.by = self._authenticator.authenticate(request.connection.peer, call.text("user.name"), call.text("doas"))
+        method = "GET" if request.method == "HEAD" and transfers.SECOND_STEP not in call.params else request.method
+        if (operation := OPERATIONS.get((method, call.op))) is None:
+            raise _unknown_operation(call, method)
+        self.calls[call.op] += 1
+        if method != "GET" and ("lock" in call.params or "locktoken" in call.params):
+            await self._fence(call)
+        if by_id := _BY_ID.fullmatch(call.path):
+            checks.check_superuser(call.by, "findInode")
+            call.path = paths.validate((await self._path_of(int(by_id[1]))).removesuffix("/") + (by_id[2] or "/"))
+        return await operation(call)
+
+    async def _fence(self, call: WebHdfsCall) -> None:
+        if not (token := call.number("locktoken", 0, 1)):
+            raise invalid_parameter("locktoken", "A lock is named together with the token that its holder was given.")
+        await self._files.bind_lock(call.required("lock").encode(), token)
+        call.by = replace(call.by, token=token)
+
+    async def _path_of(self, number: int) -> str:
+        """Nothing is kept by id, so this takes as long as the tree is large."""
+        await self._files.read_barrier()
+        tree = self._files.machine.tree
+        async for path, node in paced(traversal.descendants(tree, "/", tree.root)):
+            if node.id == number:
+                return path
+        raise FilesError(ErrorKind.NOT_FOUND, f"File for given inode path does not exist: /.reserved/.inodes/{number}")
+
+
+def _unknown_operation(call: WebHdfsCall, method: str) -> FilesError:
+    if not call.op:
+        return FilesError(ErrorKind.UNSUPPORTED, "op=NULL is not supported")
+    if transfers.SECOND_STEP in call.params:
+        return FilesError(ErrorKind.ARGUMENT, f"Invalid operation {call.op}")
+    return invalid_parameter("op", f"{call.op} is not a valid {method} operation.")

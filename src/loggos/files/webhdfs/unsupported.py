@@ -1,0 +1,55 @@
+"""What Hadoop has and Loggos has not. Who asks is told what is true here; who wants it otherwise is refused."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.webhdfs.call import Operations, WebHdfsCall, json
+from loggos.files.webhdfs.http import HttpResponse
+
+_HOT: Final = {
+    "copyOnCreateFile": False, "creationFallbacks": [], "id": 7, "name": "HOT", "replicationFallbacks": ["ARCHIVE"],
+    "storageTypes": ["DISK"],
+}  # fmt: skip
+_UNSUPPORTED: Final = {
+    "Symlinks not supported": ("PUT CREATESYMLINK",),
+    "Storage policies are not supported: every replica lies on its node's one disk": (
+        "PUT SETSTORAGEPOLICY", "POST UNSETSTORAGEPOLICY", "PUT SATISFYSTORAGEPOLICY", "PUT SETQUOTABYSTORAGETYPE"
+    ),
+    "Erasure coding is not supported: use SETREPLICATION": (
+        "GET GETECPOLICIES", "GET GETECCODECS", "PUT ENABLEECPOLICY", "PUT DISABLEECPOLICY", "PUT SETECPOLICY",
+        "POST UNSETECPOLICY",
+    ),
+    "Delegation tokens are not supported: there is no authentication": ("PUT RENEWDELEGATIONTOKEN", "PUT CANCELDELEGATIONTOKEN"),
+    "GETSNAPSHOTDIFFLISTING is not supported: use GETSNAPSHOTDIFF": ("GET GETSNAPSHOTDIFFLISTING",),  # Java's client then does
+}  # fmt: skip
+
+
+async def _unsupported(reason: str, call: WebHdfsCall) -> HttpResponse:
+    raise FilesError(ErrorKind.UNSUPPORTED, reason)
+
+
+async def _of_any_path(value: object, call: WebHdfsCall) -> HttpResponse:
+    await call.require_inode()
+    return json(value)
+
+
+async def _link_target(call: WebHdfsCall) -> HttpResponse:
+    await call.require_inode()
+    raise FilesError(ErrorKind.IO, f"Path {call.path} is not a symbolic link")
+
+
+OPERATIONS: Operations = {
+    **{
+        (each.split()[0], each.split()[1]): partial(_unsupported, reason)
+        for reason, those in _UNSUPPORTED.items()
+        for each in those
+    },
+    ("GET", "GETSTORAGEPOLICY"): partial(_of_any_path, {"BlockStoragePolicy": _HOT}),
+    ("GET", "GETALLSTORAGEPOLICY"): partial(_of_any_path, {"BlockStoragePolicies": {"BlockStoragePolicy": [_HOT]}}),
+    ("GET", "GETECPOLICY"): partial(_of_any_path, None),
+    ("GET", "GETDELEGATIONTOKEN"): partial(_of_any_path, {"Token": None}),
+    ("GET", "GETLINKTARGET"): _link_target,
+}

@@ -1,0 +1,104 @@
+"""Operations that change names and contents without bytes of their own: parameters in, one change out."""
+
+from __future__ import annotations
+
+from loggos.files.commands import Concat, Delete, MakeDirectories, Rename, RenameMode, SetReplication, Truncate
+from loggos.files.context import paced
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.limits import CONCAT_SOURCES_MAX, REPLICATION_MAX
+from loggos.files.namespace import checks, paths, traversal
+from loggos.files.namespace.records import STICKY, Directory, File
+from loggos.files.webhdfs.call import EMPTY, SHORT_MAX, Operations, WebHdfsCall, boolean, invalid_parameter
+from loggos.files.webhdfs.http import HttpResponse
+
+
+def replication(call: WebHdfsCall) -> int:
+    count = call.number("replication", call.files.context.section.replication, 1, SHORT_MAX)
+    if count > REPLICATION_MAX:
+        what = f"Requested replication factor of {count} exceeds maximum of {REPLICATION_MAX}"
+        raise FilesError(ErrorKind.IO, f"{what} for {call.path}, clientName={call.by.address}")
+    return count
+
+
+def _other_path(name: str, text: str) -> str:
+    if not text.startswith("/"):
+        raise invalid_parameter(name, f'Invalid parameter value: {name} = "{text}" is not an absolute path.')
+    return paths.validate(text)
+
+
+async def make_directories(call: WebHdfsCall) -> HttpResponse:
+    change = MakeDirectories(call.by, call.path, call.mode("permission", 0o755), call.mode("unmaskedpermission", None))
+    return boolean(await call.files.sender.submit(change))
+
+
+async def rename(call: WebHdfsCall) -> HttpResponse:
+    target = _other_path("destination", paths.collapse_slashes(call.required("destination")))
+    options = call.words("renameoptions", ("NONE", "OVERWRITE", "TO_TRASH"))
+    if "TO_TRASH" in options or "/.Trash/" in target:  # the trash is emptied with the superuser's rights
+        await _check_deletable(call)
+    if call.flag("ascreate"):
+        await _check_overwritable(call, target)
+    onto = RenameMode.OVERWRITE if "OVERWRITE" in options else RenameMode.REFUSE if options else RenameMode.MOVE_INTO
+    is_done = await call.files.sender.submit(Rename(call.by, call.path, target, onto))
+    return EMPTY if options else boolean(is_done)
+
+
+async def _check_overwritable(call: WebHdfsCall, path: str) -> None:
+    """A client that publishes an upload by a rename asks for the checks that CREATE makes before it overwrites a file."""
+    await call.files.read_barrier()
+    if isinstance(file := checks.resolve_for_write(call.machine.tree, call.by, path).node, File):
+        call.machine.leases.check_not_leased(file, path, "CREATE_FILE")
+        checks.check_access(call.by, file, path, checks.WRITE)
+
+
+async def delete(call: WebHdfsCall) -> HttpResponse:
+    if recursive := call.flag("recursive"):
+        await _check_deletable(call)
+    return boolean(await call.files.sender.submit(Delete(call.by, call.path, recursive)))
+
+
+async def _check_deletable(call: WebHdfsCall) -> None:
+    """Every folder that holds something must be open to the caller, and no sticky bit may protect what it holds."""
+    if call.by.is_super:
+        return
+    await call.files.read_barrier()
+    resolved = checks.resolve_for_write(call.machine.tree, call.by, call.path)
+    if isinstance(resolved.node, Directory) and resolved.names:
+        checks.check_parent_write(call.by, resolved)
+        async for path, node in paced(traversal.descendants(call.machine.tree, call.path, resolved.node, directories_only=True)):
+            if isinstance(node, Directory) and node.children:
+                checks.check_access(call.by, node, path, checks.READ | checks.WRITE | checks.EXECUTE)
+                async for name, child in paced(traversal.children(call.machine.tree, node) if node.mode & STICKY else ()):
+                    checks.check_sticky_bit(call.by, node, child, paths.child(path, name))
+
+
+async def truncate(call: WebHdfsCall) -> HttpResponse:
+    call.required("newlength")
+    if (length := call.number("newlength", None)) is None:
+        raise invalid_parameter("newlength", "it must be a number.")
+    return boolean(await call.files.sender.submit(Truncate(call.by, call.path, length)))
+
+
+async def concat(call: WebHdfsCall) -> HttpResponse:
+    sources = tuple([_other_path("sources", text) for text in call.required("sources").split(",")])
+    if len(sources) > CONCAT_SOURCES_MAX:
+        raise FilesError(
+            ErrorKind.HADOOP_ARGUMENT,
+            f"concat: {len(sources)} sources, and the limit is {CONCAT_SOURCES_MAX}: take several calls",
+        )
+    await call.files.sender.submit(Concat(call.by, call.path, sources))
+    return EMPTY
+
+
+async def set_replication(call: WebHdfsCall) -> HttpResponse:
+    return boolean(await call.files.sender.submit(SetReplication(call.by, call.path, replication(call))))
+
+
+OPERATIONS: Operations = {
+    ("PUT", "MKDIRS"): make_directories,
+    ("PUT", "RENAME"): rename,
+    ("DELETE", "DELETE"): delete,
+    ("POST", "TRUNCATE"): truncate,
+    ("POST", "CONCAT"): concat,
+    ("PUT", "SETREPLICATION"): set_replication,
+}

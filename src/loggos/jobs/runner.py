@@ -1,0 +1,128 @@
+"""Puts a run together: the book that has the job or is to have it, its Spec, an engine, a coordinator."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import secrets
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.errors import LoggosError
+from loggos.jobs.coordinator import JobCoordinator, Stage, clean_up
+from loggos.jobs.directories import FsDirectory, absolute_url
+from loggos.jobs.engines import Engine
+from loggos.jobs.engines.factory import create_engine
+from loggos.jobs.ledger.entries import JobState, JobStatus, LedgerEntry
+from loggos.jobs.ledger.ledger import Ledger, LedgerBackend, jobs_directory
+from loggos.jobs.ledger.local import LocalBackend
+from loggos.jobs.output_committer import check_output_absent
+from loggos.jobs.records import CHANGEABLE, AttemptFailure, Counters, JobError, JobSettings, JobSpec
+from loggos.jobs.shipping import import_paths
+
+DEFAULT_CLUSTER: Final = "127.0.0.1:2181"
+_ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
+
+
+class JobResult(NamedTuple):
+    """`files`: in the output, by name. `skipped`: the first few records of each task that were."""
+
+    id: str
+    output: str
+    files: list[str]
+    counters: Counters
+    skipped: list[AttemptFailure]
+
+
+def backend_for(job: str, cluster: str) -> LedgerBackend:
+    """A job that this machine knows is where it was begun, unless its cluster is named anew."""
+    if not _ID.fullmatch(job):
+        raise JobError(f"{job!r} cannot be a job's id: use up to 100 letters, digits and .-_")
+    local = LocalBackend()
+    if local.read(job, 0) or not (cluster := cluster or local.cluster_jobs().get(job, "")):
+        return local
+    from loggos.jobs.ledger.cluster import ClusterBackend
+
+    local.close()
+    return ClusterBackend(cluster)
+
+
+def _cluster_of(urls: Sequence[str]) -> str:
+    ours = [url.split("/")[2] if url[0] == "l" else "" for url in urls if url.startswith(("loggos://", "topic://"))]
+    return next(filter(None, ours), os.environ.get("LOGGOS_CLUSTER") or (DEFAULT_CLUSTER if ours else ""))
+
+
+def _canonical_url(url: str, backend: Any) -> str:
+    """The same for every process, whatever its environment."""
+    if url.startswith("loggos:///"):
+        return f"loggos://{backend.cluster.partition('/')[0]}{url.removeprefix('loggos://')}"
+    return (
+        f"kafka://{backend.kafka_address()}/{url.removeprefix('topic://')}" if url.startswith("topic://") else absolute_url(url)
+    )
+
+
+def _spec(ledger: Ledger, name: str, code: tuple[str, ...], urls: list[str], settings: dict[str, Any]) -> JobSpec:
+    """`urls`: the inputs, then the output."""
+    *inputs, output = [_canonical_url(url, ledger.backend) for url in urls]
+    side = {each: _canonical_url(os.fspath(url), ledger.backend) for each, url in settings.get("side_files", {}).items()}
+    try:
+        requested = msgspec.convert({**settings, "side_files": side}, JobSettings)
+    except msgspec.ValidationError as error:
+        raise JobError(f"{error}: the settings of a job are {', '.join(JobSettings.__struct_fields__)}") from None
+    if not inputs or not (output := output.rstrip("/")):
+        raise JobError("a job needs an input, and a folder that does not exist for its output")
+    if ledger.length:
+        spec = ledger.state.spec
+        fixed = [each for each in settings if each not in CHANGEABLE and getattr(requested, each) != getattr(spec.settings, each)]
+        if fixed or (spec.inputs, spec.output) != (tuple(inputs), output):
+            raise JobError(f"the job {spec.id} was begun with other {', '.join(fixed) or 'input or output'}: take another id")
+        return replace(spec, code=code, settings=replace(spec.settings, **{each: getattr(requested, each) for each in settings}))
+    check_output_absent(FsDirectory(output))
+    beside = str(jobs_directory()) if output.startswith("memory://") else output.rpartition("/")[0] or "/"
+    work = posixpath.join(beside, f"_loggos-{ledger.job}-{secrets.token_hex(3)}")
+    return JobSpec(ledger.job, name, code, tuple(inputs), output, work, requested)
+
+
+def run(
+    stages: Sequence[Stage],
+    code: tuple[str, ...],
+    inputs: list[str],
+    output: str,
+    *,
+    id: str = "",
+    cluster: str = "",
+    engine: str | Engine = "local",
+    workers: int = 0,
+    told: Callable[[LedgerEntry, JobState], None] = lambda entry, state: None,
+    **settings: Any,
+) -> JobResult:
+    job = id or f"job_{time.time_ns() // 1_000_000}_{secrets.randbelow(10_000):04}"  # as Hadoop's, which tools look for
+    name = "+".join([step.name for stage in stages for step in stage.steps])
+    cluster = cluster or _cluster_of([output, *inputs, *map(os.fspath, settings.get("side_files", {}).values())])
+    engine = create_engine(engine, workers) if isinstance(engine, str) else engine
+    with closing(engine), closing(backend_for(job, cluster)) as backend:
+        ledger = Ledger(backend, job, on_entry=told)
+        spec = _spec(ledger, name, code, [*inputs, output], settings)
+        spec = replace(spec, directory=os.getcwd(), import_paths=import_paths())
+        if backend.cluster:
+            with closing(LocalBackend()) as local:
+                local.remember_cluster(job, backend.cluster)
+        backend.mark_running(job)
+        try:
+            JobCoordinator(ledger, spec, stages, engine).run()
+        except JobError:
+            if ledger.state.plans or ledger.state.status is not JobStatus.FAILED:
+                raise
+            with suppress(OSError, LoggosError):  # a mistyped path has nothing to go on with, and must not use up the id
+                clean_up(spec)
+            backend.delete(job)
+            raise JobError(f"the job cannot begin: {ledger.state.why}") from None
+    all = ledger.state.all_commits()
+    files = sorted([made.name for done in all for made in done.made if made.name])
+    return JobResult(job, spec.output, files, ledger.state.counters(), [failure for done in all for failure in done.skipped])

@@ -1,0 +1,273 @@
+"""A step of commands, as in Hadoop Streaming: lines in and out, counters on stderr, settings in the environment, side files in
+the working directory. Commands are split into words, and no shell sees them."""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import io
+import os
+import re
+import shlex
+import subprocess
+import tarfile
+import tempfile
+import zipfile
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO, Any, Final
+from zlib import crc32
+
+from loggos.jobs.attempt import Attempt, FatalRecordError, Step
+from loggos.jobs.directories import resolve_url
+from loggos.jobs.frames import Run
+from loggos.jobs.inputs import topics
+from loggos.jobs.limits import BLOCK_BYTES, RECORD_BYTES_MAX, TRACE_CHARS
+from loggos.jobs.records import MAP, InputRange, JobError
+from loggos.jobs.steps.key_fields import KeyFields, field_key_function
+from loggos.jobs.steps.line_shuffle import RecordOrder, concatenate_blocks
+
+_COUNTER: Final = re.compile(r"reporter:counter:([^,]*),([^,]*),\s*(-?\d+)\s*")
+_CONTAINER: Final = re.compile(rb"(?P<SequenceFile>SEQ[\x01-\x06])|(?P<Avro>Obj\x01)|(?P<Parquet>PAR1\x15)|(?P<LZO>\x89LZO)")
+_LAST_BLOCKS: Final = 3  # that a mapper was fed: more than a pipe and its own buffer hold
+_LAST_LINES: Final = 30  # of stderr, shown when it fails
+_SCRIPT_SUFFIXES: Final = (".py", ".sh", ".bash", ".awk", ".sed", ".pl", ".pm", ".rb", ".js", ".php", ".lua", ".R", ".r")
+COMPRESS: Final = "mapreduce.output.fileoutputformat.compress"
+
+
+@dataclass
+class CommandStep(Step):
+    """A command that is "" passes its lines on. `conf`: Hadoop's -D. `partitioning`, `comparing`: options by fields."""
+
+    name: str
+    mapper: str
+    combiner: str = ""
+    reducer: str = ""
+    reducers: int | None = 1
+    conf: dict[str, str] = field(default_factory=dict)
+    environment: dict[str, str] = field(default_factory=dict)
+    archives: tuple[str, ...] = ()
+    partitioning: str = ""
+    comparing: str = ""
+    lines_per_split: int = 0
+    format = "bytes"
+
+    def is_script(self, name: str, head: bytes) -> bool:
+        commands = filter(None, (self.mapper, self.combiner, self.reducer))
+        programs = {shlex.split(command)[0].removeprefix("./") for command in commands}
+        return name in programs or name.endswith(_SCRIPT_SUFFIXES) or head.startswith(b"#!")
+
+    def _keyed(self, side: str) -> KeyFields:
+        separator = self.conf.get(f"stream.{side}.output.field.separator") or "\t"
+        return KeyFields(separator.encode(), int(self.conf.get(f"stream.num.{side}.output.key.fields", 1)))
+
+    def _by(self, options: str) -> Callable[[bytes], list[Any]]:
+        fields = field_key_function(options, (self.conf.get("mapreduce.map.output.key.field.separator") or "\t").encode())
+        key = self._keyed("map").key
+        return lambda line: fields(key(line))
+
+    def _order(self) -> RecordOrder:
+        """Lines of one key are in the order of their bytes, so that the output depends on nothing else."""
+        by = self._by(self.comparing)
+        return RecordOrder(key=(lambda line: (by(line), line)) if self.comparing else None)
+
+    def map(self, attempt: Attempt) -> None:
+        keyed, order = self._keyed("map"), self._order()
+        with self._runner(attempt) as runner:
+            given = (block for input_range in attempt.ranges() for block in runner.run_mapper(self._input(attempt, input_range)))
+            if not attempt.task.plan.reducers:
+                self._emit(attempt, map(keyed.with_tab, given))
+            for data in concatenate_blocks(map(keyed.with_tab, given), attempt.settings.spill_bytes // 16):
+                for partition, part in enumerate(map(order.sorted, self._parts(data, attempt.task.plan.reducers))):
+                    if part and self.combiner:
+                        part = order.sorted(b"".join(map(keyed.with_tab, runner.pipe(self.combiner, [part]))))
+                    attempt.spill(partition, order.frames(part, 0, len(part)))
+
+    def _input(self, attempt: Attempt, input_range: InputRange) -> Iterable[bytes]:
+        """With NLineInputFormat, Hadoop sends each line after its key, which is its offset in the file, and a tab."""
+        self._reject_container(input_range)
+        if not self.lines_per_split or self.conf.get("stream.map.input.ignoreKey", "").lower() == "true":
+            return attempt.reader.blocks(input_range)
+        offset = input_range.start
+        keyed = []
+        for line in (
+            resolve_url(input_range.url)[0]
+            .cat_file(input_range.path, start=input_range.start, end=input_range.end)
+            .splitlines(keepends=True)
+        ):
+            content = line if offset else line.removeprefix(codecs.BOM_UTF8)
+            keyed.append(b"%d\t%b\n" % (offset, content.rstrip(b"\r\n")))
+            offset += len(line)
+        return [b"".join(keyed)]
+
+    def _reject_container(self, input_range: InputRange) -> None:
+        """A class such as SequenceFileAsTextInputFormat reads text files here, but it cannot decode its own kind of file."""
+        name = self.conf.get("inputformat", "TextInputFormat")
+        if name.rpartition(".")[2] == "TextInputFormat" or topics.is_topic(input_range.url):
+            return
+        if match := _CONTAINER.match(
+            resolve_url(input_range.url)[0].cat_file(input_range.path, start=0, end=min(8, input_range.size))
+        ):
+            reason = f"{name} is a Java class, and none is run here"
+            raise JobError(
+                f"cannot read {input_range.path}, whose format is {match.lastgroup}: {reason}; convert the file to text"
+            )
+
+    def _parts(self, data: bytes, count: int) -> list[bytes]:
+        if count == 1:
+            return [data]
+        parts, by, key = [list[bytes]() for _ in range(count)], self._by(self.partitioning), self._keyed("map").key
+        for line in data.split(b"\n")[:-1]:
+            parts[crc32(repr(by(line)).encode() if self.partitioning else key(line)) % count].append(line)
+        return [b"\n".join([*lines, b""]) for lines in parts]
+
+    def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
+        lines = self._order().merged(runs, attempt, attempt.settings.spill_bytes // 32)
+        with self._runner(attempt) as runner:
+            self._emit(attempt, map(self._keyed("reduce").with_tab, runner.pipe(self.reducer, lines)))
+
+    def _emit(self, attempt: Attempt, blocks: Iterable[bytes]) -> None:
+        sink, packs = attempt.sink(), self.conf.get(COMPRESS, "").lower() == "true"
+        for block in blocks:
+            attempt.count("loggos:output records", block.count(b"\n"))
+            sink.write(gzip.compress(block, 6, mtime=0) if packs else block)
+        if packs:
+            sink.write(gzip.compress(b"", mtime=0))  # so that an empty part is a gzip file, too
+            sink.name += ".gz"
+
+    @contextmanager
+    def _runner(self, attempt: Attempt) -> Iterator[_CommandRunner]:
+        with tempfile.TemporaryDirectory(prefix="loggos-task-") as directory:
+            for name in attempt.settings.side_files:
+                _install_side_file(Path(directory, name), attempt.read_side_file(name), name in self.archives)
+            yield _CommandRunner(self, attempt, directory)
+
+
+def _install_side_file(path: Path, content: bytes, is_archive: bool) -> None:
+    if not is_archive:
+        path.write_bytes(content)
+        path.chmod(0o700)
+    elif zipfile.is_zipfile(io.BytesIO(content)):
+        zipfile.ZipFile(io.BytesIO(content)).extractall(path)
+    else:
+        with tarfile.open(fileobj=io.BytesIO(content)) as archive:
+            archive.extractall(path, filter="tar")
+
+
+class _CommandFailed(JobError):
+    """A command, with a status that is not 0."""
+
+
+class _CommandRunner:
+    """Where one task's commands run."""
+
+    def __init__(self, step: CommandStep, attempt: Attempt, directory: str) -> None:
+        self._step, self._attempt, self._directory = step, attempt, directory
+        self._lines = 0  # of the task, that a careful attempt has read
+
+    def _environment(self) -> dict[str, str]:
+        task, file = self._attempt.task, self._attempt.file
+        own = {
+            "mapreduce.job.id": task.spec.id, "mapreduce.job.reduces": task.plan.reducers, "mapreduce.task.id": task.name,
+            "mapreduce.task.partition": task.number, "mapreduce.task.ismap": str(task.kind == MAP).lower(),
+            **({"mapreduce.map.input.file": file, "map.input.file": file} if file else {}),
+        }  # fmt: skip
+        conf = {re.sub(r"[^A-Za-z0-9]", "_", name): str(value) for name, value in {**self._step.conf, **own}.items()}
+        return {**os.environ, **conf, **self._step.environment}
+
+    def _start(self, command: str) -> subprocess.Popen[bytes]:
+        words, pipe = shlex.split(command), subprocess.PIPE
+        if os.path.isfile(shipped := os.path.join(self._directory, os.path.basename(words[0]))):
+            words[0] = shipped
+        try:
+            return subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, cwd=self._directory, env=self._environment())
+        except OSError as error:
+            advice = "ship a script with -files, and begin it with a #! line that ends without a carriage return"
+            raise JobError(f"`{command}` cannot be started: {error.strerror}; {advice}") from None
+
+    def run_mapper(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
+        """A command reads ahead, so nobody sees where it ends. A careful attempt finds the line by halving what it fed last."""
+        fed = deque[list[tuple[int, bytes]]](maxlen=_LAST_BLOCKS)
+        try:
+            yield from self.pipe(self._step.mapper, self._track_lines(blocks, fed) if self._attempt.task.is_careful else blocks)
+        except _CommandFailed as ended:
+            if not (suspects := [each for block in fed for each in block]) or self._fails_at([]):
+                raise
+            while half := suspects[: len(suspects) // 2]:
+                suspects = half if self._fails_at(half) else suspects[len(half) :]
+            if not self._fails_at(suspects):
+                raise
+            self._attempt.current = lambda: suspects[0]
+            raise FatalRecordError(str(ended)) from None
+
+    def _track_lines(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
+        """Without the lines that are to be skipped."""
+        attempt, deadly = self._attempt, {failure.number: failure for failure in self._attempt.task.deadly}
+        for block in blocks:
+            lines = list(enumerate(block.split(b"\n")[:-1], self._lines + 1))
+            self._lines += len(lines)
+            fed.append([each for each in lines if each[0] not in deadly or not attempt.try_skip(deadly[each[0]])])
+            yield b"".join([line + b"\n" for _, line in fed[-1]])
+
+    def _fails_at(self, lines: list[tuple[int, bytes]]) -> bool:
+        with suppress(_CommandFailed):
+            deque(self.pipe(self._step.mapper, [b"".join([line + b"\n" for _, line in lines])]), maxlen=0)
+            return False
+        return True
+
+    def pipe(self, command: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
+        """What it makes of these, in blocks of whole lines."""
+        if not command:
+            yield from blocks
+            return
+        process = self._start(command)
+        assert process.stdin and process.stdout and process.stderr
+        threads = ThreadPoolExecutor(2)
+        fed, stderr_result = threads.submit(self._feed, process.stdin, blocks), threads.submit(self._read_stderr, process.stderr)
+        try:
+            while block := process.stdout.read(BLOCK_BYTES) + process.stdout.readline(RECORD_BYTES_MAX):
+                if len(block) == BLOCK_BYTES + RECORD_BYTES_MAX:
+                    raise JobError(f"`{command}` wrote a line of more than {RECORD_BYTES_MAX >> 20} MiB: {block[-80:]!r}")
+                self._attempt.heartbeat(None)
+                yield (block.removesuffix(b"\n") + b"\n").replace(b"\r\n", b"\n")
+            status, (counts, stderr_tail), _ = process.wait(), stderr_result.result(), fed.result()
+        finally:
+            process.kill()
+            process.wait()
+            process.stdout.close()
+            threads.shutdown(wait=False)
+        if status and self._step.conf.get("stream.non.zero.exit.is.failure", "").lower() != "false":
+            raise _CommandFailed(f"`{command}` ended with the status {status}\n{stderr_tail[-TRACE_CHARS // 2 :]}".rstrip())
+        for name, count in counts.items():
+            self._attempt.count(name, count)
+
+    def _feed(self, pipe: IO[bytes], blocks: Iterable[bytes]) -> None:
+        """A command need not read all."""
+        try:
+            for block in blocks:
+                try:
+                    pipe.write(block)
+                except BrokenPipeError:
+                    return
+                self._attempt.heartbeat(None)
+        finally:
+            with suppress(BrokenPipeError):
+                pipe.close()
+
+    def _read_stderr(self, pipe: IO[bytes]) -> tuple[dict[str, int], str]:
+        counts, last = dict[str, int](), deque[str](maxlen=_LAST_LINES)
+        with pipe:
+            while line := pipe.readline(BLOCK_BYTES).decode(errors="replace"):
+                if match := _COUNTER.fullmatch(line):
+                    name = f"{match[1]}:{match[2]}"
+                    counts[name] = counts.get(name, 0) + int(match[3])
+                if line.startswith("reporter:"):
+                    self._attempt.heartbeat(None)
+                else:
+                    last.append(line)
+                    self._attempt.log(line)
+        return counts, "".join(last)

@@ -1,0 +1,274 @@
+"""Plots of quantities over quantities as inline SVG: lines with an interval band, points with a fitted curve, stacked bars.
+
+Rules: numbers in, text out; what is not finite is refused by an assertion, since a plot with a hole in it would lie. Colours are
+classes of the page's style sheet (`s0` … `s5`), so that the plots follow its light and dark; several of them get a legend. Every
+number that a mark stands for is its <title>. Long series are thinned to what a screen can show: the lowest and the highest of
+each column stay, so no peak is lost.
+
+A plot is as wide as the page, and its words stay as large as they are: across, places are per cent; only the lines themselves
+are stretched (an inner svg of ACROSS units). On narrow screens every second name of the x axis is hidden.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from html import escape
+from itertools import pairwise
+from math import ceil, floor, isfinite, log10
+from typing import Final, NamedTuple
+
+from loggos.lib.charts.charts import format_number
+
+X_UNITS: Final = 1_000.0  # units from the left to the right end of an x axis
+TOP: Final = 40.0  # above it stand the name of the y axis and those of moments
+BOTTOM: Final = 246.0
+HEIGHT: Final = 290
+EDGE_PERCENT: Final = 6.0  # per cent: words so near to an end of the axis are written inwards
+LEVEL_HEADROOM: Final = 1.1  # times a level is on the plot too, so that its name has room above its line
+COLOURS: Final = 6  # classes s0 … s5 of the style sheet
+TINY: Final = 1e-290  # a span below it counts as none: powers of ten end there
+COLUMNS_MAX: Final = 400  # two points each: about one per pixel of a page
+TITLED_MAX: Final = 130  # marks of one line that get a title of their own
+
+Point = tuple[float, float]
+Formatter = Callable[[float], str]
+
+
+class Line(NamedTuple):
+    """One line and its name in the legend. `low`, `high`: the interval at the same x, if it was inferred. `dashed`: it was not
+    measured."""
+
+    name: str
+    points: Sequence[Point]
+    low: Sequence[float] = ()
+    high: Sequence[float] = ()
+    dashed: bool = False
+
+
+class ReferenceLine(NamedTuple):
+    """A horizontal line that means something: an objective, a limit. Or an upright one: a moment."""
+
+    name: str
+    value: float
+
+
+class StackedBar(NamedTuple):
+    """One lying bar of several parts, in the order of the legend."""
+
+    name: str
+    parts: Sequence[float]
+    note: str = ""
+
+
+class Axis(NamedTuple):
+    """Where values go on one axis, and the round values that are named on it."""
+
+    low: float
+    high: float
+    at_low: float
+    at_high: float
+    marks: Sequence[float]
+
+    def at(self, value: float) -> float:
+        return self.at_low + (self.at_high - self.at_low) * (value - self.low) / (self.high - self.low)
+
+    def share(self, value: float) -> str:
+        """Of an x axis: how far to the right, in per cent."""
+        return f"{100 * self.at(value) / X_UNITS:.2f}%"
+
+
+def round_ticks(low: float, high: float, wanted: int = 5) -> list[float]:
+    """Round values in steps of 1, 2 or 5 times a power of ten that cover `low` … `high`."""
+    assert isfinite(low) and isfinite(high) and low <= high
+    most = max(abs(low), abs(high))
+    span = max(high - low, 1e-6 * most)
+    span = span if span > TINY else 1.0
+    size = 10.0 ** floor(log10(span / wanted))
+    step = next(factor * size for factor in (1, 2, 5, 10) if factor * size * wanted >= span * (1 - 1e-9))
+    first, last = floor(low / step + 1e-9), ceil(high / step - 1e-9)
+    digits = max(0, -floor(log10(step)))
+    return [round(index * step, digits) for index in range(first, max(last, first + 1) + 1)]
+
+
+def downsample(points: Sequence[Point], columns: int = COLUMNS_MAX) -> list[Point]:
+    """At most two points a column: its lowest and its highest, in their order. Points come in ascending x."""
+    if len(points) <= 2 * columns:
+        return list(points)
+    kept: list[Point] = [points[0]]
+    edges = [len(points) * index // columns for index in range(columns + 1)]
+    for begin, end in pairwise(edges):
+        column = range(begin, end)
+        lowest, highest = min(column, key=lambda i: points[i][1]), max(column, key=lambda i: points[i][1])
+        kept += [points[index] for index in sorted({lowest, highest}) if points[index][0] > kept[-1][0]]
+    return kept if kept[-1] == points[-1] else [*kept, points[-1]]
+
+
+def make_axes(x_values: Sequence[float], y_values: Sequence[float], x_ticks: Sequence[float] = ()) -> tuple[Axis, Axis]:
+    """Both axes; y starts at 0 unless something is below it. `named`: the values that the x axis names; else round ones."""
+    assert all(isfinite(value) for value in (*x_values, *y_values)), "a plot of what is not finite"
+    y_marks = round_ticks(min([0.0, *y_values]), max([0.0, *y_values]), 4)
+    x_low, x_high = min(x_values, default=0.0), max(x_values, default=1.0)
+    if x_low == x_high:
+        x_low, x_high = x_low - 0.5, x_high + 0.5
+    x_marks = [mark for mark in x_ticks or round_ticks(x_low, x_high, 6) if x_low <= mark <= x_high]
+    return Axis(x_low, x_high, 0.0, X_UNITS, x_marks), Axis(y_marks[0], y_marks[-1], BOTTOM, TOP, y_marks)
+
+
+# --- the parts of a plot -----------------------------------------------------------------------------------------------------
+
+
+def html_figure(label: str, height: float, names: Sequence[str], parts: Sequence[str], margin: str = " axes") -> str:
+    """The whole: a legend, if there are names, and the drawing. `margin`: has it room for the numbers of a y axis?"""
+    keys = "".join(f'<span><i class="s{index % COLOURS} key"></i>{escape(name)}</span>' for index, name in enumerate(names))
+    legend = f'<div class="legend">{keys}</div>' if names else ""
+    head = f'<svg class="plot{margin}" height="{height:g}" role="img" aria-label="{escape(label, quote=True)}">'
+    return "\n".join([f"<figure>{legend}", head, *parts, "</svg></figure>"])
+
+
+def text(x: str, y: float, content: str, kind: str = "tick", anchor: str = "middle", shift: int = 0) -> str:
+    """`x`: in per cent; `shift`: pixels from there."""
+    aside = f' dx="{shift}"' if shift else ""
+    return f'<text class="{kind}" x="{x}" y="{y:.1f}"{aside} text-anchor="{anchor}">{escape(content)}</text>'
+
+
+def inward_anchor(x: Axis, value: float) -> str:
+    """The anchor of words at a value of the x axis: they do not leave the plot."""
+    share = 100 * x.at(value) / X_UNITS
+    return "start" if share < EDGE_PERCENT else "end" if share > 100 - EDGE_PERCENT else "middle"
+
+
+def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str) -> list[str]:
+    """Grid, numbers and the names of both axes."""
+    parts = []
+    for mark in y.marks:
+        parts.append(f'<line class="grid" x1="0" x2="100%" y1="{y.at(mark):.1f}" y2="{y.at(mark):.1f}"/>')
+        parts.append(text("0", y.at(mark) + 4, format_number(mark), anchor="end", shift=-8))
+    for index, mark in enumerate(x.marks):
+        parts.append(
+            text(x.share(mark), BOTTOM + 18, format_x(mark), "tick odd" if index % 2 else "tick", inward_anchor(x, mark))
+        )
+    parts += [text("50%", HEIGHT - 6, x_label)] if x_label else []
+    parts.append(text("0", TOP - 28, y_label, anchor="start", shift=-44))
+    return parts
+
+
+def stretched(parts: Sequence[str]) -> list[str]:
+    """Lines and areas, whose x is in units of ACROSS: as wide as the plot is."""
+    head = f'<svg width="100%" height="{HEIGHT}" viewBox="0 0 {X_UNITS:g} {HEIGHT}" preserveAspectRatio="none">'
+    return [head, *parts, "</svg>"]
+
+
+def outline(points: Sequence[Point], x: Axis, y: Axis) -> str:
+    return " ".join(f"{x.at(at):.1f},{y.at(value):.1f}" for at, value in points)
+
+
+def band(line: Line, x: Axis, y: Axis, kind: str) -> list[str]:
+    """The area between low and high."""
+    if not line.low:
+        return []
+    assert len(line.low) == len(line.high) == len(line.points)
+    upper = downsample([(at, high) for (at, _), high in zip(line.points, line.high, strict=True)])
+    lower = downsample([(at, low) for (at, _), low in zip(line.points, line.low, strict=True)])
+    around = outline([*upper, *reversed(lower)], x, y)
+    return [f'<polygon class="{kind} wash" points="{around}"><title>{escape(line.name)}: interval</title></polygon>']
+
+
+def stroke(line: Line, x: Axis, y: Axis, kind: str) -> str:
+    dashed = " dashed" if line.dashed else ""
+    points = outline(downsample(line.points), x, y)
+    return f'<polyline class="{kind} stroke{dashed}" points="{points}"><title>{escape(line.name)}</title></polyline>'
+
+
+def hover_titles(line: Line, x: Axis, y: Axis, format_x: Formatter) -> list[str]:
+    """A title for each point of a line, or for some when there are many."""
+    parts = []
+    every = max(1, ceil(len(line.points) / TITLED_MAX))
+    for index in range(0, len(line.points), every):
+        at, value = line.points[index]
+        title = f"{line.name} at {format_x(at)}: {format_number(value)}"
+        if line.low:
+            title += f" [{format_number(line.low[index])}, {format_number(line.high[index])}]"
+        circle = f'<circle class="hover" cx="{x.share(at)}" cy="{y.at(value):.1f}" r="5">'
+        parts.append(f"{circle}<title>{escape(title)}</title></circle>")
+    return parts
+
+
+def horizontal_references(levels: Sequence[ReferenceLine], y: Axis) -> list[str]:
+    parts = []
+    for level in levels:
+        at = y.at(level.value)
+        parts.append(f"<g><title>{escape(level.name)}: {format_number(level.value)}</title>")
+        parts.append(f'<line class="level" x1="0" x2="100%" y1="{at:.1f}" y2="{at:.1f}"/></g>')
+        parts.append(text("0", at - 5, f"{level.name}: {format_number(level.value)}", "level-name", "start", 6))
+    return parts
+
+
+def vertical_references(moments: Sequence[ReferenceLine], x: Axis) -> list[str]:
+    """Upright lines, each with its name at the top."""
+    parts = []
+    for name, at in moments:
+        parts.append(f'<line class="level" x1="{x.share(at)}" x2="{x.share(at)}" y1="{TOP - 8}" y2="{BOTTOM}"/>')
+        parts.append(text(x.share(at), TOP - 11, name, "level-name", inward_anchor(x, at)))
+    return parts
+
+
+def draw_lines(
+    lines: Sequence[Line], x: Axis, y: Axis, format_x: Formatter, levels: Sequence[ReferenceLine], first: int = 0
+) -> list[str]:
+    """Bands below levels below lines below titles. `first`: the first line's colour."""
+    kinds = [f"s{index % COLOURS}" for index in range(first, first + len(lines))]
+    bands = [part for line, kind in zip(lines, kinds, strict=True) for part in band(line, x, y, kind)]
+    strokes = [stroke(line, x, y, kind) for line, kind in zip(lines, kinds, strict=True)]
+    titles = [part for line in lines for part in hover_titles(line, x, y, format_x)]
+    return [*stretched(bands), *horizontal_references(levels, y), *stretched(strokes), *titles]
+
+
+# --- plots -------------------------------------------------------------------------------------------------------------------
+
+
+def line_chart(
+    label: str, drawn: Sequence[Line], x_label: str, y_label: str, levels: Sequence[ReferenceLine] = (), format_x: Formatter = format_number,
+    *, x_ticks: Sequence[ReferenceLine] = (), moments: Sequence[ReferenceLine] = (),
+) -> str:  # fmt: skip
+    """Lines over a common x, each with its band if it has one, and a legend when there are several. `format_x`: the words of an x
+    (dates, for example). `named`: the names and values that the x axis shows; else round ones. `moments`: upright lines."""
+    x_values = [at for line in drawn for at, _ in line.points]
+    y_values = [value for line in drawn for value in (*(v for _, v in line.points), *line.low, *line.high)]
+    x, y = make_axes(x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in levels)], [one.value for one in x_ticks])
+    names = {one.value: one.name for one in x_ticks}
+    parts = draw_axes(x, y, lambda at: names.get(at) or format_x(at), x_label, y_label)
+    parts += [*vertical_references(moments, x), *draw_lines(drawn, x, y, format_x, levels)]
+    return html_figure(label, HEIGHT if x_label else HEIGHT - 22, [line.name for line in drawn] if len(drawn) > 1 else [], parts)
+
+
+def scatter_chart(
+    label: str, points: Sequence[Point], curves: Sequence[Line], x_label: str, y_label: str, levels: Sequence[ReferenceLine] = ()
+) -> str:
+    """Measured points, and what was fitted to them. The first colour is the points'."""
+    x_values = [at for at, _ in points] + [at for line in curves for at, _ in line.points]
+    y_values = [value for _, value in points]
+    y_values += [value for line in curves for value in (*(v for _, v in line.points), *line.low, *line.high)]
+    x, y = make_axes(x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in levels)])
+    parts = [*draw_axes(x, y, format_number, x_label, y_label), *draw_lines(curves, x, y, format_number, levels, first=1)]
+    for at, value in points:
+        parts.append(f'<circle class="s0 fill" cx="{x.share(at)}" cy="{y.at(value):.1f}" r="4">')
+        parts.append(f"<title>measured at {format_number(at)}: {format_number(value)}</title></circle>")
+    return html_figure(label, HEIGHT, ["measured", *(line.name for line in curves)], parts)
+
+
+def stacked_bar_chart(label: str, part_names: Sequence[str], rows: Sequence[StackedBar], unit: str = "") -> str:
+    """Lying bars, one per row, each of several parts; above it its name, the sum and the row's note."""
+    row_height, thick = 46, 16
+    longest = max((sum(row.parts) for row in rows), default=1.0) or 1.0
+    parts = []
+    for index, row in enumerate(rows):
+        assert len(row.parts) == len(part_names) and all(isfinite(part) and part >= 0 for part in row.parts)
+        y, at = index * row_height, 0.0
+        parts.append(text("0", y + 14, f"{row.name}: {format_number(sum(row.parts))}{unit} {row.note}".rstrip(), "name", "start"))
+        for colour, (name, value) in enumerate(zip(part_names, row.parts, strict=True)):
+            wide = 100 * value / longest
+            what = escape(f"{row.name}, {name}: {format_number(value)}{unit}")
+            parts.append(f'<g><title>{what}</title><rect class="s{colour % COLOURS} fill" x="{at:.2f}%" y="{y + 20}" ')
+            parts.append(f'width="{wide:.2f}%" height="{thick}"/></g>')
+            at += wide
+    return html_figure(label, row_height * len(rows), part_names, parts, "")

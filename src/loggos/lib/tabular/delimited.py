@@ -1,0 +1,290 @@
+"""The project's CSV reader: it detects the delimiter and splits lines into cells (RFC 4180, by Python's csv module).
+
+Cells are returned as they stand. Two things that a file does not declare are detected:
+
+- The delimiter is the one that fits the header. A delimiter that occurs only in values is not one.
+- Tab-separated values have no quoting (IANA's text/tab-separated-values), yet Excel, pandas and Python's csv module do quote
+  them. So in such a file a quotation mark is an ordinary character, until the file shows that its writer quotes.
+
+`records.py` turns the rows into dicts, and `sheet.py` into columns of measurements.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+import threading
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import chain, islice
+from typing import Final, Literal, NamedTuple
+
+from loggos.base.errors import InputError
+from loggos.lib.tabular import number_formats
+
+DELIMITERS: Final = ("\t", ";", ",", "|")  # of two that fit equally well the first wins: a comma may be a decimal mark
+SAMPLE_ROWS: Final = 100  # that decide the delimiter and the header
+CELL_CHARS_MAX: Final = 128 << 10  # the default of the csv module
+_DECLARATION: Final = re.compile(r'"?sep=(.)"?\1*\s*', re.IGNORECASE)
+_QUOTED: Final = r'"[^"]*+(?:""[^"]*+)*+'  # a quoted cell without its closing quotation mark
+_QUOTED_TSV: Final = re.compile(rf'(?:(?:{_QUOTED}"|[^"\t\r\n]*+)[\t\r\n])*+(?:{_QUOTED}"?|[^"\t\r\n]*+)')
+_DATE: Final = re.compile(
+    r"\d{1,4}[-/.]\d{1,2}[-/.]\d{1,4}(?!\d)|\d{1,2}:\d{2}|\d{8}T\d|\d{1,2}[-/. ]?[A-Za-z]{3,9}[-/., ]+\d{2,4}(?!\d)"
+    r"|(?:[A-Za-z]{3,9},? )?[A-Za-z]{3,9}\.? \d{1,2},? \d{4}",
+    re.ASCII,
+)
+_NAME: Final = re.compile(r"(?![/.]|.*://)(?=.*[^\W\d]|[#%]$)(?:[^][(){}<>@=\\\n]|\([^()]*\)|\[[^][]*\])+")  # "Size (m)"
+_NAME_CHARS_MAX: Final = 200
+_DIGITS: Final = re.compile(r"\d+")
+_DECIMAL_COMMA: Final = re.compile(r"[-+]?\d[\d.]*(?:,\d+)?")
+_LIMIT_LOCK: Final = threading.RLock()
+
+
+class Dialect(NamedTuple):
+    """`quoted`: None until the file shows it. `padded`: blanks after a delimiter are layout. `strict`: bad quoting raises."""
+
+    delimiter: str
+    quoted: bool | None = True
+    padded: bool = False
+    strict: bool = False
+    cell_chars_max: int = CELL_CHARS_MAX
+
+
+class Row(NamedTuple):
+    """`line`: the number of the line on which the row ends, from 1."""
+
+    line: int
+    cells: list[str]
+
+
+def is_date(cell: str) -> bool:
+    """Return whether the cell begins with a date or a time, in any usual spelling."""
+    return _DATE.match(cell) is not None
+
+
+def is_number_or_date(cell: str) -> bool:
+    """Return whether the cell is a number or a time, which a column's name rarely is."""
+    return number_formats.looks_like_number(cell) or is_date(cell)
+
+
+def dialect_of(delimiter: str) -> Dialect:
+    """Return the usual dialect of a file with this delimiter."""
+    return Dialect(delimiter, quoted=None if delimiter == "\t" else True)
+
+
+@contextmanager
+def _reader(lines: Iterable[str], dialect: Dialect) -> Iterator[Iterator[list[str]]]:
+    """The csv module has one cell limit for the whole process, so it is set for one thread at a time and then restored."""
+    quoting: Literal[0, 3] = csv.QUOTE_MINIMAL if dialect.quoted else csv.QUOTE_NONE
+    with _LIMIT_LOCK:
+        before = csv.field_size_limit(dialect.cell_chars_max)
+        try:
+            yield csv.reader(
+                lines, delimiter=dialect.delimiter, quoting=quoting, skipinitialspace=dialect.padded, strict=dialect.strict
+            )
+        finally:
+            csv.field_size_limit(before)
+
+
+class CsvReader:
+    """Splits one file into rows, a group of lines at a time. `lines_read` counts the lines that were consumed."""
+
+    def __init__(self, dialect: Dialect, source: str) -> None:
+        self.dialect = dialect
+        self.lines_read = 0
+        self._source = source
+
+    def rows(self, group: Sequence[str], following: Iterable[str] = ()) -> list[Row]:
+        """Return the rows that begin in `group`. A quoted cell may continue in `following`. Raises InputError."""
+        self.dialect = _with_quoting(self.dialect, group)
+        rows: list[Row] = []
+        before = self.lines_read
+        with _reader(chain(group, following) if group else (), self.dialect) as reader:
+            try:
+                for cells in reader:
+                    consumed = reader.line_num  # type: ignore[attr-defined]
+                    rows.append(Row(before + consumed, cells))
+                    if consumed >= len(group):
+                        break
+            except csv.Error as error:
+                line = (rows[-1].line if rows else before) + 1
+                advice = 'is a quote missing? a quoted field ends with ", and has "" for one inside'
+                raise InputError(f"{self._source}:{line}: {error}; {advice}") from None
+        if rows:
+            self.lines_read = rows[-1].line
+        return rows
+
+
+def sample_rows(lines: Sequence[str], dialect: Dialect) -> list[Row]:
+    """Return the first rows that are not blank, up to the first that cannot be read."""
+    rows: list[Row] = []
+    with _reader(lines, _with_quoting(dialect, lines)) as reader, suppress(csv.Error):
+        filled = (cells for cells in reader if "".join(cells).strip())
+        for cells in islice(filled, SAMPLE_ROWS):
+            rows.append(Row(reader.line_num, cells))  # type: ignore[attr-defined]
+    return rows
+
+
+def _with_quoting(dialect: Dialect, lines: Sequence[str]) -> Dialect:
+    """Settle whether a tab-separated file is quoted, if these lines show it."""
+    if dialect.quoted is not None or '"' not in (text := "".join(lines)):
+        return dialect
+    with _reader(lines, dialect._replace(quoted=True, strict=False, cell_chars_max=len(text))) as reader:
+        quoted = [cells for cells in reader if cells]
+    plain = [line.rstrip("\r\n").split("\t") for line in lines if line.rstrip("\r\n")]
+    if _misfits(quoted[:-1]) < _misfits(plain) and len(quoted) > 1 and _splits_quoted_cell(quoted):
+        return dialect._replace(quoted=True)
+    if not _QUOTED_TSV.fullmatch(text):  # a writer that quotes leaves no quotation mark outside a quoted cell
+        return dialect._replace(quoted=False)
+    if text.count('"') % 2:  # the last quoted cell may continue after these lines
+        return dialect
+    if _splits_quoted_cell(quoted):  # the rows are even without quoting too, so these marks belong to different cells
+        return dialect._replace(quoted=False)
+    has_escapes = any('"' in cell for cells in quoted for cell in cells)
+    is_always_quoted = sum(any(cell.startswith('"') for cell in cells) for cells in plain) > 0.8 * len(plain)
+    # pyarrow and R quote every name and every text, but no number.
+    header = next((cells for cells in plain if len(cells) > 1), [""])
+    has_quoted_header = all(cell.startswith('"') for cell in header)
+    return dialect._replace(quoted=True) if has_escapes or is_always_quoted or has_quoted_header else dialect
+
+
+def _splits_quoted_cell(rows: Sequence[list[str]]) -> bool:
+    return any("\t" in cell or "\n" in cell or "\r" in cell for cells in rows for cell in cells)
+
+
+def _misfits(rows: Sequence[list[str]]) -> int:
+    return len(rows) - max(Counter(map(len, rows)).values(), default=0)
+
+
+def declared_delimiter(line: str) -> str:
+    """Return the delimiter that Excel's first line `sep=;` names, or "" for any other line."""
+    match = _DECLARATION.fullmatch(line)
+    return match[1] if match else ""
+
+
+def header_index(rows: Sequence[Row]) -> int:
+    """Return the index of the header among sample rows; the rows above it are titles. Without a header it is len(rows)."""
+    widths = Counter(len(row.cells) for row in rows if not row.cells[0].startswith("#"))
+    widths = widths or Counter(len(row.cells) for row in rows)
+    width = max(widths, key=lambda each: (widths[each], each), default=1)
+    for index, row in enumerate(rows):
+        is_comment = row.cells[0].startswith("#") and len(row.cells) != width
+        is_title = width > 1 and not any(row.cells[1:])
+        if is_title and len(row.cells) == width and index + 1 < len(rows):
+            # "id," directly above "1,x" is a header whose last column has no name.
+            below = rows[index + 1]
+            is_title = below.line > row.line + 1 or not is_number_or_date(below.cells[0].strip())
+        if not is_comment and not is_title:
+            return _after_preamble(rows, index)
+    return len(rows)
+
+
+def _after_preamble(rows: Sequence[Row], first: int) -> int:
+    """A preamble is rows such as "Exported,2026-01-05" that fill fewer cells than the header, and an empty row after them."""
+    most = 0
+    for index in range(first, len(rows) - 1):
+        row = rows[index]
+        filled = sum(map(bool, row.cells))
+        is_set_apart = index > first and row.line > rows[index - 1].line + 1 and rows[index + 1].line == row.line + 1
+        has_line_breaks = any("\n" in cell or "\r" in cell for cell in row.cells)
+        if (
+            is_set_apart
+            and not has_line_breaks
+            and filled > most
+            and not any(is_number_or_date(cell.strip()) for cell in row.cells)
+        ):
+            return index
+        if filled == len(rows[-1].cells):
+            break
+        most = max(most, filled)
+    return first
+
+
+def is_header_of(names: Sequence[str], body: Sequence[Row]) -> bool:
+    """Return whether `names` are all words, and one of them stands above a column of numbers or times."""
+    if any(is_number_or_date(name.strip()) for name in names):
+        return False
+    columns = zip(*[row.cells for row in body if len(row.cells) == len(names)], strict=True)
+    values = [[cell.strip() for cell in column if cell.strip().lower() not in number_formats.MISSING] for column in columns]
+    return any(column and all(map(is_number_or_date, column)) for column in values)
+
+
+def delimiter_of(lines: Sequence[str], decimal: str = "", cell_chars_max: int = CELL_CHARS_MAX) -> str:
+    """Return the delimiter of a file that begins with these lines; "," for a single column. `decimal` is never chosen."""
+    lines = lines[: 100 * SAMPLE_ROWS]
+    dialects = [dialect_of(mark)._replace(cell_chars_max=cell_chars_max) for mark in DELIMITERS if mark != decimal]
+    samples = {dialect.delimiter: sample_rows(lines, dialect) for dialect in dialects}
+    exact = sample_rows(lines, Dialect(",", strict=True, cell_chars_max=cell_chars_max))
+    may_be_one_column = len(exact) == len(samples.get(",", ())) and all(len(row.cells) == 1 for row in exact)
+    fits = {mark: fit for mark, rows in samples.items() if (fit := _fit(rows, mark, may_be_one_column))}
+    return max(fits, key=fits.__getitem__, default=",")
+
+
+def delimiter_below_title(lines: Sequence[str]) -> str:
+    """Return the delimiter with which a file of one column could also be a table of text below a title, or "" if none."""
+    for mark in DELIMITERS:
+        rows = sample_rows(lines[: 100 * SAMPLE_ROWS], dialect_of(mark))
+        table = rows[header_index(rows) :]
+        if len(table) > 1 and len(table[0].cells) > 1 and 4 * _misfits([row.cells for row in table]) <= len(table):
+            return mark
+    return ""
+
+
+def is_column_of_decimal_commas(lines: Sequence[str]) -> bool:
+    """Return whether the lines are one name above numbers such as 1,5, which a spreadsheet that uses ";" does not quote."""
+    filled = [line.strip() for line in lines[:SAMPLE_ROWS] if line.strip()]
+    if len(filled) < 2 or any(mark in filled[0] for mark in DELIMITERS) or is_number_or_date(filled[0]):
+        return False
+    return any("," in line for line in filled) and all(map(_DECIMAL_COMMA.fullmatch, filled[1:]))
+
+
+def _is_text_table(title: str, header: Sequence[str], body: Sequence[Row], delimiter: str) -> bool:
+    """Return whether rows of text are a table below a title, and not one column of lists such as "red;green" below its name."""
+    names = [name.strip() for name in header if name.strip()]
+    are_names = all(len(name) <= _NAME_CHARS_MAX and _NAME.fullmatch(name) for name in names)
+    even = [row.cells for row in body if len(row.cells) == len(header)]
+    if not even or not are_names or len(set(names)) < max(len(names), 2):
+        return False
+    stems = {_DIGITS.sub("0", name) for name in names}
+    if any(_DIGITS.sub("0", cell.strip()) in stems for cells in even for cell in cells):  # "tag1;x" above "tag2;y"
+        return False
+    has_footer = len(body[-1].cells) == 1
+    misfits = len(body) - len(even) - has_footer
+    shapes = [{_shape(cell) for cell in column if cell.strip()} for column in zip(*even, strict=True)]
+    stands_out = any(name and len(own) == 1 and _shape(name) not in own for name, own in zip(header, shapes, strict=True))
+    if stands_out or delimiter == "\t":  # values hardly ever contain tabs
+        return 4 * misfits <= len(body)
+    is_column_name = title.isidentifier() and title.islower()
+    is_prose = any(name.startswith(" ") for name in header)  # "Smith; John"
+    return not (misfits or is_column_name or is_prose)
+
+
+def _shape(cell: str) -> tuple[bool, bool]:
+    """Return whether the cell begins with a capital, and whether it is an e-mail address or a URL."""
+    return cell.lstrip()[:1].isupper(), "@" in cell or "://" in cell
+
+
+def _fit(rows: Sequence[Row], delimiter: str, may_be_one_column: bool) -> tuple[bool, int, float, int] | None:
+    """Rank a delimiter by the rows that it gives. A consistent table that discards the fewest leading lines ranks highest."""
+    index = header_index(rows)
+    if index == len(rows):
+        return None
+    header = rows[index]
+    body = [row for row in rows[index + 1 :] if len(row.cells) > 1 or not row.cells[0].startswith("#")]
+    widths = Counter(len(row.cells) for row in body or [header])
+    if max(widths) == 1 or len(header.cells) == 1:
+        return None
+    titles = [row for row in rows[:index] if len(row.cells) == 1 and not row.cells[0].startswith("#")]
+    if titles and not body and header.line == titles[-1].line + 1:  # this reading would leave no record
+        return None
+    if titles and may_be_one_column:
+        # Either a title above a table, or one column whose values contain the mark. Only evidence justifies dropping a line.
+        is_set_apart = header.line > titles[-1].line + 1 and not any("\n" in cell or "\r" in cell for cell in header.cells)
+        is_table = is_header_of(header.cells, body) or _is_text_table(titles[0].cells[0], header.cells, body, delimiter)
+        if not is_set_apart and not is_table:
+            return None
+    width = len(header.cells)
+    share = (widths[width] + 1) / (widths.total() + 1)
+    is_consistent = share > 0.5 and (not body or len(body[0].cells) == width)
+    return is_consistent, -index if is_consistent else 0, share, width

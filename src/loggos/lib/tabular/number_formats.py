@@ -1,0 +1,165 @@
+"""How the numbers of a table are written: 1234.5 or 1,234.5 or 1.234,5 or 1 234,5; per cent signs; and what stands for none.
+
+One table has one way, so all its columns are looked at together. Some cells settle it (0,5 or 1.234,5 or 1.234.567), some can
+be read in two ways (1.234). Where only such are there, a column with 797 and 1.235 and no longer figure without a mark parts
+thousands; otherwise a point is a decimal mark. `NumberFormat.doubt` says so.
+
+Pure. Source: the separators of Unicode's CLDR number patterns.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import unicodedata
+from array import array
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+MISSING: Final = frozenset(("", "-", "--", "null", "none", "nan", "na", "n/a", "#n/a", "undefined", "undef", "\\n"))  # lower case
+_CELL_MAX: Final = 64  # no number is longer; keeps a hostile cell from the expressions below
+_PLAIN: Final = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?", re.ASCII)
+_BLANKS: Final = str.maketrans("", "", " \t\u00a0\u2009\u202f'\u2019")  # that part thousands in some countries
+_ACCOUNTING_NEGATIVE: Final = re.compile(r"\(([\d.,]+)\)|([\d.,]+)-", re.ASCII)  # how accounts write what is below 0
+_UNIT: Final = re.compile(r"[+-]?[\d.,]*\d\s*([^\d\s.,:+-][^\d:]{0,15})")
+_UNITS: Final = re.compile(
+    r"%|°[CF]|[kKMGTPmµun]?i?(?:B|b|bits?|bytes?|s|sec|seconds?|min|minutes?|h|hours?|Hz)(?:/s|ps)?|\w{0,12} ?/ ?\w{1,6}"
+    r"|rps|rpm|qps|count|number|utc|gmt|iso|local",
+    re.IGNORECASE,
+)
+_LIKE: Final = re.compile(r"(?=.*\d)[+-]?[\d.,](?:[\d.,'\u2019 \t\u00a0\u2009\u202f]*\d)?[.,]?(?:[eE][+-]?\d+)?\s?%?", re.ASCII)
+
+
+def _unambiguous(decimal: str, other: str) -> re.Pattern[str]:
+    """A line that can only have this decimal mark: other than three digits behind it, or a group that no thousands begin with, or
+    the other mark parts thousands, twice or before this one."""
+    d, o = re.escape(decimal), re.escape(other)
+    alone = rf"\d*{d}(?:\d{{1,2}}|\d{{4,}})|0*{d}\d+|0\d*{d}\d+|\d{{4,}}{d}\d+"
+    grouped = rf"\d{{1,3}}(?:{o}\d{{3}})+{d}\d+|\d{{1,3}}(?:{o}\d{{3}}){{2,}}"
+    return re.compile(rf"^[+-]?(?:{alone}|{grouped})\s?%?$", re.ASCII | re.MULTILINE)
+
+
+def _ambiguous(mark: str) -> re.Pattern[str]:
+    return re.compile(rf"^[+-]?[1-9]\d{{0,2}}{re.escape(mark)}\d{{3}}\s?%?$", re.ASCII | re.MULTILINE)
+
+
+_UNAMBIGUOUS: Final = {".": _unambiguous(".", ","), ",": _unambiguous(",", ".")}
+_AMBIGUOUS: Final = {".": _ambiguous("."), ",": _ambiguous(",")}
+_HUNDREDS: Final = re.compile(r"^[+-]?[1-9]\d\d$", re.ASCII | re.MULTILINE)
+_LONGER: Final = re.compile(r"^[+-]?[1-9]\d{3,}$", re.ASCII | re.MULTILINE)
+_GROUPS: Final = {mark: re.compile(rf"[+-]?\d{{1,3}}(?:{re.escape(mark)}\d{{3}})+", re.ASCII) for mark in ".,"}
+
+
+class NumberFormat(NamedTuple):
+    """The decimal mark; what parts thousands is the other one. `doubt`: what can be read in two ways, in words; "": nothing."""
+
+    decimal: str = "."
+    doubt: str = ""
+
+    def number(self, cell: str) -> float | None:
+        """None: it is no number as this table writes them."""
+        if len(cell) > _CELL_MAX:
+            return None
+        text = _signed(normalize(cell).strip().translate(_BLANKS)).removesuffix("%")
+        other = "," if self.decimal == "." else "."
+        if other in text:
+            head, _, tail = text.partition(self.decimal)
+            if other in tail or not _GROUPS[other].fullmatch(head):
+                return None
+            text = head.replace(other, "") + (self.decimal + tail if tail else "")
+        text = text.replace(self.decimal, ".")
+        return float(text) if _PLAIN.fullmatch(text) else None
+
+
+PLAIN: Final = NumberFormat()
+
+
+def normalize(text: str) -> str:
+    """Without the wide digits and brackets that East Asian keyboards write, and with one kind of accent and of minus."""
+    return text if text.isascii() else unicodedata.normalize("NFKC", text).replace("\u2212", "-")
+
+
+def _signed(text: str) -> str:
+    """With the minus in front: (5) and 5- are -5."""
+    found = _ACCOUNTING_NEGATIVE.fullmatch(text) if text[-1:] in ("-", ")") else None
+    return f"-{found[1] or found[2]}" if found else text
+
+
+def looks_like_number(cell: str) -> bool:
+    """Is it a number, in whatever way it is written?"""
+    return len(cell) <= _CELL_MAX and _LIKE.fullmatch(_signed(normalize(cell))) is not None
+
+
+def is_unit(text: str) -> bool:
+    return _UNITS.fullmatch(normalize(text).strip()) is not None
+
+
+def common_unit(cells: Iterable[str]) -> str:
+    """The unit behind the number in every cell that has one ("12.5 req/s"); "": none, or not the same. "5xx" has none."""
+    units = {
+        found[1] if (found := _UNIT.fullmatch(normalize(cell).strip())) else ""
+        for cell in cells
+        if cell.strip().lower() not in MISSING
+    }
+    unit = units.pop() if len(units) == 1 else ""
+    return unit if is_unit(unit) else ""
+
+
+def detect_number_format(columns: Iterable[Sequence[str]]) -> NumberFormat:
+    """Of a table with these columns."""
+    texts = ["\n".join(column).translate(_BLANKS) for column in columns]
+    texts = [text for text in texts if "." in text or "," in text]
+    firm = [mark for mark in ".," if any(_UNAMBIGUOUS[mark].search(text) for text in texts)]
+    if firm:
+        return NumberFormat(firm[0])  # a stray cell of the other kind is no number then, and is said
+    for mark, other in ((".", ","), (",", ".")):
+        doubtful = [text for text in texts if _AMBIGUOUS[mark].search(text)]
+        if not doubtful:
+            continue
+        example = next(cell for cell in doubtful[0].split("\n") if _AMBIGUOUS[mark].match(cell))
+        parts_thousands = any(_HUNDREDS.search(text) and not _LONGER.search(text) for text in doubtful) or mark == ","
+        taken = "as a mark of thousands" if parts_thousands else "as a decimal mark"
+        return NumberFormat(
+            other if parts_thousands else mark, f"{example.strip()} can be read in two ways: {mark!r} is taken {taken}"
+        )
+    return PLAIN
+
+
+class NumericColumn(NamedTuple):
+    """`values`: NaN where there is none. `bad`: the places of cells that are neither a number nor an empty one."""
+
+    values: array[float]
+    bad: list[int]
+
+
+def parse_column(cells: Sequence[str], marks: NumberFormat) -> NumericColumn:
+    """All cells of a column, quickly where they are plain numbers."""
+    text = "\n".join(cells)
+    plain = cells
+    if marks.decimal == "," and "." not in text:
+        plain = text.replace(",", ".").split("\n")
+    if len(plain) == len(cells) and "_" not in text and (marks.decimal == "." or plain is not cells):
+        try:
+            return NumericColumn(array("d", map(float, plain)), [])
+        except ValueError:
+            pass
+    values, bad = array("d"), []
+    for place, cell in enumerate(cells):
+        value = marks.number(cell)
+        if value is None:
+            value = _special_value(cell)
+            if value is None:
+                bad.append(place)
+                value = math.nan
+        values.append(value)
+    return NumericColumn(values, bad)
+
+
+def _special_value(cell: str) -> float | None:
+    """What is no plain number and may stand for one: nothing, or no bound. None: neither."""
+    lowered = cell.strip().lower()
+    if lowered in MISSING:
+        return math.nan
+    if lowered.lstrip("+-") in ("inf", "infinity"):
+        return -math.inf if lowered.startswith("-") else math.inf
+    return None

@@ -1,0 +1,205 @@
+"""The rows of a CSV or TSV file as dicts of text, keyed by the header.
+
+With a named delimiter nothing is guessed: the first row is the header and every other row is a record. Otherwise the file is
+read as spreadsheets save it: titles above the header and empty rows are left out, and the caller is notified of both.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from loggos.base.errors import InputError
+from loggos.lib.tabular import delimited
+from loggos.lib.tabular.delimited import CsvReader, Dialect, Row
+
+GROUP_CHARS: Final = 512 << 10  # of text that is parsed at once; as dicts it takes 10 to 30 times as much memory
+GROUP_LINES: Final = 8_192
+
+
+@dataclass(frozen=True)
+class BadRecord:
+    """Stands in for a record that cannot be read."""
+
+    raw: object
+    why: str
+
+
+class CsvOptions(NamedTuple):
+    """`delimiter`: "" to detect it. `quoted`: False if quotation marks are ordinary characters."""
+
+    delimiter: str = ""
+    quoted: bool = True
+    header: bool = True
+
+
+CsvRecord = dict[str, str] | BadRecord
+
+
+def _group(lines: Iterator[str]) -> list[str]:
+    group: list[str] = []
+    size = 0
+    for line in lines:
+        group.append(line)
+        size += len(line)
+        if size >= GROUP_CHARS or len(group) == GROUP_LINES:
+            break
+    return group
+
+
+class RecordReader:
+    """Reads one file. `lines` keep their line ends. `warn` receives a message for each thing that is left out or doubtful."""
+
+    def __init__(
+        self, lines: Iterator[str], source: str, options: CsvOptions, cell_chars_max: int, warn: Callable[[str], None]
+    ) -> None:
+        self._lines = lines
+        self._source = source
+        self._options = options
+        self._cell_chars_max = cell_chars_max
+        self._warn = warn
+        self._is_exact = bool(options.delimiter)
+        self._names: list[str] = []
+        self._blank_names: list[str] = []  # of unnamed columns that are empty in the sample
+        self._empty_rows = 0
+
+    def blocks(self) -> Iterator[list[CsvRecord]]:
+        """Yield the records in lists of bounded size. Raises InputError if the header or the quoting is invalid."""
+        group = _group(self._lines)
+        reader, header_line = self._start(group)
+        while group:
+            first_line = reader.lines_read + 1
+            rows = reader.rows(group, self._lines)
+            if first_line == 1:
+                rows = self._take_header([row for row in rows if row.cells and row.line >= header_line], group)
+            if records := self._records(rows, group, first_line):
+                yield records
+            group = _group(self._lines)
+        if self._empty_rows:
+            advice = f"{_option(reader.dialect.delimiter)} keeps them"
+            self._warn(f"{self._source}: {self._empty_rows:,} row(s) with only empty cells were left out; {advice}")
+
+    def _start(self, group: list[str]) -> tuple[CsvReader, int]:
+        """Return the reader, and the line on which the header ends or an earlier line after the titles."""
+        options = self._options
+        if self._is_exact:
+            return CsvReader(Dialect(options.delimiter, options.quoted, False, True, self._cell_chars_max), self._source), 0
+        if delimiter := delimited.declared_delimiter(group[0]) if group else "":
+            group[0] = "\n"
+        elif delimited.is_column_of_decimal_commas(group):
+            advice = f"if the first line is a title above two columns, remove it; {_option(';')} avoids this warning"
+            self._warn(f"{self._source} is read as one column of numbers with a decimal comma: {advice}")
+            return CsvReader(Dialect(";", True, False, True, self._cell_chars_max), self._source), 0
+        delimiter = delimiter or delimited.delimiter_of(group, cell_chars_max=self._cell_chars_max)
+        dialect = delimited.dialect_of(delimiter)._replace(cell_chars_max=self._cell_chars_max)
+        sample = delimited.sample_rows(group, dialect)
+        index = delimited.header_index(sample) if options.header else 0
+        header_line = 0
+        if index < len(sample):
+            header_line = sample[index].line
+            later_names = sample[index].cells[1:]
+            # "name, size" announces a blank after each delimiter. A quoted name that begins with a blank does not.
+            is_padded = any(later_names) and all(name.startswith(" ") for name in later_names if name)
+            dialect = dialect._replace(padded=options.header and is_padded and f"{delimiter} " in group[header_line - 1])
+            if index:
+                title = delimiter.join(sample[0].cells)[:80]
+                what = f"{index} row(s) above the header were left out as a title, beginning with {title!r}"
+                self._warn(f"{self._source}: {what}; if that is the header, name the delimiter, as in {_option(',')}")
+            elif not later_names and (mark := delimited.delimiter_below_title(group)):
+                advice = f"if the first line is a title, put an empty line after it; {_option(delimiter)} avoids this warning"
+                self._warn(f"{self._source} is read as one column, although its values contain {mark!r}: {advice}")
+        return CsvReader(dialect._replace(strict=True), self._source), header_line
+
+    def _take_header(self, rows: list[Row], group: Sequence[str]) -> list[Row]:
+        """Set the column names, and return the rows that are data."""
+        if not rows:
+            return rows
+        if not self._options.header:
+            self._names = [f"column {number}" for number, _ in enumerate(rows[0].cells, 1)]
+            return rows
+        header = rows[0]
+        body = rows[1 : delimited.SAMPLE_ROWS]
+        self._names = header.cells
+        if not self._is_exact:
+            is_quoted = header.line > len(group) or group[header.line - 1].rstrip("\r\n").endswith('"')
+            names = header.cells if is_quoted else [name.strip().lstrip("\ufeff") for name in header.cells]
+            self._names = self._completed(names, body)
+            if any(map(delimited.is_number_or_date, names)) and body and _kinds(names) == _kinds(body[0].cells):
+                advice = "if the file has no header, use --format 'csv?header=no'"
+                self._warn(f"{self._source}: the header {names[:5]} looks like a row of data; {advice}")
+        elif not self._options.quoted and (doubt := _doubt_about_tsv(header.cells)):
+            self._warn(f"{self._source} is read as plain TSV, but its header {doubt}; --format csv detects the layout")
+        if repeated := [name for name, count in Counter(self._names).items() if count > 1]:
+            advice = "give them different names, or use --format 'csv?header=no'"
+            raise InputError(f"{self._source} has several columns called {repeated[0]!r}: {advice}")
+        return rows[1:]
+
+    def _completed(self, names: list[str], body: Sequence[Row]) -> list[str]:
+        """Name the unnamed columns by their position. The first keeps "", which is how pandas writes its index."""
+        filled = Counter(place for row in body for place, cell in enumerate(row.cells) if cell)
+        names = list(names)
+        # A delimiter at the end of every line is no column, and a stray value there is a row that has slipped.
+        while len(names) > 1 and not names[-1] and 2 * filled[len(names) - 1] <= len(body):
+            names.pop()
+        unnamed = [place for place, name in enumerate(names) if place and not name]
+        if unnamed and body and all(body[0].cells[: len(names)]) and delimited.is_header_of(body[0].cells, body[1:]):
+            raise InputError(f"{self._source} has a column without a name in {names[:9]}: give it one row of header")
+        for place in unnamed:
+            names[place] = f"column {place + 1}"
+            if not filled[place]:
+                self._blank_names.append(names[place])
+        return names
+
+    def _records(self, rows: Sequence[Row], group: Sequence[str], first_line: int) -> list[CsvRecord]:
+        names = self._names
+        width = len(names)
+        records: list[CsvRecord] = []
+        for line, cells in rows:
+            if len(cells) == width and any(cells):
+                record = dict(zip(names, cells, strict=False))
+            elif self._is_left_out(cells, group[min(line - first_line, len(group) - 1)]):
+                continue
+            elif len(cells) >= width and not any(cells[width:]):
+                record = dict(zip(names, cells, strict=False))
+            elif not cells and width == 1:
+                record = {names[0]: ""}
+            else:
+                why = f"line {line} has {len(cells)} fields, and the header {names[:5]} has {width}"
+                records.append(BadRecord(cells, why))
+                continue
+            for name in self._blank_names:
+                if not record[name]:
+                    del record[name]
+            records.append(record)
+        return records
+
+    def _is_left_out(self, cells: list[str], text: str) -> bool:
+        """Blank lines are no records, except in one unquoted column, which cannot write an empty cell in any other way."""
+        if not cells:
+            return self._options.quoted or len(self._names) > 1
+        if len(cells) == 1 and len(self._names) > 1:
+            return not cells[0].strip()
+        is_empty_row = not self._is_exact and not any(cells) and '"' not in text
+        self._empty_rows += is_empty_row
+        return is_empty_row
+
+
+def _option(delimiter: str) -> str:
+    return f"--format 'csv?delimiter={delimiter}'".replace("\t", "tab")
+
+
+def _doubt_about_tsv(names: Sequence[str]) -> str:
+    """Return what suggests that a file with this header is not plain tab-separated values, or "" if nothing does."""
+    if len(names) == 1 and any(mark in names[0] for mark in delimited.DELIMITERS):
+        return f"{names[0][:80]!r} contains no tab"
+    if len(names) > 1 and not any(names[1:]):
+        return f"{names[0][:80]!r} looks like a title"
+    if all(len(name) > 1 and name[0] == name[-1] == '"' for name in names):
+        return "is in quotation marks, which are kept"
+    return ""
+
+
+def _kinds(cells: Sequence[str]) -> list[bool]:
+    return [delimited.is_number_or_date(cell.strip()) for cell in cells]

@@ -1,0 +1,326 @@
+"""Where in a text its table lies: what separates cells, which rows are a title, which is the heading, and how numbers are
+written.
+
+The beginning of the text decides, up to LOOK_BYTES of it: a small file is looked at whole. What was taken is said in words by
+`Sheet.taken`; what a caller knows (`Known`) is not guessed. The rows then come in blocks, each with its line, so that a table
+of ten million cells costs little per cell.
+
+- A first line "sep=;" names the separator, as spreadsheets write it.
+- The heading is the first row of words with a row of data below it; what is above it is a title. Lines that begin with "#"
+  are comments, but for one with as many words as the row below it has cells: that is a heading (`sadf -d`). So are the fences
+  of code that was copied out of a text.
+- Rows without any cell are left out, and so are repetitions of the heading (files that were joined).
+
+Lines are split into cells by delimited.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice, repeat
+from typing import Final, NamedTuple
+
+from loggos.base.errors import InputError
+from loggos.base.limits import TABLE_COLUMNS_MAX
+from loggos.lib.tabular import number_formats
+from loggos.lib.tabular.delimited import (
+    CsvReader,
+    Dialect,
+    declared_delimiter,
+    delimiter_of,
+    dialect_of,
+    is_date,
+    is_number_or_date,
+    sample_rows,
+)
+from loggos.lib.tabular.number_formats import NumberFormat
+
+SAMPLE_BYTES: Final = 8 << 20  # of the text that is looked at before anything is decided
+BLOCK_ROWS: Final = 4096
+_COMMENTS: Final = ("#", "```")
+_ANNOTATIONS: Final = ("#group", "#datatype", "#default")  # InfluxDB's, above each of its tables: never a heading
+_SAMPLE_ROWS: Final = 50  # that show the separator and the heading
+_ABOVE_MAX: Final = 20  # rows that look like data and are above a heading after all: more are data
+
+
+@dataclass(frozen=True, slots=True)
+class CsvHints:
+    """What the caller knows of a table; None: to be found out."""
+
+    delimiter: str | None = None
+    header: bool | None = None
+    decimal: str | None = None
+
+
+class RowBlock(NamedTuple):
+    """Rows one after another, each with its line."""
+
+    lines: list[int]
+    rows: list[list[str]]
+
+
+class PlainRows(NamedTuple):
+    """The same as text: lines of plain cells, as many in each, none of them in quotes, and the first one never empty."""
+
+    lines: Sequence[int]
+    text: str
+
+    def columns(self, delimiter: str) -> list[list[str]]:
+        cells = self.text.removesuffix("\n").replace("\n", delimiter).split(delimiter)
+        width = len(cells) // len(self.lines)
+        return [cells[place::width] for place in range(width)]
+
+
+class Sheet:
+    """One table. `names`: of its columns, "column 3" where there is none; `first`: the rows that were looked at, maybe none."""
+
+    def __init__(self, lines: Iterator[str], source: str, known: CsvHints | None = None) -> None:
+        self.source, self._hints = source, known or CsvHints()
+        self.assumptions: list[str] = []
+        self._lines = lines
+        begin = _read_sample(lines)
+        self.sampled_bytes = sum(map(len, begin))
+        if begin and (named := declared_delimiter(begin[0])):
+            begin[0] = "\n"
+            self.delimiter = self._hints.delimiter or named
+        else:
+            self.delimiter = self._hints.delimiter or separator_of(begin, self._hints.decimal or "")
+        self._commented = _uncommented(begin, self.delimiter) if self._hints.header is not False else ""
+        # Blanks before a number or a time mean nothing, and a row with bad quoting becomes a finding, not an error.
+        self._reader = CsvReader(dialect_of(self.delimiter)._replace(padded=True), source)
+        sample = [_Row(line, row) for line, row in self._parse_rows(begin)]
+        if not sample:
+            raise InputError(f"{source} holds no rows; expected a heading and rows of data")
+        _join_units(sample)
+        heading = self._heading(sample)
+        self.line = sample[heading].line if heading is not None else sample[0].line
+        body = sample[heading + 1 :] if heading is not None else sample
+        self.names = self._column_names(sample[heading].cells if heading is not None else [], body)
+        self._heading_cells = sample[heading].cells if heading is not None else []
+        self.first = RowBlock([row.line for row in body], [row.cells for row in body])
+        self.percentages: set[int] = set()  # the columns whose cells end in "%"
+        self._units = self._take_units()
+        self.marks = self._marks()
+        if heading:
+            self.assumptions.append(f"{heading} row(s) above the heading in line {self.line} are taken as a title")
+
+    def without_unit(self, place: int, cells: Sequence[str]) -> Sequence[str]:
+        """The cells of a column without the unit that all of them repeat; its name has it then."""
+        unit = self._units.get(place)
+        return cells if unit is None else [number_formats.normalize(cell).strip().removesuffix(unit) for cell in cells]
+
+    @property
+    def is_plain(self) -> bool:
+        """Are its numbers written as programs read them: a decimal point, and no unit behind them?"""
+        return self.marks.decimal == "." and not self._units
+
+    # --- its rows ------------------------------------------------------------------------------------------------------------
+
+    def blocks(self) -> Iterator[RowBlock]:
+        """All rows below the heading, once. Cells are as they stand, blanks around them included."""
+        for part in self.parts():
+            if isinstance(part, PlainRows):
+                part = RowBlock(list(part.lines), [list(row) for row in zip(*part.columns(self.delimiter), strict=True)])
+            yield part
+
+    def parts(self) -> Iterator[RowBlock | PlainRows]:
+        """The same, as text where that is quick."""
+        lines, rows = self.first
+        for at in range(0, len(rows), BLOCK_ROWS):
+            yield self._without_headers(lines[at : at + BLOCK_ROWS], rows[at : at + BLOCK_ROWS])
+        while group := list(islice(self._lines, BLOCK_ROWS)):
+            even = self._as_plain_rows(group)
+            if even is not None:
+                self._reader.lines_read += len(group)
+                yield even
+            elif parsed := list(self._parse_rows(group)):
+                yield self._without_headers([line for line, _ in parsed], [row for _, row in parsed])
+
+    def _as_plain_rows(self, group: Sequence[str]) -> PlainRows | None:
+        """None: some of these lines need a closer look."""
+        mark, others = self.delimiter, len(self.names) - 1
+        if {*map(str.count, group, repeat(mark))} != {others}:
+            return None
+        text = "\n" + "".join(group)
+        begins = [mark, *_COMMENTS, *filter(None, self._heading_cells[:1])]
+        if '"' in text or mark + " " in text or any("\n" + begin in text for begin in begins) or (not others and "\n\n" in text):
+            return None
+        first = self._reader.lines_read + 1
+        return PlainRows(range(first, first + len(group)), text[1:])
+
+    def _without_headers(self, lines: list[int], rows: list[list[str]]) -> RowBlock:
+        heading = self._heading_cells
+        if heading and heading in rows:
+            kept = [place for place, row in enumerate(rows) if row != heading]
+            return RowBlock([lines[place] for place in kept], [rows[place] for place in kept])
+        return RowBlock(lines, rows)
+
+    def _parse_rows(self, group: list[str]) -> Iterator[tuple[int, list[str]]]:
+        """(line, cells) of every row in these lines that is no comment and not empty; a row in quotes may go on behind them."""
+        first = self._reader.lines_read + 1
+        lines = list(self._without_comments(group, first))
+        for line, row in self._reader.rows(lines, self._without_comments(self._lines, first + len(group))):
+            if len(row) > TABLE_COLUMNS_MAX:
+                most = f"more than {TABLE_COLUMNS_MAX:,} columns"
+                raise InputError(f"{self.source}:{line}: {most}; name the separator: --csv delimiter=;")
+            if row and (row[0] or any(row)):
+                yield line, row
+
+    def _without_comments(self, lines: Iterable[str], first: int) -> Iterator[str]:
+        """Blank lines in their place: line numbers stay true."""
+        for number, line in enumerate(lines, first):
+            if not line.startswith(_COMMENTS):
+                yield line
+                continue
+            if self._commented and self._commented != line and _are_names(line, self.delimiter):
+                what = "another table begins here, with other columns"
+                raise InputError(f"{self.source}:{number}: {what}: save each in a file of its own (sadf -d FILE -- -u)")
+            yield "\n"
+
+    # --- what is where -------------------------------------------------------------------------------------------------------
+
+    def _heading(self, sample: Sequence[_Row]) -> int | None:
+        """The place of the heading among the rows; None: there is none."""
+        if self._hints.header is not None:
+            return 0 if self._hints.header else None
+        data_above = 0
+        for place, row in enumerate(sample[:_SAMPLE_ROWS]):
+            is_above_data = place + 1 < len(sample) and row.names(sample[place + 1])
+            if row.is_data and not is_above_data:
+                data_above += 1
+                if data_above > _ABOVE_MAX:
+                    return None
+                continue
+            if row.filled >= 2 and (is_above_data or place + 1 == len(sample) or place + 2 == len(sample) == 2):
+                return place if not data_above or self._is_above(sample, place) else None
+        single = all(row.filled <= 1 for row in sample[:_SAMPLE_ROWS])
+        return 0 if single and not sample[0].is_data else None
+
+    def _is_above(self, sample: Sequence[_Row], place: int) -> bool:
+        """Are the rows above this one something else than the table's data? Then they have fewer cells than it, or than what is
+        below, or an empty line stands between."""
+        if place + 1 >= len(sample):
+            return False
+        most = max(row.filled for row in sample[place : place + 2])
+        return all(row.filled < most for row in sample[:place]) or sample[place].line > sample[place - 1].line + 1
+
+    def _take_units(self) -> dict[int, str]:
+        """Of the columns whose every cell has a unit behind its number; it is brought into the column's name."""
+        units = {}
+        rows = [row for row in self.first.rows[:_SAMPLE_ROWS] if len(row) == len(self.names)]
+        for place, cells in enumerate(zip(*rows, strict=True)):
+            unit = number_formats.common_unit(cells)
+            if unit == "%":
+                self.percentages.add(place)
+            elif unit and not any(map(is_date, map(str.strip, cells))):
+                units[place] = unit
+                if not self.names[place].endswith((")", "]")):
+                    self.names[place] += f" ({unit})"
+        return units
+
+    def _column_names(self, heading: Sequence[str], body: Sequence[_Row]) -> list[str]:
+        width = max((len(row.cells) for row in body[:_SAMPLE_ROWS]), default=len(heading))
+        names = [number_formats.normalize(cell).strip() or f"column {place + 1}" for place, cell in enumerate(heading)]
+        while len(names) > width and names[-1] == f"column {len(names)}":
+            names.pop()
+        names += [f"column {place + 1}" for place in range(len(names), width)]
+        twice = next((name for name in names if names.count(name) > 1), None)
+        if twice is not None:
+            raise InputError(f"{self.source}:{self.line}: two columns have the same name, {twice!r}; rename one")
+        return names
+
+    def _marks(self) -> NumberFormat:
+        if self._hints.decimal is not None:
+            return NumberFormat(self._hints.decimal)
+        width, rows = len(self.names), self.first.rows
+        even = [row for row in rows if len(row) == width]
+        columns = [self.without_unit(place, cells) for place, cells in enumerate(zip(*even, strict=True))]
+        marks = number_formats.detect_number_format(
+            [cells for cells in columns if any(map(number_formats.looks_like_number, map(str.strip, cells[:_SAMPLE_ROWS])))]
+        )
+        if marks.decimal != ".":
+            self.assumptions.append("numbers are taken as written with a decimal comma")
+        return marks
+
+
+class _Row:
+    """A row that is looked at. `filled`: its cells that are not empty; `is_data`: one of them is a number or a time."""
+
+    __slots__ = ("_is_data", "cells", "line")
+
+    def __init__(self, line: int, cells: list[str]) -> None:
+        self.line, self.cells = line, cells
+        self._is_data: bool | None = None
+
+    @property
+    def filled(self) -> int:
+        return sum(1 for cell in self.cells if cell.strip())
+
+    @property
+    def is_data(self) -> bool:
+        if self._is_data is None:
+            self._is_data = any(is_number_or_date(cell.strip()) for cell in self.cells)
+        return self._is_data
+
+    def names(self, below: _Row) -> bool:
+        """Has it a word where the row below has a number or a time? "50%" can be a column's name, too."""
+        return any(
+            not is_number_or_date(cell) and cell.lower() not in number_formats.MISSING and is_number_or_date(datum)
+            for cell, datum in zip(map(str.strip, self.cells), map(str.strip, below.cells), strict=False)
+        )
+
+
+def _join_units(sample: list[_Row]) -> None:
+    """A row of units below the heading is brought into it."""
+    for place in range(1, min(len(sample) - 1, _ABOVE_MAX)):
+        above, row, below = sample[place - 1 : place + 2]
+        if above.filled < 2 or not above.names(below):
+            continue
+        if all(not cell.strip("- ") or number_formats.is_unit(cell) for cell in row.cells):
+            pairs = zip(above.cells, row.cells, strict=False)
+            above.cells = [_with_unit(name.strip(), unit.strip("- ")) for name, unit in pairs]
+            del sample[place]
+            return
+
+
+def _with_unit(name: str, unit: str) -> str:
+    return name if not unit or name.endswith((f"({unit})", f"[{unit}]")) else f"{name} ({unit})"
+
+
+def _uncommented(lines: list[str], delimiter: str) -> str:
+    """The first comment that is a heading becomes one: it has as many names as the row below has cells. "": there is none."""
+    for place, line in enumerate(lines[:_SAMPLE_ROWS]):
+        if line.startswith("#") and _are_names(line, delimiter):
+            below = next((row for row in lines[place + 1 : place + _SAMPLE_ROWS] if row.strip() and row[0] != "#"), "")
+            if len(_cells(line, delimiter)) == len(_cells(below, delimiter)):
+                lines[place] = line.lstrip("#")
+                return line
+    return ""
+
+
+def _are_names(line: str, delimiter: str) -> bool:
+    cells = _cells(line.lstrip("#"), delimiter)
+    if line.startswith(_ANNOTATIONS):
+        return False
+    return len(cells) > 1 and all(cell.strip() and not is_number_or_date(cell.strip()) for cell in cells)
+
+
+def _cells(line: str, delimiter: str) -> list[str]:
+    rows = sample_rows([line.strip().removesuffix(delimiter)], Dialect(delimiter, padded=True))
+    return rows[0].cells if rows else []
+
+
+def _read_sample(lines: Iterator[str]) -> list[str]:
+    sample, size = [], 0
+    for line in lines:
+        sample.append(line)
+        size += len(line)
+        if size >= SAMPLE_BYTES:
+            break
+    return sample
+
+
+def separator_of(lines: Sequence[str], decimal: str = "") -> str:
+    """Return the delimiter of these lines, ignoring comments; "," if there is none."""
+    return delimiter_of([line for line in lines if not line.startswith(_COMMENTS)], decimal)

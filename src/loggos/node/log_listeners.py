@@ -1,0 +1,102 @@
+"""Followers: what most of them have in common, and several of one machine told as one, as where a service of the cell's process
+follows it beside processes at the socket.
+
+Each is told everything, in the order in which they came. Whose command is being applied, `Outbox.proposer` says.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from loggos.base.errors import InternalError
+from loggos.base.ids import Index, NodeId
+from loggos.base.interfaces import LogListener
+
+
+class BaseLogListener:
+    """A follower that waits for no replies, and is told of every command. Override what it is to hear."""
+
+    def wants_reply(self, command: bytes) -> bool:
+        return False
+
+    def has_waiters(self) -> bool:
+        return False
+
+    def needs_every_command(self) -> bool:
+        return True
+
+    def applied_fast(self, index: Index, result: Any) -> None:
+        raise InternalError("a follower that needs to be told all was not")
+
+    def applied(self, index: Index, command: bytes, outcome: Any) -> None: ...
+
+    def batch_done(self, index: Index) -> None: ...
+
+    def interrupted(self) -> None: ...
+
+    def leader_changed(self, leader: NodeId, is_self: bool) -> None: ...
+
+    def restored(self) -> None: ...
+
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None: ...
+
+
+class CompositeListener:
+    """Implements Follower."""
+
+    def __init__(self, listeners: tuple[LogListener, ...]) -> None:
+        self.listeners = listeners
+
+    def wants_reply(self, command: bytes) -> bool:
+        return True in [listener.wants_reply(command) for listener in self.listeners]  # each is asked
+
+    def has_waiters(self) -> bool:
+        return any(listener.has_waiters() for listener in self.listeners)
+
+    def needs_every_command(self) -> bool:
+        for listener in self.listeners:  # noqa: SIM110 (asked for every write, so it spares a generator)
+            if listener.needs_every_command():
+                return True
+        return False
+
+    def applied_fast(self, index: Index, result: Any) -> None:
+        for listener in self.listeners:
+            listener.applied_fast(index, result)
+
+    def applied(self, index: Index, command: bytes, outcome: Any) -> None:
+        for listener in self.listeners:
+            listener.applied(index, command, outcome)
+
+    def batch_done(self, index: Index) -> None:
+        for listener in self.listeners:
+            listener.batch_done(index)
+
+    def interrupted(self) -> None:
+        for listener in self.listeners:
+            listener.interrupted()
+
+    def leader_changed(self, leader: NodeId, is_self: bool) -> None:
+        for listener in self.listeners:
+            listener.leader_changed(leader, is_self)
+
+    def restored(self) -> None:
+        for listener in self.listeners:
+            listener.restored()
+
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        for listener in self.listeners:
+            listener.on_peer_message(sender, message)
+
+
+def combine_listeners(present: LogListener | None, listener: LogListener) -> LogListener:
+    """Both, in this order."""
+    if present is None:
+        return listener
+    return CompositeListener((*flatten_listeners(present), listener))
+
+
+def flatten_listeners(listener: LogListener | None) -> tuple[LogListener, ...]:
+    """Those that are told as this one."""
+    if isinstance(listener, CompositeListener):
+        return listener.listeners
+    return () if listener is None else (listener,)

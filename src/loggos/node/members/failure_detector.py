@@ -1,0 +1,200 @@
+"""Who judges the parts: the cell's process, on every node.
+
+- Where it leads, it hears the touches of all parts, confirms them, and fences a part whose lease ran out (base/leases.py).
+  A node that stood still may take itself for the leader while another judges already, so it confirms what it heard once a
+  quorum has said, after that, that it still leads: whoever leads next begins all leases later.
+- It is told when a process of its own node has ended, and fences that part at once. Where it leads, it does so with the parts
+  of a node whose own process has ended: they end with it.
+
+Both are looked at again until the log says that it is so. Safety rests on epochs, never on this: a part that is fenced though it
+lives registers anew. While there are no parts it does nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from loggos.base.errors import NotReadyError, OverloadedError
+from loggos.base.ids import NO_NODE, Index, NodeId
+from loggos.base.interfaces import Environment, Log, Priority
+from loggos.base.leases import LeaseClock, Leases
+from loggos.base.limits import DEREGISTER_WAIT_MS, FENCES_PER_TICK_MAX, HEARTBEAT_MS, REGISTRATION_RETRY_MS
+from loggos.node.log_listeners import BaseLogListener
+from loggos.node.members.messages import LeaseAck, LeaseHeartbeat, decode, encode
+from loggos.node.members.state_machine import MEMBERS, Fence, FenceReason, MembersStateMachine, Registration, RegistrationKey
+
+
+class FailureDetector(BaseLogListener):
+    """Implements Follower. Make it where services are attached."""
+
+    def __init__(
+        self,
+        env: Environment,
+        log: Log,
+        machine: MembersStateMachine,
+        node: NodeId,
+        has_ended: Callable[[NodeId], bool] = lambda node: False,
+    ) -> None:
+        self._env, self._log, self._machine, self._node, self._has_ended = env, log, machine, node, has_ended
+        self._clock = LeaseClock(log)
+        self._leases: Leases[RegistrationKey] = Leases()
+        self._exited: dict[str, int] = {}  # the last process of this node that has ended, by kind
+        self._exits_recorded = asyncio.Event()  # is the end of all of them
+        self._unconfirmed: dict[
+            RegistrationKey, tuple[NodeId, LeaseHeartbeat]
+        ] = {}  # the newest touch of each part, not confirmed yet, and from where
+        self._proposed_fences: dict[
+            tuple[RegistrationKey, int], int
+        ] = {}  # epochs whose end was proposed, and when to propose it again
+        self._changed = machine.registrations.watch()
+        self._is_leader = self._ticking = self._stopped = False
+        log.subscribe(MEMBERS, self)
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def process_exited(self, kind: str, incarnation: int) -> None:
+        """A process of this node is gone for sure, whether the log knows it already or not."""
+        self._exited[kind] = incarnation
+        self._fence_exited()
+        self._schedule_tick()
+
+    async def wait_until_recorded(self) -> None:
+        """Wait until the log says so. Bounded: there may be nobody to say it."""
+        self._exits_recorded.clear()
+        if self._exited_registrations():
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._exits_recorded.wait(), DEREGISTER_WAIT_MS / 1000)
+
+    def is_fenced(self, kind: str, incarnation: int) -> bool:
+        """Does the cell say so of a process that runs here?"""
+        registration = self._machine.registrations.get((self._node, kind))
+        return (
+            registration is not None
+            and registration.life == incarnation
+            and registration.is_fenced
+            and self._log.leader != NO_NODE
+        )
+
+    # --- Follower ------------------------------------------------------------------------------------------------------------
+
+    def batch_done(self, index: Index) -> None:
+        if self._changed:
+            changed, now_ms = list(self._changed), self._clock.now_ms()
+            self._changed.clear()
+            for key in changed:
+                registration = self._machine.registrations.get(key)
+                if registration is None or registration.is_fenced:
+                    self._leases.drop(key)
+                elif self._is_leader:
+                    self._leases.grant(key, registration.timeout_ms, now_ms)  # it has just spoken
+            self._schedule_tick()
+            if not self._exited_registrations():
+                self._exits_recorded.set()
+
+    def interrupted(self) -> None:
+        self._proposed_fences.clear()
+
+    def restored(self) -> None:
+        self._proposed_fences.clear()
+        self._schedule_tick()
+        if self._is_leader:
+            self._begin_leases()
+
+    def leader_changed(self, leader: NodeId, is_self: bool) -> None:
+        became_leader, self._is_leader = is_self and not self._is_leader, is_self
+        if became_leader:
+            self._clock = LeaseClock(self._log)  # a follower does not tick, and that pause is no stall
+            self._clock.tick(int(self._env.clock.monotonic() * 1000))
+            self._begin_leases()
+            self._schedule_tick()
+
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        heartbeat = decode(message)
+        if not self._is_leader or not isinstance(heartbeat, LeaseHeartbeat):
+            return
+        registration = self._machine.current(heartbeat.node, heartbeat.kind, heartbeat.epoch)
+        if registration is not None:
+            self._leases.grant(registration.key, registration.timeout_ms, self._clock.now_ms())
+            self._unconfirmed[registration.key] = sender, heartbeat
+
+    # --- judging -------------------------------------------------------------------------------------------------------------
+
+    def _begin_leases(self) -> None:
+        """A full one for everybody: what the former leader had heard is not known here."""
+        self._leases.grant_all(
+            {registration.key: registration for registration in self._machine.registrations if not registration.is_fenced},
+            self._clock.now_ms(),
+        )
+
+    def _schedule_tick(self) -> None:
+        has_work = len(self._machine.registrations) if self._is_leader else self._exited_registrations()
+        if has_work and not self._ticking and not self._stopped:
+            self._ticking = True
+            self._env.loop.call_later(HEARTBEAT_MS / 1000, self._tick)
+
+    def _tick(self) -> None:
+        self._ticking = False
+        self._schedule_tick()
+        self._clock.tick(int(self._env.clock.monotonic() * 1000))
+        self._fence_exited()
+        if self._is_leader:
+            self._fence_dead_nodes()
+            self._fence_expired()
+            self._confirm()
+
+    def _confirm(self) -> None:
+        unconfirmed, self._unconfirmed = self._unconfirmed, {}
+        if unconfirmed:
+            self._log.read_barrier(
+                lambda index: self._send_confirmations(unconfirmed) if index is not None and self._is_leader else None
+            )
+
+    def _send_confirmations(self, unconfirmed: dict[RegistrationKey, tuple[NodeId, LeaseHeartbeat]]) -> None:
+        for sender, heartbeat in unconfirmed.values():
+            self._log.send_to_peer(
+                sender, MEMBERS, encode(LeaseAck(heartbeat.node, heartbeat.kind, heartbeat.epoch, heartbeat.sent_ms))
+            )
+
+    def _exited_registrations(self) -> list[Registration]:
+        """Of this node, whose end the log does not know."""
+        registrations = [self._machine.registrations.get((self._node, kind)) for kind in self._exited]
+        return [
+            registration
+            for registration in registrations
+            if registration is not None and not registration.is_fenced and self._exited[registration.kind] == registration.life
+        ]
+
+    def _fence_exited(self) -> None:
+        for registration in self._exited_registrations():
+            self._fence(registration, FenceReason.ENDED)
+
+    def _fence_dead_nodes(self) -> None:
+        for registration in self._machine.registrations:
+            if not registration.is_fenced and self._has_ended(NodeId(registration.node)):
+                self._fence(registration, FenceReason.ENDED)
+
+    def _fence_expired(self) -> None:
+        now_ms = self._clock.now_ms()
+        for key in self._leases.pop_expired(now_ms, FENCES_PER_TICK_MAX):
+            registration = self._machine.registrations.get(key)
+            if registration is not None and not registration.is_fenced:
+                self._fence(registration, FenceReason.SILENT)
+                self._leases.grant(key, REGISTRATION_RETRY_MS, now_ms)
+
+    def _fence(self, registration: Registration, reason: FenceReason) -> None:
+        now_ms = int(self._env.clock.monotonic() * 1000)
+        if self._log.leader == NO_NODE or self._proposed_fences.get((registration.key, registration.epoch), now_ms) > now_ms:
+            return
+        try:
+            self._log.propose(
+                MEMBERS,
+                Fence(registration.node, registration.kind, registration.epoch, reason).encoded(),
+                priority=Priority.MEMBERS,
+            )
+        except (OverloadedError, NotReadyError):
+            return  # at the next tick
+        self._proposed_fences = {asked: retry_ms for asked, retry_ms in self._proposed_fences.items() if retry_ms > now_ms}
+        self._proposed_fences[registration.key, registration.epoch] = now_ms + REGISTRATION_RETRY_MS

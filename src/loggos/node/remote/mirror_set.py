@@ -1,0 +1,131 @@
+"""A process's copies of machines, all at one index, and who is told what happened to them.
+
+A follower is told of a command when the copy has it, and of an event when all copies have come as far. It must not know how any
+of that reaches this process (client.py).
+"""
+
+from __future__ import annotations
+
+import mmap
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from loggos.base.errors import PeerError
+from loggos.base.events import Event
+from loggos.base.ids import Index, Stamps
+from loggos.base.interfaces import EventListener, ExpiryListener, LogListener
+from loggos.base.limits import SNAPSHOT_SLICE_BYTES
+from loggos.base.state_machine import EXPIRED, Outcome
+from loggos.node.feature_levels import NO_LEVEL
+from loggos.node.log_listeners import combine_listeners, flatten_listeners
+from loggos.node.remote.codec import BatchItem, ItemKind
+from loggos.node.remote.mirror import FollowedMachine
+
+
+class ChunkBuffer:
+    """Of one machine's state, until they are restored. Large ones wait in pages of their own, which go back to the system one
+    chunk at a time: the heap would keep their place for good, half as much again as the state."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[bytes | mmap.mmap] = deque()
+
+    def append(self, chunk: bytes) -> None:
+        if len(chunk) < SNAPSHOT_SLICE_BYTES // 2:
+            self._waiting.append(chunk)
+            return
+        pages = mmap.mmap(-1, len(chunk), mmap.MAP_PRIVATE)
+        pages.write(chunk)
+        self._waiting.append(pages)
+
+    def drain(self) -> Iterator[bytes]:
+        while self._waiting:
+            yield self._waiting.popleft()[:]
+
+
+class MirrorSet:
+    """`machines`: how each is followed, by its id."""
+
+    def __init__(self, machines: Mapping[int, FollowedMachine]) -> None:
+        self.machines = dict(machines)
+        self.index = Index(0)
+        self.stamps = Stamps(0, 0, NO_LEVEL)
+        self.listeners: dict[int, LogListener] = {}
+        self._pending_events: list[tuple[int, Index, Event]] = []  # by a copy, and not told yet: machine, index, event
+
+    def subscribe(self, machine: int, listener: LogListener) -> None:
+        assert machine in self.machines, machine
+        self.listeners[machine] = combine_listeners(self.listeners.get(machine), listener)
+
+    def restore_steps(self, position: tuple[Index, Stamps], chunks: Mapping[int, ChunkBuffer]) -> Iterator[None]:
+        """Make the state beside the present one in steps, then put all of it in its place. The chunks are used up."""
+        replacements = []
+        for machine, followed in self.machines.items():
+            if followed.mirror is not None:
+                replacements.append((yield from followed.mirror.restore_steps(chunks[machine].drain())))
+        for replace in replacements:
+            replace()
+        self.index, self.stamps = position
+        for listener in self.listeners.values():
+            listener.restored()
+
+    def drop_pending_events(self) -> None:
+        """The state comes anew, and what was heard is in it."""
+        self._pending_events = []
+
+    # --- the log -------------------------------------------------------------------------------------------------------------
+
+    def apply_item(self, item: BatchItem, is_own: bool) -> Any:
+        """The next that the cell did; `is_own`: this process has proposed it. Gives the outcome, if it is a command."""
+        if self._pending_events and self._pending_events[0][1] != item.last:
+            self._notify_events()
+        if item.kind == ItemKind.COMMAND:
+            return self._apply(item)
+        if item.kind == ItemKind.EVENT:
+            self._apply_event(item)
+        elif is_own:
+            return self._notify_expired(item)
+        return None
+
+    def done(self, index: Index) -> None:
+        """That was the whole batch; the log is at `index`."""
+        self._notify_events()
+        self.index = index
+        for listener in self.listeners.values():
+            listener.batch_done(index)
+
+    def _apply(self, item: BatchItem) -> Any:
+        followed = self._followed(item)
+        outcome = followed.codec.decode(item.outcome)
+        if followed.mirror is not None:
+            followed.mirror.apply(Index(item.last - item.operations + 1), self.stamps, item.command, outcome)
+        self.index = item.last
+        self._notify_events()
+        listener = self.listeners.get(item.machine)
+        if listener is not None:
+            listener.applied(item.last, item.command, outcome)
+        return outcome
+
+    def _followed(self, item: BatchItem) -> FollowedMachine:
+        followed = self.machines.get(item.machine)
+        if followed is None:
+            raise PeerError(f"the cell sent what machine {item.machine} did, which this process does not follow")
+        return followed
+
+    def _apply_event(self, item: BatchItem) -> None:
+        mirror = self._followed(item).mirror
+        if mirror is not None:
+            self._pending_events.append((item.machine, item.last, mirror.handle_event(item.last, self.stamps, item.outcome)))
+
+    def _notify_expired(self, item: BatchItem) -> Outcome:
+        for listener in flatten_listeners(self.listeners.get(item.machine)):
+            if isinstance(listener, ExpiryListener):
+                listener.on_expired(item.command)
+        return Outcome([EXPIRED], [EXPIRED], "it came after its end")
+
+    def _notify_events(self) -> None:
+        events, self._pending_events = self._pending_events, []
+        for machine, index, event in events:
+            for listener in flatten_listeners(self.listeners.get(machine)):
+                if isinstance(listener, EventListener):
+                    listener.on_event(index, event)

@@ -1,0 +1,41 @@
+"""The snapshots of one replica: who makes, who sends, who receives them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from loggos.base.ids import NodeId
+from loggos.node.snapshots.creator import SnapshotCreator
+from loggos.node.snapshots.receiver import SnapshotReceiver
+from loggos.node.snapshots.sender import SnapshotSender
+from loggos.storage.journal import Journal
+from loggos.storage.snapshots import SnapshotStore
+
+if TYPE_CHECKING:
+    from loggos.node.replica import Replica
+
+
+class SnapshotManager:
+    """One per replica."""
+
+    def __init__(self, replica: Replica, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
+        self.creator = SnapshotCreator(replica, journal, store, journal_bytes)
+        self.sender = SnapshotSender(replica, store, self.creator)
+        self.receiver = self.make_receiver(replica, store)
+
+    def make_receiver(self, replica: Replica, store: SnapshotStore) -> SnapshotReceiver:
+        return SnapshotReceiver(replica, store)
+
+    def tick(self) -> None:
+        self.creator.tick()
+        self.sender.tick()
+        self.receiver.tick()
+
+    def peer_lost(self, node: NodeId) -> None:
+        self.sender.peer_lost(node)
+        self.receiver.peer_lost(node)
+
+    def stop(self) -> None:
+        self.creator.stop()
+        self.sender.stop()
+        self.receiver.stop()

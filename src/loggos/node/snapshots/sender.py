@@ -1,0 +1,167 @@
+"""Sending snapshots to peers that lag beyond the log in memory.
+
+The log that a snapshot needs to be of use is kept from before it is made (LogTail's pins) until the receiver has caught up with
+what is kept anyway, or stands still: a receiver that finds the log gone would need the next snapshot, for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from loggos.base.ids import Incarnation, NodeId, Slot
+from loggos.base.limits import (
+    LOG_PIN_IDLE_MS,
+    PEER_FRAME_BYTES_MAX,
+    SNAPSHOT_CHUNKS_AHEAD,
+    SNAPSHOT_TRANSFER_STALL_MS,
+    SNAPSHOT_TRIES_MAX,
+)
+from loggos.node.snapshots.creator import SnapshotCreator
+from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, FrameType, frame
+from loggos.storage.snapshots import SnapshotReader, SnapshotStore
+
+if TYPE_CHECKING:
+    from loggos.node.replica import Replica
+
+
+class _Transfer:
+    """One snapshot on its way to one peer."""
+
+    def __init__(self) -> None:
+        self.slot = Slot(0)
+        self.acknowledged = 0
+        self.progressed = asyncio.Event()
+        self.broken = False
+
+
+class _CatchingUp:
+    """A peer that has got its snapshot, and fetches what came after it."""
+
+    def __init__(self, now: float) -> None:
+        self.chosen = Slot(0)
+        self.progressed_s = now
+
+
+class SnapshotSender:
+    """Sends to each peer one at a time."""
+
+    def __init__(self, replica: Replica, store: SnapshotStore, creator: SnapshotCreator) -> None:
+        self._replica, self._store, self._creator = replica, store, creator
+        self._transfers: dict[NodeId, _Transfer] = {}
+        self._catching_up: dict[NodeId, _CatchingUp] = {}
+        self._stopped = False
+
+    def send(self, node: NodeId) -> None:
+        if node not in self._transfers and not self._stopped:
+            self._transfers[node] = _Transfer()
+            self._replica.env.spawner.spawn(self._send(node, self._transfers[node]), f"send-snapshot-{node}")
+
+    def tick(self) -> None:
+        if self._catching_up:
+            self._unpin_caught_up(self._now())
+
+    def peer_lost(self, node: NodeId) -> None:
+        transfer = self._transfers.get(node)
+        if transfer is not None:
+            transfer.broken = True
+            transfer.progressed.set()
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def on_ack(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
+        transfer = self._transfers.get(node)
+        slot, taken = CHUNK.unpack_from(body)
+        if transfer is None or slot != transfer.slot:
+            return
+        if taken == SNAPSHOT_REFUSED:
+            transfer.broken = True
+        else:
+            transfer.acknowledged = max(transfer.acknowledged, taken)
+        transfer.progressed.set()
+
+    def _now(self) -> float:
+        return self._replica.env.clock.monotonic()
+
+    # --- one transfer --------------------------------------------------------------------------------------------------------
+
+    async def _send(self, node: NodeId, transfer: _Transfer) -> None:
+        slot, ok = Slot(0), False
+        self._catching_up.pop(node, None)
+        try:
+            reader = await self._usable_snapshot(node)
+            if reader is not None:
+                slot = reader.slot
+                ok = await self._stream(node, transfer, reader)
+        finally:
+            del self._transfers[node]
+            if ok:
+                self._catching_up[node] = _CatchingUp(self._now())
+            else:
+                self._replica.tail.unpin(node)
+            if not self._stopped:
+                self._replica.log("snapshot sent" if ok else "snapshot not sent", peer=node, slot=slot)
+                self._replica.engine.snapshot_sent(node, slot, ok)
+                self._replica.schedule()
+
+    async def _usable_snapshot(self, node: NodeId) -> SnapshotReader | None:
+        """The newest snapshot, if the log in memory joins on to it, or else one that is made now; the log after it is kept for
+        `node`. None: there is no room, or more was written meanwhile than may be kept."""
+        self._pin_log(node)
+        for tries in range(SNAPSHOT_TRIES_MAX + 1):
+            reader = await self._store.latest()
+            if reader is not None and reader.slot + 1 >= self._replica.engine.status().first:
+                self._replica.tail.pin(node, reader.slot)
+                return reader
+            if self._stopped or tries == SNAPSHOT_TRIES_MAX:
+                break
+            await self._creator.begin()  # perhaps one that began before the log was kept
+        return None
+
+    async def _stream(self, node: NodeId, transfer: _Transfer, reader: SnapshotReader) -> bool:
+        slot, mesh = reader.slot, self._replica.mesh
+        transfer.slot = slot
+        mesh.post(node, frame(FrameType.SNAPSHOT_BEGIN, SLOT.pack(slot), reader.meta))
+        number = 0
+        async for chunk in reader.chunks():
+            if len(chunk) + 64 > PEER_FRAME_BYTES_MAX or not await self._wait_for_window(node, transfer, number):
+                return False
+            mesh.post(node, frame(FrameType.SNAPSHOT_CHUNK, CHUNK.pack(slot, number), chunk))
+            mesh.flush()
+            number += 1
+        mesh.post(node, frame(FrameType.SNAPSHOT_END, CHUNK.pack(slot, number)))
+        mesh.flush()
+        return await self._wait_for_acks(transfer, number + 1)
+
+    async def _wait_for_window(self, node: NodeId, transfer: _Transfer, number: int) -> bool:
+        if not await self._wait_for_acks(transfer, number - SNAPSHOT_CHUNKS_AHEAD):
+            return False
+        return await self._replica.mesh.links[node].drained()
+
+    async def _wait_for_acks(self, transfer: _Transfer, wanted: int) -> bool:
+        """Wait until the peer has acknowledged `wanted` chunks; False when it breaks or stalls."""
+        while transfer.acknowledged < wanted and not transfer.broken and not self._stopped:
+            transfer.progressed.clear()
+            try:
+                await asyncio.wait_for(transfer.progressed.wait(), SNAPSHOT_TRANSFER_STALL_MS / 1000)
+            except TimeoutError:
+                return False
+        return not transfer.broken and not self._stopped
+
+    # --- the log behind it ---------------------------------------------------------------------------------------------------
+
+    def _pin_log(self, node: NodeId) -> None:
+        """Before the snapshot is made: from now on nothing after it goes."""
+        self._replica.tail.pin(node, Slot(self._replica.engine.status().first - 1))
+
+    def _unpin_caught_up(self, now: float) -> None:
+        """What a peer has fetched need not be kept, and nothing once it is near or stands still."""
+        tail = self._replica.tail
+        for node, peer in list(self._catching_up.items()):
+            chosen = self._replica.engine.peer_chosen(node)
+            if chosen > peer.chosen:
+                peer.chosen, peer.progressed_s = chosen, now
+            if tail.is_near(chosen) or now - peer.progressed_s > LOG_PIN_IDLE_MS / 1000:
+                del self._catching_up[node]
+                tail.unpin(node)

@@ -1,0 +1,187 @@
+"""Which column of a table is what: times, values, and labels that tell the series apart. Named, or found out. Pure.
+
+The time column is called time, timestamp, date, ..., or is the first whose cells read as times. Of the others, those with
+numbers are series. Where several rows have one time (a row for each series and time, as databases export them), the columns
+that tell those rows apart are labels: words before whole numbers, as few as it takes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from loggos.base.errors import InputError
+from loggos.lib.tabular import number_formats
+from loggos.lib.tabular.sheet import Sheet
+from loggos.planner.observe.dates import are_serial_dates, parse_timestamp
+from loggos.planner.observe.timestamps import detect_epoch_unit
+
+TIME_NAMES: Final = (
+    "time", "timestamp", "date", "datetime", "ts", "when", "_time", "@timestamp", "epoch", "clock", "unix_time", "date_time",
+    "timegenerated", "zeit", "zeitstempel", "datum", "uhrzeit", "date/time", "date time", "start_time", "starttime",
+)  # fmt: skip
+_SAMPLE_ROWS: Final = 1_000
+_CLOCK: Final = re.compile(r"\d{1,2}:\d{2}(?::\d{2}(?:[.,]\d+)?)?(?:\s?[AaPp]\.?[Mm]\.?)?", re.ASCII)
+_UNIT_IN_NAME: Final = re.compile(r"^(.*?)\s*[(\[]\s*([^()\[\]]{1,16})\s*[)\]]$")
+_UNIT_SUFFIXES: Final = (
+    ("_milliseconds", "ms"), ("_seconds", "s"), ("_ms", "ms"), ("_bytes", "B"), ("_ratio", "1"), ("_percent", "%"),
+    ("_celsius", "°C"), ("_per_second", "1/s"), ("_rps", "1/s"), ("_qps", "1/s"),
+)  # fmt: skip
+
+
+def split_unit(column: str) -> tuple[str, str]:
+    """A column's name without its unit, and the unit: "latency (ms)", "cpu [%]", "%user", "busy_seconds"; "" if it names none."""
+    if match := _UNIT_IN_NAME.match(column):
+        return match[1], match[2].strip()
+    if column.startswith("%"):
+        return column, "%"
+    base = column.removesuffix("_total").lower()
+    return column, next((unit for suffix, unit in _UNIT_SUFFIXES if base.endswith(suffix)), "")
+
+
+class RequestedColumns(NamedTuple):
+    """The columns that the caller names."""
+
+    time: str | None
+    values: Sequence[str] | None
+    labels: Sequence[str]
+
+
+class ColumnLayout(NamedTuple):
+    """Places of columns. `clock`: of the times of day, where `time` holds dates alone. `found`: the labels were found out, not
+    named; `ignored`: the names of columns that are not read."""
+
+    time: int
+    clock: int | None
+    values: list[int]
+    labels: list[int]
+    found: bool
+    ignored: list[str]
+
+
+class ColumnDetector:
+    """A sheet's columns, as its first rows show them."""
+
+    def __init__(self, sheet: Sheet) -> None:
+        self._sheet, self._names = sheet, sheet.names
+        self._rows = [[cell.strip() for cell in row] for row in sheet.first.rows[:_SAMPLE_ROWS]]
+
+    def layout(self, named: RequestedColumns) -> ColumnLayout:
+        """InputError: a column is not there, or none holds times, or numbers."""
+        where = f"{self._sheet.source}:{self._sheet.line}"
+        time, clock = self._split_date_and_clock(self._find_time_column(named, where), where)
+        when = (time,) if clock is None else (time, clock)
+        labels = [self.index_of(name, where) for name in named.labels]
+        numeric = [index for index in range(len(self._names)) if index not in when and self._is_numeric(index)]
+        chosen = None if named.values is None else [self.index_of(name, where) for name in named.values]
+        found = [] if labels else self._detect_labels(when, numeric, chosen or [])
+        labels = labels or found
+        values = [index for index in numeric if index not in labels] if chosen is None else chosen
+        rest = [index for index in range(len(self._names)) if index not in (*when, *labels, *values)]
+        if not values:
+            mixed = next((cells[0] for cells in map(self._cells, rest) if cells and cells[0][0].isdigit()), None)
+            if mixed is not None:
+                raise InputError(f"{where}: cells such as {mixed!r} are no plain numbers: export them without units")
+            raise InputError(
+                f"{where}: no column holds numbers; name those that do (--csv values=NAME), the separator (--csv delimiter=;) or "
+                "the decimal mark (--csv decimal=,)"
+            )
+        ignored = [] if chosen is not None else [self._names[index] for index in rest if any(self._cells(index))]
+        return ColumnLayout(time, clock, values, labels, bool(found), ignored)
+
+    def index_of(self, name: str, where: str) -> int:
+        """Of a column by its name, with or without its unit, in any case."""
+        spellings = (self._names, [split_unit(one)[0] for one in self._names])
+        for names in (*spellings, *([one.lower() for one in names] for names in spellings)):
+            for wanted in (name, name.lower()):
+                if names.count(wanted) == 1:
+                    return names.index(wanted)
+        raise InputError(f"{where}: there is no column {name!r}; the columns are {', '.join(self._names[:20])}")
+
+    def _cells(self, index: int) -> list[str]:
+        return [row[index] for row in self._rows if index < len(row) and row[index]]
+
+    def _is_numeric(self, index: int) -> bool:
+        number = self._sheet.marks.number
+        return any(number(cell) is not None for cell in self._sheet.without_unit(index, self._cells(index)))
+
+    def _find_time_column(self, named: RequestedColumns, where: str) -> int:
+        if named.time is not None:
+            return self.index_of(named.time, where)
+        taken = (*named.labels, *(named.values or ()))
+        free = [index for index, name in enumerate(self._names) if name not in taken]
+        for index in free:
+            if split_unit(self._names[index])[0].lower() in TIME_NAMES:
+                return index
+        for is_time in (_are_dates, self._are_epochs):
+            for index in free:
+                cells = self._cells(index)
+                if cells and is_time(cells):
+                    return index
+        if len(self._names) == 1:
+            what = f"{self._rows[0][0][:40]!r} is a single cell" if self._rows else "there is a single column"
+            advice = "name what parts times from values, as in --csv 'delimiter= ', and quote no whole lines"
+            raise InputError(f"{where}: {what}: {advice}")
+        raise InputError(f"{where}: no column holds times; name the one that does: --csv time=NAME")
+
+    def _split_date_and_clock(self, time: int, where: str) -> tuple[int, int | None]:
+        """The column of dates, and that of times of day if they stand apart."""
+        clocks = [index for index in range(len(self._names)) if self._are_clocks(index)]
+        if time in clocks:
+            dates = (index for index in range(len(self._names)) if (cells := self._cells(index)) and _are_dates(cells))
+            date = next((index for index in dates if index not in clocks), None)
+            if date is None:
+                raise InputError(f"{where}: {self._names[time]} holds times of day without a date: add a column with the dates")
+            return date, time
+        apart = clocks and not any(":" in cell for cell in self._cells(time)) and _are_dates(self._cells(time))
+        return time, clocks[0] if apart else None
+
+    def _are_clocks(self, index: int) -> bool:
+        cells = self._cells(index)
+        return bool(cells) and all(map(_CLOCK.fullmatch, cells))
+
+    def _are_epochs(self, cells: list[str]) -> bool:
+        numbers = [self._sheet.marks.number(cell) for cell in cells]
+        known = [value for value in numbers if value is not None]
+        return len(known) == len(numbers) and (
+            detect_epoch_unit(known) is not None or (are_serial_dates(known) and len(set(known)) > 1)
+        )
+
+    def _detect_labels(self, when: tuple[int, ...], numeric: list[int], values: Iterable[int]) -> list[int]:
+        """As few columns as tell the rows of one time apart; none if no time repeats, or nothing tells them apart."""
+        rows = [row for row in self._rows if len(row) == len(self._names)]
+        rows_per_time = Counter(tuple(row[index] for index in when) for row in rows)
+        known = len(rows_per_time)
+        if known == len(rows):
+            return []
+        words = [index for index in range(len(self._names)) if index not in (*when, *numeric)]
+        whole = [index for index in numeric if index not in values and self._are_categorical_integers(index)]
+        if 3 * known > 2 * len(rows):
+            # Few times repeat, so a column with many more values than any time has rows is a measurement.
+            whole = [index for index in whole if len(set(self._cells(index))) <= max(rows_per_time.values()) + 1]
+        chosen: list[int] = []
+        for index in (*words, *whole):
+            distinct = len({tuple(row[column] for column in (*when, *chosen, index)) for row in rows})
+            is_last_number = index in numeric and set(numeric) <= {*chosen, index}
+            if distinct > known and not is_last_number:
+                chosen.append(index)
+                known = distinct
+            if known == len(rows):
+                break
+        groups = len({tuple(row[label] for label in chosen) for row in rows})
+        return chosen if known == len(rows) or groups * 2 <= len(rows) else []
+
+    def _are_categorical_integers(self, index: int) -> bool:
+        """Numbers of processors, partitions, nodes: whole, each many times."""
+        cells = self._cells(index)
+        return all(cell.lstrip("-").isdigit() for cell in cells) and len(set(cells)) * 3 <= len(cells)
+
+
+def _are_dates(cells: list[str]) -> bool:
+    if any(
+        marks.number(cell) is not None for cell in cells for marks in (number_formats.PLAIN, number_formats.NumberFormat(","))
+    ):
+        return False  # 05.01.2026 is none
+    return all(parse_timestamp(cell, "day") or parse_timestamp(cell, "month") for cell in cells)

@@ -1,0 +1,99 @@
+"""A file of measurements by what is in it, not by its name: JSON of Prometheus' API, what promtool prints, Prometheus text, or a
+table.
+
+What is known of a table (`CsvFormat`) can be said on the command line, too: `parse_csv_options`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from loggos.base.errors import InputError
+from loggos.lib.tabular.sheet import Sheet
+from loggos.lib.tabular.text import first_lines, read_small_text
+from loggos.planner.observe.accesslog import is_access_log, read_access_log
+from loggos.planner.observe.csvfile import CsvFormat, read_csv
+from loggos.planner.observe.findings import Observation
+from loggos.planner.observe.jsonfile import is_json
+from loggos.planner.observe.loadgenerators import is_k6_json, is_summary, read_k6_json, read_summary, reader_for_header
+from loggos.planner.observe.prometheus_responses import read_dump
+from loggos.planner.observe.prometheus_text import parse_sample, read_exposition
+from loggos.planner.observe.sar_cloudwatch import is_cloudwatch, is_sar, read_cloudwatch, read_sar
+
+_SNIFF_LINES: Final = 50
+_PROMTOOL: Final = re.compile(r"=>\s*$|=> \S+ @\[[0-9.]+\]\s*$|^\S+ @\[[0-9.]+\]\s*$")
+_COMMENT: Final = re.compile(r"#\s*(HELP|TYPE|UNIT|EOF)\b")
+
+_BOOLEANS: Final = {"yes": True, "true": True, "1": True, "no": False, "false": False, "0": False}
+_TEXTS: Final = {"delimiter": "delimiter", "time": "time_column", "decimal": "decimal", "dates": "dates", "zone": "zone",
+                 "time_unit": "time_unit", "duplicates": "duplicates"}  # fmt: skip
+_LISTS: Final = {"values": "value_columns", "labels": "label_columns"}
+FORMAT_KEYS: Final = (*_TEXTS, *_LISTS, "header", "unit")
+
+
+def read_file(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
+    """Its series. `wanted`: said of a table; InputError if the file is none."""
+    path = Path(path)
+    begin = first_lines(path, _SNIFF_LINES)
+    for kind, matches, read in FORMATS:
+        if begin and matches(begin):
+            if wanted is not None:
+                raise InputError(f"--csv: only for tables, and {path} is {kind}: leave it out")
+            return read(path)
+    if wanted is None and begin:
+        try:
+            names = Sheet(iter(begin), str(path)).names
+        except InputError:
+            names = []
+        if (read_rows := reader_for_header(names)) is not None:
+            return read_rows(path)
+    return read_csv(path, wanted)
+
+
+def _is_exposition(first_lines: list[str]) -> bool:
+    if any(_COMMENT.match(line) for line in first_lines):
+        return True
+    samples = [line.strip() for line in first_lines if line.strip() and not line.startswith("#")]
+    return bool(samples) and sum(parse_sample(line) is not None for line in samples) * 2 > len(samples)
+
+
+# what a file can be, but for a table: who can tell by its first lines, and who reads it
+FORMATS: Final[tuple[tuple[str, Callable[[list[str]], bool], Callable[[Path], Observation]], ...]] = (
+    ("an answer of CloudWatch", is_cloudwatch, read_cloudwatch),
+    ("what k6 writes", is_k6_json, read_k6_json),
+    ("JSON", is_json, read_dump),
+    ("what promtool prints", lambda begin: any(_PROMTOOL.search(line) for line in begin), read_dump),
+    ("what sar prints", is_sar, read_sar),
+    ("a summary of wrk or hey", is_summary, lambda path: read_summary(read_small_text(path), str(path))),
+    ("an access log", is_access_log, read_access_log),
+    ("Prometheus text", _is_exposition, read_exposition),
+)
+
+
+def parse_csv_options(arguments: Sequence[str]) -> CsvFormat | None:
+    """What KEY=VALUE words say of a table; None: nothing. InputError: no such key, or it cannot be so."""
+    if not arguments:
+        return None
+    options: dict[str, Any] = {}
+    units: dict[str, str] = {}
+    for word in arguments:
+        key, equals, value = word.partition("=")
+        if not equals or key not in FORMAT_KEYS:
+            raise InputError(f"--csv {word}: write KEY=VALUE; the keys are {', '.join(FORMAT_KEYS)}")
+        if key in _TEXTS:
+            options[_TEXTS[key]] = {"tab": "\t", "\\t": "\t"}.get(value, value)
+        elif key in _LISTS:
+            options[_LISTS[key]] = [name.strip() for name in value.split(",") if name.strip()]
+        elif key == "header":
+            if value.lower() not in _BOOLEANS:
+                raise InputError(f"--csv {word}: write header=yes or header=no")
+            options["header"] = _BOOLEANS[value.lower()]
+        else:
+            column, colon, unit = value.rpartition(":")
+            if not colon:
+                raise InputError(f"--csv {word}: write unit=COLUMN:UNIT, such as unit=requests:1/min")
+            units[column] = unit
+    return CsvFormat(**options, units=units)

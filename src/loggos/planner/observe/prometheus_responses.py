@@ -1,0 +1,174 @@
+"""Answers of the Prometheus HTTP API to series, and what promtool prints: pure, bytes and text in.
+
+Read are the envelope of /api/v1/query and /api/v1/query_range ({"status", "data"}), the bare result that `promtool query -o json`
+prints, and promtool's plain output (`up{job="a"} =>` and lines `1 @[1700000000.5]`). Result types: matrix, vector, scalar.
+
+Source: Prometheus documentation, HTTP API, "Format overview" and "Expression query result formats".
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+
+from loggos.base.errors import InputError
+from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
+from loggos.lib.tabular.text import TextLines, first_lines
+from loggos.planner.observe.column_detection import split_unit
+from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
+from loggos.planner.observe.jsonfile import decode_json, is_json, read_json_document
+from loggos.planner.observe.prometheus_text import parse_metric_value, parse_sample
+from loggos.planner.observe.series_builder import Labels, SeriesBuilder, SeriesKey
+from loggos.planner.observe.timestamps import parse_number
+
+T = TypeVar("T")
+Point = tuple[float, str]
+_SNIFF_LINES = 50  # that show what a file is
+_PLAIN_POINT = re.compile(r"(\S+) @\[([0-9.]+)\]\s*$", re.ASCII)
+
+
+class _ResultSeries(msgspec.Struct):
+    """One series of a matrix (values) or of a vector (value)."""
+
+    metric: dict[str, str] = {}
+    values: list[Point] = []
+    value: Point | None = None
+    histograms: list[Any] = []
+    histogram: Any = None
+
+
+class _Scalar(msgspec.Struct):
+    resultType: str
+    result: Point
+
+
+class _SeriesData(msgspec.Struct):
+    resultType: str
+    result: list[_ResultSeries]
+
+
+class _Envelope(msgspec.Struct):
+    status: str
+    data: msgspec.Raw = msgspec.Raw(b"null")
+    errorType: str = ""
+    error: str = ""
+    warnings: list[str] | None = None  # an empty list of Go is written as null
+    infos: list[str] | None = None
+
+
+class _ResultType(msgspec.Struct):
+    resultType: str = ""
+
+
+def read_dump(path: Path | str) -> Observation:
+    """The series of a saved answer of the API, or of promtool's output. InputError: no file, or none of these."""
+    path = Path(path)
+    if is_json(first_lines(path, _SNIFF_LINES)):
+        return parse_response(read_json_document(path), str(path))
+    return parse_promtool_text(TextLines(path, OBSERVE_LINE_BYTES_MAX), str(path))
+
+
+def parse_response(raw: bytes, source: str = "answer", expression: str = "") -> Observation:
+    """The series of one answer. `expression`: the name of series that have none (sums, rates)."""
+    finding_log = FindingLog()
+    builder = SeriesBuilder(source, finding_log)
+    add_response(raw, source, expression, builder, finding_log)
+    return build_observation(builder, finding_log)
+
+
+def build_observation(builder: SeriesBuilder, finding_log: FindingLog) -> Observation:
+    """What was gathered, with the types that names tell: the API does not send any."""
+    series = builder.series()
+    types = {one.name: "counter" for one in series if one.name.endswith(("_total", "_count", "_sum", "_bucket"))}
+    return Observation(series, finding_log.findings(), types)
+
+
+def add_response(raw: bytes, source: str, expression: str, builder: SeriesBuilder, finding_log: FindingLog) -> None:
+    """Put the points of one answer into a gatherer: pieces of a long range are joined that way. InputError: the server's error,
+    or no answer of the API."""
+    if raw.lstrip()[:1] == b"[":
+        _add_series(_decode(raw, list[_ResultSeries], source), source, expression, builder, finding_log)
+        return
+    envelope = _decode(raw, _Envelope, source)
+    if envelope.status != "success":
+        reason = " ".join((envelope.error or "no reason given").split())[:500]
+        raise InputError(f"{source} refused the query: {envelope.errorType or 'error'}: {reason}")
+    for warning in (*(envelope.warnings or ()), *(envelope.infos or ())):
+        finding_log.add(FindingKind.SERVER, Severity.WARNING, " ".join(warning.split())[:500], source)
+    data = bytes(envelope.data)
+    kind = _decode(data, _ResultType, source).resultType if data != b"null" else ""
+    if kind == "scalar":
+        _add_point(_decode(data, _Scalar, source).result, SeriesKey(expression or "scalar", "", ()), source, builder, finding_log)
+    elif kind in ("matrix", "vector"):
+        _add_series(_decode(data, _SeriesData, source).result, source, expression, builder, finding_log)
+    else:
+        raise InputError(f"{source}: a result of type {kind or 'none'}; a query must give numbers (matrix, vector or scalar)")
+
+
+def parse_promtool_text(lines: Iterable[str], source: str = "input") -> Observation:
+    """The plain output of promtool query."""
+    finding_log = FindingLog()
+    builder = SeriesBuilder(source, finding_log)
+    key: SeriesKey | None = None
+    points = 0
+    for line, text in enumerate(lines, 1):
+        head, arrow, rest = text.partition(" => ")
+        if text.rstrip().endswith(" =>"):
+            head, arrow, rest = text.rstrip()[:-3], "=>", ""
+        if arrow:
+            key = _parse_series_key(head.strip())
+            text = rest
+        found = _PLAIN_POINT.match(text.strip())
+        if found and key:
+            points += _add_point((parse_number(found[2]) or 0.0, found[1]), key, source, builder, finding_log, line)
+        elif text.strip():
+            finding_log.add(FindingKind.BAD_LINE, Severity.SERIOUS, f"{text[:60]!r} is no point: left out", f"{source}:{line}")
+    if not points:
+        raise InputError(f"{source} holds no points; expected JSON of the HTTP API, or what promtool query prints")
+    return build_observation(builder, finding_log)
+
+
+def _parse_series_key(head: str) -> SeriesKey | None:
+    sample = parse_sample(f"{head} 0") or parse_sample(f"value{head} 0")  # without a name: {job="a"}
+    return None if sample is None else SeriesKey(sample[0], split_unit(sample[0])[1], sample[1])
+
+
+def _add_series(
+    result: list[_ResultSeries], source: str, expression: str, builder: SeriesBuilder, finding_log: FindingLog
+) -> None:
+    for one in result:
+        name = one.metric.get("__name__", expression or "value")
+        labels: Labels = tuple(sorted((key, value) for key, value in one.metric.items() if key != "__name__"))
+        key = SeriesKey(name, split_unit(name)[1], labels)
+        if one.histograms or one.histogram is not None:
+            advice = "query a number of it, such as histogram_quantile(0.99, …) or histogram_count(…)"
+            finding_log.add(FindingKind.UNSUPPORTED, Severity.SERIOUS, f"{name} is a native histogram: left out", source, advice)
+        for point in _points(one):
+            _add_point(point, key, source, builder, finding_log)
+
+
+def _points(one: _ResultSeries) -> Iterator[Point]:
+    yield from one.values
+    if one.value is not None:
+        yield one.value
+
+
+def _add_point(point: Point, key: SeriesKey, source: str, builder: SeriesBuilder, finding_log: FindingLog, line: int = 0) -> bool:
+    value = parse_metric_value(point[1])
+    if value is None:
+        where = f"{source}:{line}" if line else source
+        finding_log.add(FindingKind.BAD_VALUE, Severity.SERIOUS, f"{key.name}: {point[1][:40]!r} is no number: left out", where)
+        return False
+    builder.add(key, point[0], value, line)
+    return True
+
+
+def _decode(raw: bytes, shape: type[T], source: str) -> T:
+    try:
+        return decode_json(raw, shape, source, "answer of the Prometheus HTTP API")
+    except InputError as error:
+        raise InputError(f"{error}; is the address right?") if source.startswith("http") else error from None

@@ -1,0 +1,85 @@
+"""Single requests, as logs and load generators write them, to series: how many came in each step, how long they took, how many
+were there at once, how many failed.
+
+A step without a request is one with none, not a gap. The first and the last step are left out where there are enough: a log
+seldom begins and ends on a whole minute. Memory grows with the steps, not with the requests. Source: Little's law for the
+number in flight.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from loggos.base.errors import InputError
+from loggos.base.limits import OBSERVE_GRID_POINTS_MAX
+from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity, format_duration
+from loggos.planner.types import Floats, Series
+
+_EDGES_FROM: Final = 5  # steps; fewer are all shown
+REQUESTS: Final = "requests"
+
+
+class RequestAggregator:
+    """Of one source, by steps of `step_s`."""
+
+    def __init__(self, source: str, step_s: float) -> None:
+        self.source, self._step_s = source, step_s
+        self._steps: dict[int, list[float]] = {}  # step -> requests, failures, seconds
+        self._is_timed = False
+
+    def add(self, times_s: Floats, failed: NDArray[np.bool_] | None = None, durations_s: Floats | None = None) -> None:
+        """Requests by the time at which they came. NaN: not known, the request is left out."""
+        known = np.isfinite(times_s)
+        if not known.any():
+            return
+        steps, which = np.unique(np.floor(times_s[known] / self._step_s).astype(np.int64), return_inverse=True)
+        counts = np.bincount(which)
+        failures = np.bincount(which, weights=failed[known]) if failed is not None else np.zeros(len(steps))
+        seconds = (
+            np.bincount(which, weights=np.nan_to_num(durations_s[known])) if durations_s is not None else np.zeros(len(steps))
+        )
+        self._is_timed |= durations_s is not None
+        for step, *new in zip(steps.tolist(), counts.tolist(), failures.tolist(), seconds.tolist(), strict=True):
+            totals = self._steps.setdefault(step, [0, 0, 0.0])
+            for place, value in enumerate(new):
+                totals[place] += value
+        if len(self._steps) > OBSERVE_GRID_POINTS_MAX:
+            raise self._too_long_error(len(self._steps))
+
+    def add_failures(self, times_s: Floats) -> None:
+        """Requests that were added before, or will be, have failed."""
+        for step in np.floor(times_s[np.isfinite(times_s)] / self._step_s).astype(np.int64).tolist():
+            self._steps.setdefault(step, [0, 0, 0.0])[1] += 1
+
+    def _too_long_error(self, steps: int) -> InputError:
+        return InputError(f"{self.source} spans {steps:,} steps of {format_duration(self._step_s)}: take a part of it")
+
+    def observation(self, finding_log: FindingLog) -> Observation:
+        """InputError: there was no request."""
+        if not self._steps:
+            raise InputError(f"{self.source} holds no request with a time")
+        first, last = min(self._steps), max(self._steps)
+        if last - first >= OBSERVE_GRID_POINTS_MAX:
+            raise self._too_long_error(last - first + 1)
+        if last - first + 1 >= _EDGES_FROM:
+            first, last = first + 1, last - 1
+            what = f"the first and the last {format_duration(self._step_s)} are left out: they may be cut"
+            finding_log.add(FindingKind.TRUNCATED, Severity.NOTE, what, self.source)
+        nothing = [0, 0, 0.0]
+        counts, failures, seconds = np.array([self._steps.get(step, nothing) for step in range(first, last + 1)]).T
+        times = (np.arange(first, last + 1) + 1) * self._step_s  # a rate belongs to the end of its step
+
+        def series(name: str, unit: str, values: Any, there: Any = slice(None)) -> Series:
+            return Series(name, unit, times[there], values[there], {}, self.source)
+
+        found = [series(REQUESTS, "1/s", counts / self._step_s)]
+        if failures.any():
+            found.append(series("failures", "1/s", failures / self._step_s))
+        if self._is_timed:
+            some = counts > 0
+            found.append(series("latency", "s", np.divide(seconds, counts, where=some, out=np.zeros_like(seconds)), some))
+            found.append(series("in flight", "1", seconds / self._step_s))
+        return Observation(tuple(found), finding_log.findings())

@@ -1,0 +1,170 @@
+"""What a plan needs of measurements: one series of requests per second, and where every step to it is said. Pure.
+
+A counter becomes its rate. A unit that is a rate is brought to one second, and one that is none is refused: a share of a
+processor is no number of requests. Series of one name that only labels tell apart are the load of several places: they are
+added up.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, cast
+
+import numpy as np
+
+from loggos.base.errors import InputError
+from loggos.planner.observe.cleaning import Aggregation, drop_missing, resample
+from loggos.planner.observe.derived_metrics import arrival_rate
+from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Observation, Severity, series_label
+from loggos.planner.types import Series
+
+_PER: Final = {"s": 1.0, "sec": 1.0, "second": 1.0, "min": 60.0, "minute": 60.0, "m": 60.0, "h": 3_600.0, "hour": 3_600.0,
+               "hr": 3_600.0, "d": 86_400.0, "day": 86_400.0, "sekunde": 1.0, "stunde": 3_600.0, "std": 3_600.0, "tag": 86_400.0,
+               "seconde": 1.0, "heure": 3_600.0, "jour": 86_400.0, "segundo": 1.0, "minuto": 60.0, "hora": 3_600.0}  # fmt: skip
+_LENGTH: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([a-zA-Z]*)", re.ASCII)
+_RATES: Final = {"rps": 1.0, "qps": 1.0, "tps": 1.0, "hz": 1.0, "ops": 1.0, "reqps": 1.0, "rpm": 60.0, "qpm": 60.0, "tpm": 60.0,
+                 "cpm": 60.0, "rph": 3_600.0}  # fmt: skip
+_PER_UNIT: Final = re.compile(r"(?:[a-zà-ÿ. ]*|1)\s*(?:/|p(?:er|ro|ar|or)[ _])\s*([a-z]+)", re.IGNORECASE)
+_COUNTS: Final = ("", "1", "requests", "request", "req", "reqs", "hits", "calls", "count", "operations", "queries", "#")
+_REQUESTS: Final = re.compile(r"req|hits|calls|quer", re.IGNORECASE)
+_TOTALS: Final = ("aggregated", "total", "all", "sum")
+_TIMES: Final = "|".join(sorted(_PER, key=len, reverse=True))
+_IN_NAME: Final = re.compile(
+    rf"/ ?({_TIMES})$|(?:^|[_ ])(?:p(?:er|ro|ar|or)[_ ]|/[_ ]?)({_TIMES})s?(?:$|[_ ])|(?:^|[_ ])(rpm|qpm|rps|qps)$", re.IGNORECASE
+)
+_NON_RATE_NAMES: Final = re.compile(
+    r"(?:^|[_ .])(?:cpu|mem|memory|ram|latency|duration|temperature?|ratio|bytes|utili[sz]ation)(?:$|[_ .])", re.IGNORECASE
+)
+
+
+def select_series(found: Observation, name: str | None) -> tuple[Series, ...]:
+    """The series that `name` names, or those of the only name there is: one, or one for each value of its labels."""
+    if name is not None:
+        wanted = tuple(one for one in found.series if name in (one.name, series_label(one.name, one.labels)))
+        return wanted or (found.one(name),)
+    names = list(dict.fromkeys(series.name for series in found.series))
+    if len(names) == 1:
+        return found.series
+    rates = [one for one in names if _is_requests(one, next(series.unit for series in found.series if series.name == one))]
+    if len(rates) == 1:
+        return tuple(series for series in found.series if series.name == rates[0])
+    some = ", ".join(names)[:400] or "none"
+    raise InputError(f"the data hold {len(found.series)} series: {some}; name one with --series")
+
+
+def resample_by_option(series: Series, option: str) -> tuple[Series, tuple[Finding, ...]]:
+    """The series in other steps: `said` is their length and what stands for each, as "1h:max" or "15min:mean"; the highest value
+    unless it is said. InputError: it is no such thing."""
+    length, _, rule = option.partition(":")
+    match = _LENGTH.fullmatch(length.strip())
+    unit = _PER.get((match[2] or "s").lower().removesuffix("s") or "s") if match else None
+    if match is None or unit is None:
+        raise InputError(f"--every {option}: write a length and what stands for it, such as 1h:max or 15min:mean")
+    found, findings = resample(series, float(match[1]) * unit, cast(Aggregation, rule or "max"))
+    return drop_missing(found), findings
+
+
+def _is_requests(name: str, unit: str) -> bool:
+    """Is this the series of requests among others? Its name says so, and it is a rate."""
+    return name.lower().startswith(("req", "http_req", "hits")) and (
+        rate_period_s(unit) is not None or _IN_NAME.search(name) is not None
+    )
+
+
+def request_rate(found: Observation, name: str | None, others: bool = False) -> tuple[Series, tuple[Finding, ...]]:
+    """Requests per second, and what was done on the way. InputError: the series is something else; with `others` a single one is
+    given as it is, in its own unit."""
+    finding_log = FindingLog()
+    rates = []
+    selected = select_series(found, name)
+    parts = _total_or_all(selected)
+    if name is None and len({one.name for one in found.series}) > 1:
+        what = f"of several series {selected[0].name} is taken for the load"
+        finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, selected[0].source, "another? name it with --series")
+    if len(parts) < len(selected):
+        what = f"{series_label(parts[0].name, parts[0].labels)} is the total of the others: it alone is taken"
+        finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, parts[0].source)
+    for series in parts:
+        if found.is_counter(series):
+            is_declared = series.name.endswith("_total") or found.metric_types.get(series.name) == "counter"
+            if not is_declared:
+                what = f"{series_label(series.name, series.labels)} only rises, but for falls to nearly 0: taken as a counter"
+                finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, series.source)
+            rate, findings = arrival_rate(series)
+            finding_log.extend(findings)
+            rates.append(drop_missing(Series(series.name, "1/s", rate.times_s, rate.values, series.labels, series.source)))
+        elif (what := _explain_non_rate(series)) and others and len(parts) == 1:
+            rates.append(series)
+        elif what:
+            advice = f"name another series, or its unit: --csv 'unit={series.name}:1/s'"
+            raise InputError(f"{series.source}: {what} is no number of requests: {advice}")
+        else:
+            rates.append(_to_per_second(series, finding_log))
+    return (rates[0] if len(rates) == 1 else _sum_series(rates, finding_log)), finding_log.findings()
+
+
+def _total_or_all(found: tuple[Series, ...]) -> tuple[Series, ...]:
+    """Where one series is the total of the others, it alone."""
+    totals = [one for one in found if any(value.lower() in _TOTALS for value in one.labels.values())]
+    return tuple(totals) if len(totals) == 1 else found
+
+
+def _to_per_second(series: Series, finding_log: FindingLog) -> Series:
+    seconds = rate_period_s(series.unit) if series.unit else None
+    name = series_label(series.name, series.labels)
+    if seconds is None and series.unit.lower() in _COUNTS:
+        inside = _IN_NAME.search(series.name)
+        seconds = rate_period_s(inside[3] or f"1/{inside[1] or inside[2]}") if inside else None
+        if seconds is None:
+            what = f"{name} names no unit: taken as requests per second"
+            finding_log.add(
+                FindingKind.FORMAT, Severity.NOTE, what, series.source, f"per minute? then say --csv 'unit={series.name}:1/min'"
+            )
+            return series
+    assert seconds is not None, "what is no rate was told apart before"
+    if seconds == 1.0:
+        return Series(series.name, "1/s", series.times_s, series.values, series.labels, series.source)
+    unit = series.unit or next((f"1/{time}" for time, length in _PER.items() if length == seconds), "")
+    finding_log.add(
+        FindingKind.FORMAT, Severity.NOTE, f"{name} is in {unit}: divided by {seconds:g} for requests per second", series.source
+    )
+    return Series(series.name, "1/s", series.times_s, series.values / seconds, series.labels, series.source)
+
+
+def _explain_non_rate(series: Series) -> str:
+    """How it says that it is no number of requests; "": it may be one."""
+    name = series_label(series.name, series.labels)
+    if series.unit.lower() not in _COUNTS:
+        return "" if rate_period_s(series.unit) is not None else f"{name} is in {series.unit}, which"
+    is_other = _NON_RATE_NAMES.search(series.name) and not _REQUESTS.search(series.name) and not _IN_NAME.search(series.name)
+    return f"{name} names no unit, and by its name it" if is_other else ""
+
+
+def rate_period_s(unit: str) -> float | None:
+    """How long the time is to which a rate's unit refers: 60 for rpm and req/min. None: it is no rate of a number of things."""
+    lowered = unit.strip().lower()
+    if lowered in _RATES:
+        return _RATES[lowered]
+    match = _PER_UNIT.fullmatch(lowered)
+    if match is None or lowered.split("/")[0].strip() in ("b", "bytes", "bit", "bits", "kb", "mb", "gb", "kib", "mib", "gib"):
+        return None
+    return _PER.get(match[1].removesuffix("s") or "s")
+
+
+def _sum_series(rates: list[Series], finding_log: FindingLog) -> Series:
+    """The sum, at the times that most have; where one has no value there, the times are left out."""
+    times = rates[0].times_s
+    for rate in rates[1:]:
+        times = np.intersect1d(times, rate.times_s, assume_unique=True)
+    name, source = rates[0].name, rates[0].source
+    labels = ", ".join(rates[0].labels)
+    if len(times) * 2 < max(len(rate.times_s) for rate in rates):
+        raise InputError(
+            f"{source}: {name} has {len(rates)} series, told apart by {labels}, which share few times and cannot be added up: "
+            f"name one, --series '{series_label(name, rates[0].labels)}'"
+        )
+    total = sum(rate.values[np.searchsorted(rate.times_s, times)] for rate in rates)
+    finding_log.add(
+        FindingKind.FORMAT, Severity.NOTE, f"{len(rates)} series of {name}, told apart by {labels}, are added up", source
+    )
+    return Series(name, "1/s", times, np.asarray(total, dtype=np.float64), {}, source)

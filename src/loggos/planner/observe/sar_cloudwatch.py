@@ -1,0 +1,157 @@
+"""What `sar` prints of a machine: blocks of columns behind a time of day, under a line that names the day; and CloudWatch's
+answers.
+
+`sadf -d` writes a table, and is read as one. Source: sar(1), sadf(1) of sysstat 12; the AWS CLI's reference,
+get-metric-statistics and get-metric-data.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from loggos.base.errors import InputError
+from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
+from loggos.lib.tabular.number_formats import PLAIN
+from loggos.lib.tabular.text import TextLines
+from loggos.planner.observe.column_detection import split_unit
+from loggos.planner.observe.dates import detect_date_order, parse_timestamp
+from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
+from loggos.planner.observe.jsonfile import decode_json, read_json_document
+from loggos.planner.observe.series_builder import SeriesBuilder, SeriesKey
+
+_HEAD: Final = re.compile(r"^\S+ \S+ \(([^)]*)\)\s+(\d{1,4}[-/.]\d{1,2}[-/.]\d{1,4})\s", re.ASCII)
+_ROW: Final = re.compile(r"^(\d{2}:\d{2}:\d{2})(?: ([AP]M))?\s+(.*)$", re.ASCII)
+_DAY_S: Final = 86_400.0
+_LABEL_COLUMNS: Final = (
+    "CPU",
+    "DEV",
+    "IFACE",
+    "TTY",
+    "BUS",
+    "FAN",
+    "TEMP",
+    "INTR",
+    "FILESYSTEM",
+)  # whose rows are told apart by a first cell
+
+
+def is_sar(first_lines: Sequence[str]) -> bool:
+    return any(_HEAD.match(line) for line in first_lines[:3])
+
+
+def read_sar(path: Path) -> Observation:
+    """A series for each column; those of processors, disks and so on are told apart by a label. InputError: it names no day."""
+    finding_log, source = FindingLog(), str(path)
+    builder = SeriesBuilder(source, finding_log)
+    day_s, last_s, label = 0.0, -1.0, ""
+    names: list[str] = []
+    for number, line in enumerate(TextLines(path, OBSERVE_LINE_BYTES_MAX), 1):
+        if head := _HEAD.match(line):
+            day = parse_timestamp(head[2], "month" if "/" in head[2] else detect_date_order([head[2]], source))
+            if day is None:
+                raise InputError(f"{source}:{number}: {head[2]} is no day")
+            day_s, last_s, names = day.seconds, -1.0, []
+            continue
+        row = _ROW.match(line)
+        if row is None or "RESTART" in line:
+            continue  # empty lines, averages, starts of the machine
+        cells = row[3].split()
+        if PLAIN.number(cells[-1]) is None:
+            label = cells[0].lower() if cells[0] in _LABEL_COLUMNS else ""
+            names = cells[1:] if label else cells
+            continue
+        clock = _clock_s(row[1], row[2])
+        if clock < last_s:
+            day_s += _DAY_S  # past midnight
+        last_s = clock
+        labels = ((label, cells[0]),) if label else ()
+        for name, cell in zip(names, cells[1:] if label else cells, strict=False):
+            if (value := PLAIN.number(cell)) is not None:
+                builder.add(SeriesKey(name, split_unit(name)[1], labels), day_s + clock, value, number)
+    series = builder.series()
+    if not series:
+        raise InputError(f"{source} holds no rows of sar; run it with LC_ALL=C, or write a table with sadf -d")
+    finding_log.add(
+        FindingKind.TIME_ZONE, Severity.NOTE, "sar names no zone: taken as UTC", source, "sadf -d -U writes exact times"
+    )
+    return Observation(series, finding_log.findings())
+
+
+def _clock_s(text: str, half: str | None) -> float:
+    hours, minutes, seconds = map(int, text.split(":"))
+    if half:
+        hours = hours % 12 + (12 if half == "PM" else 0)
+    return hours * 3_600.0 + minutes * 60.0 + seconds
+
+
+# --- CloudWatch --------------------------------------------------------------------------------------------------------------
+
+
+class _CloudWatchResult(msgspec.Struct):
+    Label: str | None = None
+    Id: str = ""
+    Timestamps: list[str | float] = []
+    Values: list[float | None] = []
+
+
+class _CloudWatchResponse(msgspec.Struct):
+    """Of get-metric-data, or of get-metric-statistics."""
+
+    MetricDataResults: list[_CloudWatchResult] | None = None
+    Label: str | None = None
+    Datapoints: list[dict[str, str | float | None]] | None = None
+
+
+def is_cloudwatch(first_lines: Sequence[str]) -> bool:
+    text = "".join(first_lines)
+    return '"MetricDataResults"' in text or '"Datapoints"' in text
+
+
+def read_cloudwatch(path: Path) -> Observation:
+    """Each metric, and each statistic of it, is a series. A sum over a period is a number in it, not a rate."""
+    finding_log, source = FindingLog(), str(path)
+    builder = SeriesBuilder(source, finding_log)
+    answer = decode_json(read_json_document(path), _CloudWatchResponse, source, "answer of CloudWatch")
+    for result in answer.MetricDataResults or ():
+        key = SeriesKey(result.Label or result.Id, "", ())
+        _add_points(builder, key, zip(result.Timestamps, result.Values, strict=False), source, finding_log)
+    points = [point for point in answer.Datapoints or () if "Timestamp" in point]
+    for name in sorted({name for point in points for name in point if name not in ("Timestamp", "Unit")}):
+        unit = str(next((point["Unit"] for point in points if point.get("Unit")), "")).strip()
+        key = SeriesKey(f"{answer.Label or ''} {name}".strip(), _UNITS.get(unit.lower(), unit), ())
+        _add_points(builder, key, [(point["Timestamp"], point.get(name)) for point in points], source, finding_log)
+    series = builder.series()
+    if not series:
+        raise InputError(f"{source} holds no points; is the period right, and the name of the metric?")
+    return Observation(series, finding_log.findings())
+
+
+_UNITS: Final = {
+    "none": "", "count": "", "percent": "%", "seconds": "s", "milliseconds": "ms", "bytes": "B", "count/second": "1/s",
+}  # fmt: skip
+
+
+def _add_points(
+    builder: SeriesBuilder,
+    key: SeriesKey,
+    points: Iterable[tuple[str | float | None, str | float | None]],
+    source: str,
+    finding_log: FindingLog,
+) -> None:
+    """In the order of their times: CloudWatch gives the newest first, or any order."""
+    found = []
+    for when, value in points:
+        moment = parse_timestamp(str(when), None)
+        time_s = when if isinstance(when, float) else None if moment is None else moment.seconds
+        if time_s is None:
+            finding_log.add(FindingKind.BAD_TIME, Severity.SERIOUS, f"{str(when)[:40]!r} is no time: left out", source)
+        else:
+            found.append((time_s, PLAIN.number(str(value))))
+    for time_s, number in sorted(found, key=lambda point: point[0]):
+        builder.add(key, time_s, math.nan if number is None else number, 0)

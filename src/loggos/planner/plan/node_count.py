@@ -1,0 +1,210 @@
+"""One node type to the number of nodes that every requirement asks for: latency, memory, disks, network, losses, availability.
+
+Rules: each requirement names the fewest nodes that must be alive for it, with its reason in words; the largest one binds. Then so
+many nodes are added that this number is left after every tolerated loss, that replicas find nodes of their own, and that enough
+nodes are up for the availability asked for. More load, a tighter objective or more losses never give fewer nodes of a type. Pure.
+"""
+
+from __future__ import annotations
+
+from math import ceil, inf, isnan
+from typing import Final, NamedTuple
+
+from loggos.base.limits import PLANNER_MEMBERS_MAX
+from loggos.planner.plan import capacity
+from loggos.planner.plan.fault_tolerance import KOfN, joint_availability, min_total
+from loggos.planner.plan.formatting import format_number
+from loggos.planner.plan.intent import Intent, NodeType
+from loggos.planner.plan.quorum import QuorumGroup
+from loggos.planner.plan.scenarios import LoadScenario
+
+GB: Final = 1024.0  # MB of memory in one GB
+ROUND: Final = 1e-9  # relative: what arithmetic may add before a number is rounded up
+
+
+class Requirement(NamedTuple):
+    """`alive` nodes are needed for this, because."""
+
+    what: str
+    alive: int
+    why: str
+
+
+class NodeCount(NamedTuple):
+    """How many nodes of a type one scenario needs. `alive` of them must work; `availability` is the share of time they do, voters
+    and replicas included; `steps` are the numbers on the way with their reasons."""
+
+    kind: NodeType
+    scenario: str
+    nodes: int
+    alive: int
+    availability: float
+    requirements: tuple[Requirement, ...]
+    steps: tuple[Requirement, ...]
+
+    @property
+    def binding(self) -> Requirement:
+        return max(self.requirements, key=lambda requirement: requirement.alive)
+
+
+class InfeasibleType(NamedTuple):
+    """This type cannot do it, because. `zero_load_ms`: if the objective is below it."""
+
+    kind: NodeType
+    scenario: str
+    why: str
+    zero_load_ms: float | None = None
+
+
+def round_up(amount: float) -> int:
+    return max(1, ceil(amount * (1 - ROUND)))
+
+
+def resource_requirements(
+    intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
+) -> list[Requirement] | InfeasibleType:
+    """What each resource asks for."""
+    try:
+        model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
+    except capacity.UnreachableLatencyError as error:
+        return InfeasibleType(kind, scenario.name, str(error), error.zero_load_ms)
+    alive = model.nodes_needed(scenario.per_s)
+    if alive is None:
+        return InfeasibleType(kind, scenario.name, describe_overload(model, scenario))
+    carried = model.max_load(alive) / alive
+    objective = f"{intent.objective.words} within {intent.objective.latency_ms:g} ms and {100 * intent.utilisation_max:g} % busy"
+    if isnan(model.latency_ms(scenario.per_s, alive)):
+        objective = f"{100 * intent.utilisation_max:g} % busy at the most; the law over nodes says nothing of latency"
+    why = f"{format_number(scenario.per_s)} requests/s at {format_number(carried)} a node ({objective})"
+    found = [Requirement("load", alive, why)]
+    found += memory_requirements(intent, kind, scenario, groups)
+    found += disk_requirements(intent, kind, scenario, groups)
+    return found + network_requirements(intent, kind, scenario, groups)
+
+
+def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> str:
+    assert isinstance(model, capacity.ClusterUslModel), "other models carry twice as much with twice the nodes"
+    best = model.best_node_count()
+    far = f", as far as it is known (to {model.valid_up_to:g} nodes, twice what was measured)" if model.valid_up_to < inf else ""
+    return (
+        f"{format_number(scenario.per_s)} requests/s are more than the scalability law gives at its best{far}:"
+        f" {format_number(model.max_load(best))} on {best} nodes; split the load over independent"
+        " clusters, lower alpha and beta, or measure with more nodes"
+    )
+
+
+def memory_requirements(
+    intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
+) -> list[Requirement]:
+    """Requests in flight (Little's law, at the objective's latency) and the share of the data that is held in memory."""
+    in_flight_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / GB
+    held_gb = 0.0
+    if intent.data is not None:
+        held_gb = scenario.data_gb * groups["data"].total * intent.data.memory_share
+    free = kind.memory_gb * intent.utilisation_max - intent.demand.memory_base_gb
+    assert free > 0, "the intent was checked"
+    if in_flight_gb + held_gb == 0:
+        return []
+    why = f"{format_number(in_flight_gb)} GB of requests in flight, {format_number(held_gb)} GB of data in memory, {format_number(free)} GB free a node"
+    return [Requirement("memory", round_up((in_flight_gb + held_gb) / free), why)]
+
+
+def disk_requirements(
+    intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
+) -> list[Requirement]:
+    """Room for every replica, and the rate at which replicas are written."""
+    kept_gb, written, fill = 0.0, 0.0, 0.75
+    if intent.data is not None:
+        kept_gb += scenario.data_gb * groups["data"].total
+        written += scenario.per_s * intent.load.write_share * intent.load.request_kb / 1000 * groups["data"].total
+        fill = intent.data.fill_max
+    if intent.streams is not None:
+        flow = scenario.produce_mb_per_s * groups["streams"].total
+        kept_gb += flow * intent.streams.retention_hours * 3.6
+        written += flow
+    found = []
+    if kept_gb and kind.disk_gb:
+        why = f"{format_number(kept_gb)} GB with all replicas on disks of {format_number(kind.disk_gb)} GB, filled to {100 * fill:g} %"
+        found.append(Requirement("disk", round_up(kept_gb / (kind.disk_gb * fill)), why))
+    if written and kind.disk_mb_per_s:
+        why = f"{format_number(written)} MB/s written by all replicas on disks of {format_number(kind.disk_mb_per_s)} MB/s"
+        found.append(Requirement("disk writes", round_up(written / (kind.disk_mb_per_s * intent.utilisation_max)), why))
+    return found
+
+
+def network_requirements(
+    intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
+) -> list[Requirement]:
+    """Requests, answers, and copies to the other replicas; the busier direction counts."""
+    if not kind.network_mb_per_s:
+        return []
+    inward, outward = scenario.per_s * intent.load.request_kb / 1000, scenario.per_s * intent.load.response_kb / 1000
+    replication_mb_per_s = 0.0
+    if intent.data is not None:
+        replication_mb_per_s += inward * intent.load.write_share * (groups["data"].total - 1)
+    if intent.streams is not None:
+        replication_mb_per_s += scenario.produce_mb_per_s * (groups["streams"].total - 1)
+        inward, outward = inward + scenario.produce_mb_per_s, outward + scenario.consume_mb_per_s
+    busier = max(inward, outward) + replication_mb_per_s
+    why = f"{format_number(busier)} MB/s one way, {format_number(replication_mb_per_s)} of it copies to replicas, over"
+    why += f" {format_number(kind.network_mb_per_s)} MB/s a node"
+    return [Requirement("network", round_up(busier / (kind.network_mb_per_s * intent.utilisation_max)), why)]
+
+
+def count_nodes(
+    intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
+) -> NodeCount | InfeasibleType:
+    """The fewest nodes of this type that satisfy the intent in this scenario, or why none do."""
+    found = resource_requirements(intent, kind, scenario, groups)
+    if isinstance(found, InfeasibleType):
+        return found
+    alive = max(requirement.alive for requirement in found)
+    total = min_total(alive, intent.site, intent.survive)
+    if total is None:
+        return InfeasibleType(kind, scenario.name, "nothing would be left after the losses to be survived")
+    steps = [Requirement("losses", total, f"{alive} of them are left after every loss that is to be survived")]
+    for key, group in groups.items():
+        if group.total > total:
+            total = group.total
+            steps.append(Requirement(key, total, f"each of {group.total} {member_noun(key)} stands on a node of its own"))
+    reached = nodes_for_availability(intent, total, alive, groups)
+    if reached is None:
+        ceiling = availability(intent, PLANNER_MEMBERS_MAX, alive, groups)
+        why = f"enough nodes are up for {ceiling:.7g} of the time at the most, and {intent.objective.availability:g} is asked for"
+        return InfeasibleType(kind, scenario.name, f"{why}: name more zones or better ones, or relax the availability")
+    if reached > total:
+        words = f"so that {alive} of them are up for {intent.objective.availability:g} of the time"
+        steps.append(Requirement("availability", reached, words))
+    model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
+    if isinstance(model, capacity.ClusterUslModel) and reached > model.best_node_count():
+        words = f"{reached} nodes would be needed with those that may be lost, and beyond {model.best_node_count()} more of them carry less"
+        return InfeasibleType(kind, scenario.name, f"{words}, or were not measured: split the load over independent clusters")
+    if kind.most is not None and reached > kind.most:
+        return InfeasibleType(kind, scenario.name, f"{reached} nodes are needed, and {kind.most} can be had")
+    up_share = availability(intent, reached, alive, groups)
+    return NodeCount(kind, scenario.name, reached, alive, up_share, tuple(found), tuple(steps))
+
+
+def member_noun(key: str) -> str:
+    return "voters" if key == "voters" else "replicas"
+
+
+def availability(intent: Intent, nodes: int, alive: int, groups: dict[str, QuorumGroup]) -> float:
+    """Of nodes, voters and replicas together."""
+    return joint_availability([KOfN(alive, nodes), *(group.part for group in groups.values())], intent.site)
+
+
+def nodes_for_availability(intent: Intent, least: int, alive: int, groups: dict[str, QuorumGroup]) -> int | None:
+    """The fewest nodes, `least` or more, with which the whole is available enough; None if no number is."""
+    asked = intent.objective.availability
+    if availability(intent, least, alive, groups) >= asked:
+        return least
+    low, high = least, least + 1
+    while availability(intent, high, alive, groups) < asked:
+        if high >= max(PLANNER_MEMBERS_MAX, 2 * least):
+            return None
+        low, high = high, min(max(PLANNER_MEMBERS_MAX, 2 * least), high + 2 * (high - low))
+    while high - low > 1:
+        middle = (low + high) // 2
+        low, high = (low, middle) if availability(intent, middle, alive, groups) >= asked else (middle, high)
+    return high

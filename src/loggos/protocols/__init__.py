@@ -1,0 +1,1 @@
+"""Wire codecs that clients and servers share."""

@@ -1,0 +1,172 @@
+"""Asks a Kafka, of whatever make, by its protocol: what commands and checks need to know and change, one question at a time.
+
+    with Kafka("127.0.0.1:9092") as kafka:
+        kafka.any().ask("Metadata", {"topics": None}).topics
+
+Each broker is asked in the newest version that both sides know. It reads and writes no records: clients made for that do.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import time
+from collections.abc import Callable, Collection, Mapping
+from types import TracebackType
+from typing import Any, Final, TypeVar
+
+from loggos.base.errors import ClientError
+from loggos.base.interfaces import Buffer
+from loggos.base.limits import KAFKA_FRAME_BYTES_MAX
+from loggos.protocols.kafka.codec import after_tags, reader, writer
+from loggos.protocols.kafka.errors import Code
+from loggos.protocols.kafka.schema import messages
+
+R = TypeVar("R")
+CLIENT: Final = b"loggos"
+RETRY_S: Final = 0.1
+_HEAD: Final = struct.Struct(">hhih")
+_SIZE: Final = struct.Struct(">i")
+_NEWEST: Final = {"OffsetCommit": 9, "OffsetFetch": 9}  # later versions identify topics by id, not by name
+_GROUP: Final = 0  # the kind of a coordinator
+
+
+class KafkaFailure(ClientError):
+    """What was asked for cannot be had. `code`: as the protocol names it; None: no answer."""
+
+    def __init__(self, reason: str, code: Code | None = None) -> None:
+        super().__init__(reason)
+        self.code = code
+
+
+def raise_for_error(error: int, what: str, reason: str | None = None) -> None:
+    """KafkaFailure, if there is an error."""
+    if error:
+        code = Code(error) if error in Code._value2member_map_ else Code.UNKNOWN_SERVER_ERROR
+        raise KafkaFailure(f"{what}: {reason or code.name.lower().replace('_', ' ')}", code)
+
+
+class BrokerConnection:
+    """A connection to one broker. KafkaFailure: it is not there, or does not answer in time."""
+
+    def __init__(self, address: tuple[str, int], timeout_s: float) -> None:
+        self._address, self._correlation_id = address, 0
+        try:
+            self._socket = socket.create_connection(address, timeout_s)
+        except OSError as error:
+            raise KafkaFailure(f"no Kafka at {address[0]}:{address[1]}: {error.strerror or error}: is it running?") from None
+        self._versions: dict[int, range] = {}
+        for api in self._call("ApiVersions", 0, {}).api_keys:
+            self._versions[api.api_key] = range(api.min_version, api.max_version + 1)
+
+    def ask(self, name: str, message: Mapping[str, Any]) -> Any:
+        """The answer's record, with the fields of all versions."""
+        request = messages()[name, "request"]
+        theirs = self._versions.get(request.key, range(0))
+        known = range(max(theirs.start, request.versions.start), min(theirs.stop, request.versions.stop))
+        if not known:
+            raise KafkaFailure(f"the broker at {self._address[0]}:{self._address[1]} does not know {name}")
+        return self._call(name, min(known[-1], _NEWEST.get(name, known[-1])), message)
+
+    def _call(self, name: str, version: int, message: Mapping[str, Any]) -> Any:
+        self._correlation_id += 1
+        request, response = messages()[name, "request"], messages()[name, "response"]
+        out = bytearray(_HEAD.pack(request.key, version, self._correlation_id, len(CLIENT)) + CLIENT)
+        if version >= request.flexible_from:
+            out.append(0)
+        writer(name, "request", version)(out, message)
+        try:
+            self._socket.sendall(_SIZE.pack(len(out)) + out)
+            size = _SIZE.unpack(self._read(_SIZE.size))[0]
+            if not 4 <= size <= KAFKA_FRAME_BYTES_MAX:
+                raise KafkaFailure(f"whoever answers at {self._address[0]}:{self._address[1]} does not speak Kafka's protocol")
+            body: Buffer = self._read(size)[4:]
+        except OSError as error:
+            where = f"{self._address[0]}:{self._address[1]}"
+            raise KafkaFailure(f"the broker at {where} did not answer {name}: {error.strerror or error}") from None
+        if version >= response.flexible_from and name != "ApiVersions":
+            body = after_tags(body)
+        return reader(name, "response", version)(body)
+
+    def _read(self, size: int) -> bytes:
+        pieces = []
+        while size:
+            piece = self._socket.recv(min(size, 1 << 20))
+            if not piece:
+                raise ConnectionResetError("it hung up")
+            pieces.append(piece)
+            size -= len(piece)
+        return b"".join(pieces)
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+class Kafka:
+    """All brokers of a cluster, found by `servers`: "host:port,…"."""
+
+    def __init__(self, servers: str, timeout_s: float = 10.0) -> None:
+        self._servers = [_address(server) for server in servers.split(",") if server.strip()]
+        self._timeout_s = timeout_s
+        self._connections: dict[tuple[str, int], BrokerConnection] = {}
+        self._brokers: dict[int, tuple[str, int]] = {}
+
+    def __enter__(self) -> Kafka:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None) -> None:
+        for connection in self._connections.values():
+            connection.close()
+
+    def retry(self, action: Callable[[], R], transient: Collection[Code]) -> R:
+        """Return the result of `action`, repeating it for up to the time-out while it fails with one of these codes."""
+        deadline = time.monotonic() + self._timeout_s
+        while True:
+            try:
+                return action()
+            except KafkaFailure as failure:
+                if failure.code not in transient or time.monotonic() > deadline:
+                    raise
+            self._brokers = {}  # the next attempt may need a broker that has just joined
+            time.sleep(RETRY_S)
+
+    def any(self) -> BrokerConnection:
+        """The first broker that answers. One that is connected comes first, so that a hung one costs its time-out only once."""
+        failure: KafkaFailure | None = None
+        for address in sorted(self._servers, key=lambda address: address not in self._connections):
+            try:
+                return self._connect(address)
+            except KafkaFailure as error:
+                failure = error
+        raise failure or KafkaFailure("no address of a broker is given: write for example 127.0.0.1:9092")
+
+    def _connect(self, address: tuple[str, int]) -> BrokerConnection:
+        if address not in self._connections:
+            self._connections[address] = BrokerConnection(address, self._timeout_s)
+        return self._connections[address]
+
+    def brokers(self) -> dict[int, tuple[str, int]]:
+        """Where each is."""
+        if not self._brokers:
+            response = self.any().ask("Metadata", {"topics": []})
+            self._brokers = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
+        return self._brokers
+
+    def broker(self, node: int) -> BrokerConnection:
+        if node not in self.brokers():
+            raise KafkaFailure(f"broker {node} is not there")
+        return self._connect(self.brokers()[node])
+
+    def coordinator(self, group: str) -> BrokerConnection:
+        """Who looks after this group."""
+        response = self.any().ask("FindCoordinator", {"key": group, "key_type": _GROUP, "coordinator_keys": [group]})
+        found = response.coordinators[0] if response.coordinators else response
+        raise_for_error(found.error_code, f"group {group} has no coordinator", found.error_message)
+        return self._connect((found.host, found.port))
+
+
+def _address(text: str) -> tuple[str, int]:
+    host, _, port = text.strip().rpartition(":")
+    if not host or not port.isdigit():
+        raise KafkaFailure(f"{text.strip()!r} is no address of a broker: write for example 127.0.0.1:9092")
+    return host.strip("[]"), int(port)

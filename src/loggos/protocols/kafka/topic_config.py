@@ -1,0 +1,15 @@
+"""Values of topic settings that both the broker and its clients use."""
+
+from typing import Final
+
+FOREVER: Final = (1 << 63) - 1
+
+# cleanup.policy
+DELETE: Final = "delete"
+COMPACT: Final = "compact"
+
+# message.timestamp.type
+CREATE_TIME: Final = "CreateTime"
+LOG_APPEND_TIME: Final = "LogAppendTime"
+
+NO_EFFECT: Final = "No effect: "  # begins the description of a setting that Loggos stores and ignores

@@ -1,0 +1,230 @@
+"""What an acceptor has told, it must hold: a check that does not wait for the loss to be felt.
+
+Every Promise and Accepted that a node may send is written down, by life. A promise is on its disk by then, and it votes at no
+lower ballot any more. When the same life (node and incarnation)
+comes back from its disk, it must know a promise and entries no lower than what it told: else it voted and forgot
+(rules 2, 6, 7). What it knew as chosen when it voted it may hold at a lower ballot: a later leader can only propose the
+same value there. Nor may it know an entry that it was never given. A node that lost its state comes back under another
+incarnation, of which nothing is asked.
+
+For what a leader takes for chosen in its term, a quorum must have voted at its ballot: its own disk has it, and others have
+told that theirs do; for what a follower takes for chosen by its own vote and its leader's, these two must have. A voter that
+lost its state counts in the life that the cell knows.
+What a new leader proposes in an open slot, a quorum that promised its ballot must show to be safe: of what they accepted
+there, it is the value of the highest ballot (Lamport's `SafeAt`, on which all agreement rests).
+And no batch is applied of which its leader's run of slots, from its opening no-op on, has a hole before it, nor does a
+leader propose a slot and leave one before it open (rule 1).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import combinations
+from typing import Any
+
+from crc32c import crc32c
+
+from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
+from loggos.consensus.core import EngineLimits
+from loggos.consensus.engine import Paxos
+from loggos.consensus.leader import Leadership
+from loggos.consensus.types import Accepted, Entry, EntryKind, HardState, Outgoing, Promise, Ready, RestoredState
+from loggos.sim.checkers.history import Violation
+from loggos.sim.scenarios.vote_counting import VoterIncarnation, vote_reporting_engine
+
+REPORTS_MAX = 5  # violations by life: enough to see what is wrong
+ANY_BALLOT = Ballot(1)  # at whatever ballot
+Value = tuple[Ballot, EntryKind, int]  # an entry without its slot and ballot
+
+
+class _AcceptorState:
+    __slots__ = ("accepted", "chosen", "submitted", "promised", "proposed", "saved", "stored")
+
+    def __init__(self) -> None:
+        self.promised = Ballot(0)
+        self.saved = Ballot(0)  # the highest promise that is durable
+        self.chosen = Slot(0)  # the prefix that it said to know as chosen, with a vote
+        self.stored: dict[Slot, Ballot] = {}  # durable, as far as the driver says
+        self.accepted: dict[Slot, Ballot] = {}
+        self.proposed = (Ballot(0), Slot(0))  # its newest ballot as a leader, and the last slot of it
+        self.submitted: dict[tuple[Slot, Ballot], int] = {}  # all that was ever handed to the disk: checksums of the payloads
+
+
+class AcceptorChecker:
+    """One per run."""
+
+    def __init__(self, violations: list[Violation]) -> None:
+        self._states: dict[tuple[NodeId, Incarnation], _AcceptorState] = {}
+        self._violations = violations
+        self._has_reported_choice = False
+        self._values: dict[tuple[Slot, Ballot], Value] = {}  # all that was ever accepted; one leader has a ballot, so one value
+        self._runs: dict[Slot, Ballot] = {}  # by slot: whose unbroken run it ends; 0: a broken one
+
+    def started(self, node: NodeId, restored: RestoredState) -> None:
+        """A node comes up with what its disk gave: is all there that this life has told?"""
+        state = self._states.setdefault((node, restored.incarnation), _AcceptorState())
+        held = {entry.slot: entry.ballot for entry in restored.entries}
+        promised = max([restored.hard_state.promised, *held.values()])
+        if promised < state.promised:
+            self._report(f"node {node} promised {state.promised}, and came back with {promised}")
+        lost = [
+            slot
+            for slot, ballot in state.accepted.items()
+            if slot > restored.snapshot_slot and held.get(slot, Ballot(0)) < ballot
+        ]
+        for slot in sorted(lost)[:REPORTS_MAX]:
+            sent = state.accepted[slot]
+            self._report(f"node {node} accepted slot {slot} at {sent}, and came back with {held.get(slot, 'nothing')} there")
+        for entry in restored.entries:
+            if entry.slot > restored.snapshot_slot and state.submitted.get((entry.slot, entry.ballot)) != crc32c(entry.payload):
+                self._report(f"node {node} came back with an entry in slot {entry.slot} at {entry.ballot} that it never had")
+                break
+        state.stored, state.saved = held, promised
+        state.accepted = {slot: ballot for slot, ballot in state.accepted.items() if slot > restored.snapshot_slot}
+
+    def sent(self, node: NodeId, incarnation: Incarnation, messages: Iterable[Outgoing]) -> None:
+        """These may leave the node now."""
+        state = self._states[node, incarnation]
+        for _, message in messages:
+            if isinstance(message, Accepted):
+                if message.ballot < state.promised:
+                    self._report(f"node {node} voted at {message.ballot}, though it had promised {state.promised}")
+                state.chosen = max(state.chosen, message.chosen)
+                for slot in range(message.first, message.last + 1):
+                    ballot = message.ballot if slot > message.chosen else ANY_BALLOT
+                    state.accepted[Slot(slot)] = max(ballot, state.accepted.get(Slot(slot), Ballot(0)))
+            elif isinstance(message, Promise):
+                if message.ballot > state.saved:
+                    self._report(f"node {node} promised {message.ballot}, and its disk has {state.saved}")
+                state.promised = max(state.promised, message.ballot)
+
+    def proposed(self, node: NodeId, incarnation: Incarnation, ballot: Ballot, slots: Iterable[Slot], chosen: Slot) -> None:
+        """A leader closes slot after slot from its chosen prefix on, and leaves none open. (Not all that it proposes leaves it at
+        once: a follower that lags gets it later.)"""
+        state = self._states[node, incarnation]
+        earlier, last = state.proposed
+        upto = max(last if earlier == ballot else Slot(0), chosen)
+        for slot in slots:
+            if slot > upto + 1:
+                what = f"node {node} proposed slot {slot} at {ballot}, and left slot {upto + 1} open"
+                self._violations.append(Violation("primary-order", what))
+            upto = max(upto, slot)
+        state.proposed = (ballot, upto)
+
+    def submitted(self, node: NodeId, incarnation: Incarnation, entries: Iterable[Entry]) -> None:
+        """These are on their way to the disk."""
+        submitted = self._states[node, incarnation].submitted
+        for entry in entries:
+            value = self._values[entry.slot, entry.ballot] = _value(entry)
+            submitted[entry.slot, entry.ballot] = value[2]
+
+    def stored(
+        self, node: NodeId, incarnation: Incarnation, entries: Iterable[Entry], hard_state: HardState | None = None
+    ) -> None:
+        """These are durable."""
+        state = self._states[node, incarnation]
+        for entry in entries:
+            state.stored[entry.slot] = entry.ballot
+            state.saved = max(state.saved, entry.ballot)
+        if hard_state is not None:
+            state.saved = max(state.saved, hard_state.promised)
+
+    def chosen(self, by: NodeId, ballot: Ballot, slot: Slot, voters: Iterable[VoterIncarnation], quorum: int) -> None:
+        """By the votes of these voters, as far as it knows of any, a node takes the entry of a slot for chosen."""
+        holders = [voter[0] for voter in voters if self._has_voted(voter, by, slot, ballot)]
+        if len(holders) < quorum and not self._has_reported_choice:
+            self._has_reported_choice = True
+            self._report(f"node {by} took slot {slot} for chosen at {ballot}, for which only {holders} have voted")
+
+    def _has_voted(self, voter: VoterIncarnation, by: NodeId, slot: Slot, ballot: Ballot) -> bool:
+        """A node's own vote is that its disk has the entry; others must have told theirs."""
+        state = self._states.get(voter)
+        if state is None:
+            return False
+        votes = state.stored if voter[0] == by else state.accepted
+        return state.chosen >= slot or votes.get(slot, Ballot(0)) >= ballot
+
+    def proposed_in_open_slot(self, by: NodeId, entry: Entry, voters: Iterable[VoterIncarnation], quorum: int) -> None:
+        """A new leader proposes this in a slot that may have been open; by the promises of these voters it may."""
+        states = [(voter[0], self._states[voter]) for voter in voters if voter in self._states]
+        bound = [state for node, state in states if node == by or state.promised >= entry.ballot]
+        value = _value(entry)
+        for among in combinations(bound, quorum):
+            highest = max(state.stored.get(entry.slot, Ballot(0)) for state in among)
+            if not highest or highest >= entry.ballot or self._values[entry.slot, highest] == value:
+                return
+        accepted = {node: state.stored.get(entry.slot, 0) for node, state in states}
+        what = f"node {by} proposed another value in slot {entry.slot} at {entry.ballot} than was accepted before: {accepted}"
+        self._violations.append(Violation("agreement", what))
+
+    def delivered(self, node: NodeId, chosen: Entry, applied: Entry) -> None:
+        """What was chosen in a slot, and as what the state machine gets it."""
+        slot, run = chosen.slot, self._runs.get(Slot(chosen.slot - 1), Ballot(0))
+        if chosen.kind is EntryKind.NOOP:
+            run = chosen.origin
+        elif chosen.origin != run:
+            run = Ballot(0)
+            if applied.kind is not EntryKind.NOOP and self._runs.get(slot) is None:
+                what = f"slot {slot}, proposed at {chosen.origin}, though what that leader proposed before it is lost"
+                self._violations.append(Violation("primary-order", f"node {node} applied {what}"))
+        self._runs[slot] = run
+
+    def _report(self, message: str) -> None:
+        self._violations.append(Violation("durability", message))
+
+
+def _value(entry: Entry) -> Value:
+    return entry.origin, entry.kind, crc32c(entry.payload)
+
+
+def checked_engine(
+    base: type[Any],
+    checker: AcceptorChecker,
+    bounds: EngineLimits = EngineLimits(),
+    on_settled: Callable[[NodeId], None] = lambda node: None,
+) -> type[Any]:
+    """An engine type that tells the witness what it may send, and what it began with; `settled` is told of each leader whose
+    first entry is chosen, before any of its clients is."""
+
+    def counted(engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterIncarnation]) -> None:
+        checker.chosen(engine.node, ballot, slot, voters, engine.quorum)
+
+    class CheckedEngine(vote_reporting_engine(base, counted)):  # type: ignore[misc]
+        def __init__(self, node: NodeId, restored: RestoredState, **more: Any) -> None:
+            checker.started(node, restored)
+            self._unsent: dict[int, tuple[Outgoing, ...]] = {}
+            self._unstored: dict[int, tuple[tuple[Entry, ...], HardState | None]] = {}
+            super().__init__(node, restored, **{"bounds": bounds, **more})
+
+        def propose_entry(self, lead: Leadership, entry: Entry) -> None:
+            if lead.campaign is not None:
+                voters = self.membership.voters.items()
+                states = [(node, voter.incarnation) for node, voter in voters if voter.vouches_from <= entry.slot]
+                checker.proposed_in_open_slot(self.node, entry, states, self.quorum)
+            super().propose_entry(lead, entry)
+
+        def ready(self) -> Ready | None:
+            ready: Ready | None = super().ready()
+            if ready is not None:
+                checker.sent(self.node, self.incarnation, ready.messages)
+                if ready.messages_after:
+                    self._unsent[ready.number] = ready.messages_after
+                if ready.entries and self.lead is not None:
+                    ballot = self.lead.ballot
+                    slots = [entry.slot for entry in ready.entries if entry.ballot == ballot]
+                    checker.proposed(self.node, self.incarnation, ballot, slots, self.log.chosen)
+                if ready.entries or ready.hard_state:
+                    checker.submitted(self.node, self.incarnation, ready.entries)
+                    self._unstored[ready.number] = ready.entries, ready.hard_state
+                for entry in ready.committed:
+                    checker.delivered(self.node, self.log.get(entry.slot), entry)
+                    if self.lead is not None and (entry.ballot, entry.slot) == (self.lead.ballot, self.lead.own_slot):
+                        on_settled(self.node)
+            return ready
+
+        def persisted(self, number: int) -> None:
+            checker.stored(self.node, self.incarnation, *self._unstored.pop(number, ((), None)))
+            checker.sent(self.node, self.incarnation, self._unsent.pop(number, ()))
+            super().persisted(number)
+
+    return CheckedEngine

@@ -1,0 +1,463 @@
+"""The nemesis of clusters: what is recoverable here, beyond what the simulator's own nemesis knows.
+
+Silent damage (a lost or misdirected write) is told from a torn tail only if later batches follow it in the journal. A
+crash right on it is a double fault, which reference/guarantees.md excludes; so a host with fresh silent damage is not crashed
+before it has written on. Likewise rot spares the last batch of a journal.
+
+The moment that matters is often a short one, which random times seldom meet. So:
+- an ambush waits for an event of a node (it changes its leader, it promises, a snapshot is there, a new life begins) and
+  strikes that node right then;
+- a seesaw keeps two halves apart for good and lets one voter between them see them in turn, so that each half may hold it
+  for its own; ambushes await it there;
+- to depose is to hit whoever leads at that moment, often while the others' disks are slow; to muzzle it, to cut it off when
+  it has just answered a client and no other node knows yet that it may; to make it stutter, to lose a part of what it says,
+  and then the leader, once the others hold what follows a slot that none of them has;
+- to usurp is to depose a leader that has entries of its own, to muzzle the next one when its first entry is on its way or
+  chosen, and to let the first one come back, with its entries in the same slots;
+- to trail is to hear the leader late while the others' clients come, who have seen more;
+- to tear is to cut the power in the middle of a journal write of several sectors;
+- to lag is to be away for so short a time that the clients stay, and so long that a snapshot is needed;
+- where disks are slow and nothing else is wrong, it is judged, too: the leader stays if all are equally slow, it makes way if its
+  disk alone is, and writes go on either way;
+- an echo brings a client's command to the log once more: as it was, with one missing before it, or as of a former
+  connection of the session (no node does that; rule 11 holds even so);
+- a leap is a jump of the wall clock of whoever leads, which stamps the log;
+- after a sync error a node is crashed as well, whether it stopped by itself or not.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Sequence
+from typing import Final
+
+from loggos.app.build import Node
+from loggos.coordination.commands import MACHINE_ID, REQUESTS_HEADER
+from loggos.coordination.sessions import Session
+from loggos.sim.environment.hosts import SimEnvironment, SimHost
+from loggos.sim.environment.inodes import all_files
+from loggos.sim.environment.nemesis import DEFAULT_WEIGHTS, Args, Arguments, FaultSchedule, FaultStep, Nemesis
+from loggos.sim.environment.trace import RandomStream
+from loggos.sim.scenarios.cluster import PEER_PORT, SimCluster
+from loggos.sim.scenarios.slow_disk_check import SlowDiskCheck
+
+CRASHING: Final = ("crash", "power_cut", "power_cut_all", "wipe", "rot", "sync_error", "write_error", "tear")
+BATCHES_AFTER: Final = 3  # journal batches after silent damage that make it mid-log damage
+DEPOSING: Final = {"stutter": 8, "muzzle": 6, "doze": 4, "crash": 4, "isolate": 2, "hang_disk": 1, "power_cut": 1}  # shares
+EVENTS: Final = ("leader", "leader", "promise", "promise", "promise", "snapshot", "snapshot installed", "serves")
+AMBUSHES_MAX: Final = 3  # waiting at once
+ALONE_S: Final = 0.4  # awake; then it notices
+GAP_POLL_S: Final = 0.002
+GAP_POLLS_MAX: Final = 100
+REPLACED_S: Final = 1.0  # until another leads
+USURPER_WAITS_S: Final = 3.0  # for the next leader
+TEAR_TRIES_MAX: Final = 30
+TORN_SECTORS_MIN: Final = 2
+ECHO_GAP: Final = 1_000  # operations missing: far more than one connection of a client brings
+SET_ASIDE: Final = "damaged-"  # nobody reads what lies there
+
+
+def _ambush(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    return {
+        "event": rng.choice(EVENTS),
+        "action": rng.choice(["crash", "crash", "power_cut", "pause", "wipe"]),
+        "delay_s": round(rng.expovariate(1 / 0.002), 6),
+        "for_s": round(0.03 + 3 * rng.random() ** 3, 3),
+        "times": rng.choice([1, 1, 2, 3]),
+    }
+
+
+def _seesaw(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    names = list(voters)
+    rng.shuffle(names)
+    half = len(names) // 2
+    turns = rng.randint(3, 8)
+    return {
+        "between": names[0],
+        "sides": [names[1 : 1 + half], names[1 + half :]],
+        "turns_s": [round(rng.uniform(0.05, 0.45), 3) for _ in range(turns)],
+        "struck": [rng.chance(0.6) for _ in range(turns)],
+        "delay_s": round(rng.expovariate(1 / 0.0007), 6),
+        "down_s": round(rng.uniform(0.01, 0.2), 3),
+        "skips": rng.choice([0, 0, 0, 1]),
+    }
+
+
+def _depose(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    how = rng.choices(list(DEPOSING), list(DEPOSING.values()))[0]
+    until_replaced = how in ("stutter", "muzzle", "doze") or rng.chance(0.5)
+    for_s = round(0.1 + 2 * rng.random() ** 2, 3) + (REPLACED_S if until_replaced else 0.0)
+    return {
+        "how": how,
+        "for_s": for_s,
+        "rejects": rng.chance(0.8),
+        "after_s": round(rng.uniform(0.055, 0.15), 4),
+        "slow_s": rng.choice([0.0, 1.5, 1.5]),
+        "one_slow": rng.chance(0.5),
+        "young_s": rng.choice([0.0, round(rng.uniform(0.1, 0.6), 3), round(rng.uniform(0.1, 0.6), 3)]),
+    }
+
+
+def _usurp(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    return {
+        "alone_s": round(rng.uniform(0.1, 0.35), 3),
+        "for_s": round(rng.uniform(0.9, 2.0), 3),
+        "crowned": rng.choice(["settled", "elected"]),
+        "delay_s": round(rng.uniform(0.0, 0.006), 6),
+    }
+
+
+def _trail(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    return {
+        "host": rng.choice(voters),
+        "delay_s": round(rng.uniform(0.3, 0.45), 3),
+        "chases": rng.randint(1, 4),
+        "clients": others,
+    }
+
+
+def _tear(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    slow_s, for_s = round(rng.uniform(0.05, 0.35), 3), round(0.02 + rng.random() ** 2, 3)
+    return {"host": rng.choice(voters), "slow_s": slow_s, "for_s": for_s}
+
+
+def _lag(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    host = rng.choice(voters)
+    groups = [[host], [name for name in voters if name != host]]
+    return {"host": host, "groups": groups, "for_s": round(rng.uniform(0.3, 1.3), 3), "is_slow": rng.chance(0.7)}
+
+
+def _echo(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    how = rng.choice(["repeat", "gap", "gap", "former", "former"])
+    return {"how": how, "which": round(rng.random(), 6), "where": round(rng.random(), 6)}
+
+
+def _leap(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    """From a minute to a year."""
+    return {"milliseconds": int(10 ** rng.uniform(4.8, 10.5)) * rng.choice([1, 1, -1])}
+
+
+def _slow_syncs(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    """Long enough for several writes, and for another leader."""
+    sync_s = round(0.3 + 1.7 * rng.random() ** 2, 3)
+    return {"sync_s": sync_s, "for_s": round(3 + 8 * sync_s, 3), "alone": rng.chance(0.5)}
+
+
+def _sync_error(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
+    for_s = round(0.05 + rng.random() ** 2, 3)
+    return {"host": rng.choice(voters), "for_s": for_s, "crash_after_s": round(for_s + 0.6 * rng.random(), 3)}
+
+
+ARGUMENTS: Final[dict[str, Arguments]] = {
+    "ambush": _ambush, "seesaw": _seesaw, "depose": _depose, "usurp": _usurp, "trail": _trail, "tear": _tear, "lag": _lag,
+    "echo": _echo, "leap": _leap, "slow_syncs": _slow_syncs, "sync_error": _sync_error,
+}  # fmt: skip
+WEIGHTS: Final = {**DEFAULT_WEIGHTS, "ambush": 6, "seesaw": 2, "depose": 12, "usurp": 6, "trail": 3, "tear": 6, "lag": 5}
+
+
+class ClusterNemesis(Nemesis):
+    """Keeps double faults out of the schedule."""
+
+    def __init__(self, env: SimEnvironment, voters: Sequence[str], schedule: FaultSchedule, cluster: SimCluster) -> None:
+        super().__init__(env, voters, schedule, cluster)
+        self._cluster = cluster
+        self._ambushes: list[Args] = []
+        cluster.on_event = self._on_node_event
+        cluster.recorder.on_answer = self._on_first_reply
+        self._muzzle: Args | None = None  # for whoever leads when it has answered a client before all others
+        self._usurpation: Args | None = None  # waits for the next leader
+        self._is_slow_disk_phase = False  # disks are slow, and how the cell takes it is judged
+        self._silent: dict[str, int | None] = {}  # host → its journal's batches when the silent damage ended; None: it goes on
+
+    def perform(self, step: FaultStep) -> None:
+        names = [step.args["host"]] if "host" in step.args else list(step.args.get("hosts", ()))
+        if step.action in CRASHING and any(self._has_fresh_damage(name) for name in names):
+            self.skipped += 1
+            return
+        super().perform(step)
+
+    def _do_ambush(self, args: Args) -> None:
+        self._ambushes = [*self._ambushes, *[args] * args["times"]][-AMBUSHES_MAX:]
+
+    def _on_node_event(self, host: SimHost, event: str) -> None:
+        if self._is_healed:
+            return
+        usurpation = self._usurpation
+        if usurpation is not None and event == usurpation["crowned"] and host.name != usurpation["host"]:
+            if event == "settled":
+                self._silence_new_leader(host, usurpation)
+            else:  # its first entry is on its way
+                self.env.loop.call_later(
+                    usurpation["delay_s"], self._silence_new_leader, host, usurpation, context=self.env.context
+                )
+        waiting = next((a for a in self._ambushes if a["event"] == event and a.get("host", host.name) == host.name), None)
+        if waiting is None:
+            return
+        self._ambushes.remove(waiting)
+        if waiting.get("skips"):
+            self._ambushes.append({**waiting, "skips": waiting["skips"] - 1})
+            return
+        strike = FaultStep(
+            0.0, waiting["action"], {"host": host.name, "for_s": waiting["for_s"], "silent": False, "survival": None}
+        )
+        self.env.loop.call_later(waiting["delay_s"], self._strike, strike, context=self.env.context)
+
+    def _do_depose(self, args: Args) -> None:
+        """Whoever leads now is hit; isolated, it keeps its clients, and leads on until it notices."""
+        leader = self._cluster.leader()
+        if leader is None:
+            return
+        others = [name for name in self.voters if name != leader.name]
+        more = {"host": leader.name, "groups": [[leader.name], others], "silent": False, "survival": None}
+        strike = FaultStep(0.0, args["how"], {**args, **more})
+        if args["how"] in ("doze", "muzzle", "stutter") or not args["slow_s"]:
+            self.perform(strike)
+            return
+        self._slow_disks(others[-1:] if args["one_slow"] else others, args["slow_s"])
+        self.env.loop.call_later(args["after_s"], self._strike, strike, context=self.env.context)
+
+    def _slow_disks(self, names: list[str], seconds: float) -> None:
+        for name in names:
+            self._set_fault({"host": name, "for_s": seconds}, "slow", 0.5)
+
+    def _do_doze(self, args: Args) -> None:
+        """It is paused, and cut off for longer than that: when it goes on it does not know that it leads no longer."""
+        self._silence(args["host"], args["for_s"] + ALONE_S)
+        self._do_pause(args)
+
+    def _do_stutter(self, args: Args) -> None:
+        """Its connections break unheard by the others, it connects again, then it is gone: of what it sent, parts are missing.
+        Nodes that have just been reset suspect nothing when somebody connects again: they do not call for an election."""
+        if not args["young_s"]:
+            self._stutter(args)
+            return
+        for position, one in enumerate(self.voters):
+            for two in self.voters[position + 1 :]:
+                self.env.network.reset_connections(one, two)
+        self.env.loop.call_later(args["young_s"], self._stutter_young, args, context=self.env.context)
+
+    def _stutter_young(self, args: Args) -> None:
+        leader = self._cluster.leader()
+        if leader is not None and not self._is_healed:
+            self._stutter({**args, "host": leader.name})
+
+    def _stutter(self, args: Args) -> None:
+        """What the leader says to others breaks off; what they say to it does not."""
+        for end in self.env.network.endpoints_of(args["host"]):
+            if end.remote[1] == PEER_PORT:
+                end.out.cut_off()
+                end.fail(ConnectionResetError(errno.ECONNRESET, "connection lost (one side only)"))
+        self._watch_gap(args, GAP_POLLS_MAX)
+
+    def _watch_gap(self, args: Args, polls: int) -> None:
+        """The leader is gone as soon as the others hold what follows a slot that none of them has, and soon in any case."""
+        if not polls or self._cluster.has_gap(excluding=args["host"]):
+            self._strike(FaultStep(0.0, "power_cut", args))
+        else:
+            self.env.loop.call_later(GAP_POLL_S, self._watch_gap, args, polls - 1, context=self.env.context)
+
+    def _do_muzzle(self, args: Args) -> None:
+        self._muzzle = args
+
+    def _on_first_reply(self, node: int) -> None:
+        """A node applied a command before all others, and answers its client; the news for the others is on its way. While their
+        disks are slow, the next leader is long in finding out what was chosen."""
+        args, name = self._muzzle, self.voters[node - 1]
+        if args is None or self._is_healed or not self._cluster.leads(self.env.hosts[name]):
+            return
+        self._muzzle = None
+        self._silence(name, args["for_s"])
+        if args["slow_s"]:
+            others = [other for other in self.voters if other != name]
+            self._slow_disks(others[-1:] if args["one_slow"] else others, args["slow_s"])
+
+    def _silence(self, name: str, seconds: float) -> None:
+        """Nothing passes between this voter and the others, what is on its way included, and nobody is told."""
+        others = [other for other in self.voters if other != name]
+        self._cut_for([link for other in others for link in ((name, other), (other, name))], seconds)
+
+    def _do_usurp(self, args: Args) -> None:
+        """For a moment nobody hears the leader, nor knows that it is lost: what its clients write now is its own."""
+        leader = self._cluster.leader()
+        if leader is not None and self._usurpation is None:
+            self._silence(leader.name, args["alone_s"])
+            self._later(args["alone_s"], lambda: self._usurp(leader, args))
+
+    def _usurp(self, leader: SimHost, args: Args) -> None:
+        if self._usurpation is not None or self._is_healed:
+            return
+        pairs = [(leader.name, other) for other in self.voters if other != leader.name]
+        for one, two in pairs:
+            self.env.network.reject(one, two)
+        self._usurpation = {**args, "host": leader.name, "pairs": pairs}
+        self._later(USURPER_WAITS_S, lambda usurpation=self._usurpation: self._end_usurpation(usurpation))  # type: ignore[misc]
+
+    def _silence_new_leader(self, host: SimHost, usurpation: Args) -> None:
+        """There is another leader, and its first entry is chosen, or on its way."""
+        if usurpation is self._usurpation and not self._is_healed:
+            self._silence(host.name, usurpation["for_s"])
+            self._end_usurpation(usurpation)
+
+    def _do_trail(self, args: Args) -> None:
+        """What the leader says reaches one follower late, and the others' clients come to it."""
+        leader = self._cluster.leader()
+        if leader is None or leader.name == args["host"]:
+            return
+        link = self.env.network.link_between(leader.name, args["host"])
+        link.extra_s = args["delay_s"]
+        self.env.network.count_fault("slow link", link)
+        self._later((args["chases"] + 1) * args["delay_s"], lambda: setattr(link, "extra_s", 0.0))
+        for chase in range(args["chases"]):
+            self.env.loop.call_later((chase + 1) * args["delay_s"], self._chase, args, context=self.env.context)
+
+    def _chase(self, args: Args) -> None:
+        if not self._is_healed:
+            for client in args["clients"]:
+                for name in self.voters:
+                    if name != args["host"]:
+                        self.env.network.reset_connections(name, client)
+
+    def _end_usurpation(self, usurpation: Args) -> None:
+        if self._usurpation is usurpation:
+            self._usurpation = None
+            for one, two in usurpation["pairs"]:
+                self.env.network.allow(one, two)
+
+    def _do_echo(self, args: Args) -> None:
+        """At a node that does not serve the session, so that no client there waits for another answer."""
+        recent = self._cluster.recorder.recent
+        if not recent:
+            return
+        command = recent[int(args["which"] * len(recent))]
+        session = REQUESTS_HEADER.unpack_from(command)[1]
+        nodes = [node for node in self._cluster.running() if node.service is not None and session not in node.service.clients]
+        if nodes:
+            node = nodes[int(args["where"] * len(nodes))]
+            forged = _forge(command, args["how"], node.machine.sessions.get(session))
+            self.env.hosts[self.voters[node.config.id - 1]].start(lambda host_env: _propose(node, forged), "echo")
+
+    def _do_tear(self, args: Args) -> None:
+        """The disk is slow for a while, so that much is written at once; then the power goes."""
+        for name, value in (("slow", 1.0), ("slow_s", 0.03), ("tears", True)):
+            self._set_fault({"host": args["host"], "for_s": args["slow_s"]}, name, value)
+        self._later(args["slow_s"] / 2, lambda: self._tear(args, TEAR_TRIES_MAX))
+
+    def _tear(self, args: Args, tries: int) -> None:
+        """Now, if such a write is in progress; it is tried again for as long as the disk is slow, and then done anyway."""
+        if self._host(args).device.journal_sectors >= TORN_SECTORS_MIN or not tries:
+            self._strike(FaultStep(0.0, "power_cut", {"host": args["host"], "for_s": args["for_s"], "survival": "torn"}))
+        else:
+            self._later(args["slow_s"] / 2 / (TEAR_TRIES_MAX + 1), lambda: self._tear(args, tries - 1))
+
+    def _do_leap(self, args: Args) -> None:
+        """The leader's wall clock jumps."""
+        leader = self._cluster.leader()
+        if leader is not None:
+            leader.clock_jump(args["milliseconds"])
+
+    def _do_slow_syncs(self, args: Args) -> None:
+        """Every synced write takes so much longer, on all disks or on the leader's alone. For scenarios without other faults."""
+        leader = self._cluster.leader()
+        if leader is None or self._is_slow_disk_phase:
+            return
+        self._is_slow_disk_phase = True
+        for name in [leader.name] if args["alone"] else self.voters:
+            self._set_fault({"host": name, "for_s": args["for_s"]}, "sync_s", args["sync_s"])
+            self.env.hosts[name].device.fault("slow syncs", f"{args['sync_s']} s each")
+        check = SlowDiskCheck(leader, self._cluster.ballot_of(leader), self._cluster.recorder.last, args["alone"])
+        self._later(args["for_s"], lambda: self._check_slow_disks(check))
+
+    def _check_slow_disks(self, check: SlowDiskCheck) -> None:
+        self._is_slow_disk_phase = False
+        if not self._is_healed:
+            self._cluster.violations += check.violations(self._cluster)
+
+    def _do_lag(self, args: Args) -> None:
+        if args["is_slow"]:
+            self._set_fault({"host": args["host"], "for_s": args["for_s"] + 1.0}, "slow", 0.5)
+        self._do_halves({**args, "rejects": True})
+
+    def _do_sync_error(self, args: Args) -> None:
+        super()._do_sync_error(args)
+        strike = FaultStep(0.0, "crash", {"host": args["host"], "for_s": 0.1, "silent": False})
+        self.env.loop.call_later(args["crash_after_s"], self._strike, strike, context=self.env.context)
+
+    def _do_seesaw(self, args: Args) -> None:
+        one, two = args["sides"]
+        self._reject_for([(a, b) for a in one for b in two], sum(args["turns_s"]))
+        self._turn_seesaw(args, 0)
+
+    def _turn_seesaw(self, args: Args, turn: int) -> None:
+        """The voter between sees the other side now, and this one no longer."""
+        if turn == len(args["turns_s"]):
+            return
+        between, seconds = args["between"], args["turns_s"][turn]
+        if args["struck"][turn]:
+            strike = {"event": "promise", "action": "crash", "host": between, "delay_s": args["delay_s"], "for_s": args["down_s"]}
+            self._ambushes = [*self._ambushes, {**strike, "skips": args["skips"]}][-AMBUSHES_MAX:]
+        self._reject_for([(between, name) for name in args["sides"][turn % 2]], seconds)
+        self._later(seconds, lambda: None if self._is_healed else self._turn_seesaw(args, turn + 1))
+
+    def _strike(self, step: FaultStep) -> None:
+        if not self._is_healed:
+            self.perform(step)
+
+    def _has_fresh_damage(self, name: str) -> bool:
+        """A crash now could pass silent damage for a torn tail."""
+        if name not in self._silent:
+            return False
+        ended_at = self._silent[name]
+        if ended_at is None or self._batches(name) < ended_at + BATCHES_AFTER:
+            return True
+        del self._silent[name]
+        return False
+
+    def _batches(self, name: str) -> int:
+        node = self._cluster.nodes.get(name)
+        return node.member.replica.persister.batches if node is not None and node.member.replica is not None else 0
+
+    def _do_misdirect(self, args: Args) -> None:
+        self._begin_silent(args)
+        super()._do_misdirect(args)
+
+    def _do_lose_write(self, args: Args) -> None:
+        self._begin_silent(args)
+        super()._do_lose_write(args)
+
+    def _begin_silent(self, args: Args) -> None:
+        name = args["host"]
+        self._cluster.mark_tampered(name)
+        self._silent[name] = None
+        self._cluster.mark_suspect(name)
+        self._later(args["for_s"], lambda: self._end_silent(name))
+
+    def _end_silent(self, name: str) -> None:
+        self._silent[name] = self._batches(name)
+
+    def rot(self, host: SimHost, sectors: int) -> str:
+        """Rot anywhere but in the two newest journal segments, where the last batch lies; half of the time in the one before."""
+        files = all_files(host.device.root)
+        spared = [path for path, _ in files if path.startswith("journal/")][-2:]
+        spared += [path for path, node in files if not node.data]
+        candidates = [(path, node) for path, node in files if path not in spared and not path.startswith(SET_ASIDE)]
+        if not candidates:
+            return ""
+        self._cluster.mark_tampered(host.name)
+        newest = [(path, node) for path, node in candidates if path.startswith("journal/")][-1:]
+        path, node = host.device.rng.choice(newest if newest and host.device.rng.chance(0.5) else candidates)
+        return host.device.rot_at(path, host.device.rng.randrange(len(node.data)), sectors)
+
+
+def _forge(command: bytes, how: str, session: Session | None) -> bytes:
+    """The command as a late duplicate, one behind a gap, or one of the session's former connection."""
+    kind, name, generation, sequence, count = REQUESTS_HEADER.unpack_from(command)
+    if how == "gap":
+        sequence += ECHO_GAP
+    elif how == "former" and session is not None:
+        generation, sequence = session.generation - 1, session.sequence + 1
+    return REQUESTS_HEADER.pack(kind, name, generation, sequence, count) + command[REQUESTS_HEADER.size :]
+
+
+async def _propose(node: Node, command: bytes) -> None:
+    if node.member.replica is not None:
+        node.member.replica.propose(MACHINE_ID, command)

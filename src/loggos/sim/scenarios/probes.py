@@ -1,0 +1,166 @@
+"""Rare paths, watched from outside: subclasses that count when a telling method of a production class takes its rare side.
+
+Production code holds no probes: each decision that safety rests on is a small method of its own, so a subclass can see it. The
+subclasses change nothing, and stand on whatever parts they are given, planted bugs too. A probe that no seed reaches is a path
+that no seed tests (rule 32); `loggos sim` names those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from loggos.app.build import Components
+from loggos.coordination.service import CoordinationService
+from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.node.consistency_check import ConsistencyChecker
+from loggos.node.digests import Verdict
+from loggos.node.replica import Replica
+
+Probe = Callable[[str], None]
+
+ENGINE_PROBES: Final = (
+    "gap filled",
+    "entry adopted",
+    "primary order dropped a batch",
+    "chosen elsewhere, fetched",
+    "candidate gave up behind a compaction",
+    "leader without a quorum",
+    "rejoin chosen",
+    "reads failed with their leader",
+)
+STATE_MACHINE_PROBES: Final = (
+    "expire refused by a touch",
+    "repeat dropped",
+    "gap in a session refused",
+    "older connection refused",
+    "container deleted",
+    "container spared by a child",
+)
+REPLICA_PROBES: Final = ("forward refused", "full digests agreed", "scrub gave way")
+SERVICE_PROBES: Final = ("commands with unknown fate",)
+# What nodes log by themselves. "writes stop" is missing: it must never be reached.
+LOGGED: Final = (
+    "torn tail cut",
+    "damaged data set aside",
+    "first start waits for voters",
+    "leader",
+    "steps down",
+    "node stops",
+    "disk full",
+    "snapshot",
+    "snapshot sent",
+    "snapshot not sent",
+    "snapshot installed",
+    "no snapshot",
+)
+KNOWN: Final = (*ENGINE_PROBES, *STATE_MACHINE_PROBES, *REPLICA_PROBES, *SERVICE_PROBES, *LOGGED)
+
+
+def with_probes(components: Components, probe: Probe) -> Components:
+    """The same parts, watched."""
+    engine = components.member.engine
+    member = replace(components.member, replica=probing_replica(components.member.replica, probe))
+    if isinstance(engine, type):
+        member = replace(member, engine=probing_engine(engine, probe))
+    machine, service = probing_machine(components.machine, probe), probing_service(components.service, probe)
+    return replace(components, member=member, machine=machine, service=service)
+
+
+def probing_engine(base: Any, probe: Probe) -> Any:
+    class ProbingEngine(base):  # type: ignore[misc]
+        def gap_entry(self, lead: Any) -> Any:
+            probe("gap filled")
+            return super().gap_entry(lead)
+
+        def adopted_entry(self, lead: Any, accepted: Any) -> Any:
+            probe("entry adopted")
+            return super().adopted_entry(lead, accepted)
+
+        def is_superseded(self, entry: Any) -> bool:
+            return _count_if(probe, "primary order dropped a batch", super().is_superseded(entry))
+
+        def may_learn(self, entry: Any, ballot: Any) -> bool:
+            return not _count_if(probe, "chosen elsewhere, fetched", not super().may_learn(entry, ballot))
+
+        def must_catch_up(self, message: Any) -> bool:
+            return _count_if(probe, "candidate gave up behind a compaction", super().must_catch_up(message))
+
+        def quorum_is_heard(self, lead: Any) -> bool:
+            return not _count_if(probe, "leader without a quorum", not super().quorum_is_heard(lead))
+
+        def change_member(self, *arguments: Any) -> Any:
+            probe("rejoin chosen")
+            return super().change_member(*arguments)
+
+        def reads_failed(self, lead: Any) -> None:
+            _count_if(probe, "reads failed with their leader", bool(self.rounds or self.waiting))
+            super().reads_failed(lead)
+
+    return ProbingEngine
+
+
+def probing_machine(base: type[CoordinationStateMachine], probe: Probe) -> type[CoordinationStateMachine]:
+    class ProbingMachine(base):  # type: ignore[valid-type,misc]
+        def may_expire(self, session: Any, last_seen: int) -> bool:
+            return not _count_if(probe, "expire refused by a touch", not super().may_expire(session, last_seen))
+
+        def may_reap(self, path: bytes, pzxid: int) -> bool:
+            may: bool = super().may_reap(path, pzxid)
+            probe("container deleted" if may else "container spared by a child")
+            return may
+
+        def repeats(self, session: Any, first_sequence: int) -> int:
+            count: int = super().repeats(session, first_sequence)
+            _count_if(probe, "repeat dropped", count > 0)
+            return count
+
+        def is_gap(self, session: Any, first_sequence: int) -> bool:
+            return _count_if(probe, "gap in a session refused", super().is_gap(session, first_sequence))
+
+        def is_other_generation(self, session: Any, generation: int) -> bool:
+            return _count_if(probe, "older connection refused", super().is_other_generation(session, generation))
+
+    return ProbingMachine
+
+
+def probing_service(base: type[CoordinationService], probe: Probe) -> type[CoordinationService]:
+    class ProbingService(base):  # type: ignore[valid-type,misc]
+        def interrupted(self) -> None:
+            probe("commands with unknown fate")
+            super().interrupted()
+
+    return ProbingService
+
+
+def probing_replica(base: type[Replica], probe: Probe) -> type[Replica]:
+    class ProbingReplica(base):  # type: ignore[valid-type,misc]
+        def _on_refused(self, *arguments: Any) -> None:
+            probe("forward refused")
+            super()._on_refused(*arguments)
+
+        def make_agreement(self) -> ConsistencyChecker:
+            return probing_agreement(type(super().make_agreement()), probe)(self)
+
+    return ProbingReplica
+
+
+def probing_agreement(base: type[ConsistencyChecker], probe: Probe) -> type[ConsistencyChecker]:
+    class ProbingAgreement(base):  # type: ignore[valid-type,misc]
+        def judge(self, compared: Any, *arguments: Any) -> Verdict:
+            verdict: Verdict = super().judge(compared, *arguments)
+            _count_if(probe, "full digests agreed", compared is self.full and verdict is Verdict.AGREED)
+            return verdict
+
+        def gave_way(self) -> None:
+            probe("scrub gave way")
+            super().gave_way()
+
+    return ProbingAgreement
+
+
+def _count_if(probe: Probe, name: str, is_rare: bool) -> bool:
+    if is_rare:
+        probe(name)
+    return is_rare

@@ -1,0 +1,89 @@
+"""A member of a classic group as its coordinator knows it, from its requests or from the log."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.groups.classic_messages import JoinRequest, JoinResult, SyncResult
+from loggos.streams.groups.records import Member
+
+
+class ClassicMember:
+    """`joining`, `syncing`: who waits for an answer. `until_ms`: when its session ends, unless it waits."""
+
+    def __init__(self, name: str, join: JoinRequest) -> None:
+        self.id, self.assignment, self.until_ms = name, b"", 0
+        self.on_join: Callable[[JoinResult], None] | None = None
+        self.on_sync: Callable[[SyncResult], None] | None = None
+        self.update(join)
+
+    def update(self, join: JoinRequest) -> None:
+        self.instance, self.client, self.host, self.protocols = join.instance, join.client, join.host, join.protocols
+        self.protocol_type, self.session_ms, self.rebalance_ms = join.protocol_type, join.session_ms, join.rebalance_ms
+
+    @classmethod
+    def from_row(cls, row: Member, protocol_type: str, protocol: str) -> ClassicMember:
+        """As the log has it."""
+        protocols = ((protocol, row.metadata),)
+        join = JoinRequest(
+            row.id, "", protocol_type, protocols, row.session_ms, row.rebalance_ms, row.instance, row.client, row.host
+        )
+        member = cls(row.id, join)
+        member.assignment = row.assignment
+        return member
+
+    def row(self, group: str, protocol: str) -> Member:
+        """For the log."""
+        metadata = self.metadata(protocol)
+        return Member(group, self.id, self.instance, self.client, self.host, self.session_ms, self.rebalance_ms, metadata)
+
+    def metadata(self, protocol: str) -> bytes:
+        return dict(self.protocols).get(protocol, b"")
+
+    def has_same_subscription(self, join: JoinRequest, protocol: str) -> bool:
+        """Of a consumer the topics count. It also tells what it owns and since when, which a process forgets when it ends."""
+        before, after = self.metadata(protocol), dict(join.protocols).get(protocol)
+        topics = _subscribed_topics(before) if join.protocol_type == "consumer" else None
+        return after == before or (after is not None and topics is not None and _subscribed_topics(after) == topics)
+
+    @property
+    def size_bytes(self) -> int:
+        """In a command, about."""
+        return max(len(metadata) for _, metadata in self.protocols) + 4 * (len(self.id) + len(self.client)) + 200
+
+    @property
+    def is_waiting(self) -> bool:
+        return self.on_join is not None or self.on_sync is not None
+
+    def answer_join(self, joined: JoinResult) -> None:
+        answer, self.on_join = self.on_join, None
+        if answer is not None:
+            answer(joined)
+
+    def answer_sync(self, synced: SyncResult) -> None:
+        answer, self.on_sync = self.on_sync, None
+        if answer is not None:
+            answer(synced)
+
+    def reject(self, error: Code) -> None:
+        """Whatever it waits for."""
+        self.answer_join(JoinResult(error, self.id))
+        self.answer_sync(SyncResult(error))
+
+    def __str__(self) -> str:
+        return f"{self.instance or self.id} ({self.client} at {self.host})"
+
+
+def _subscribed_topics(subscription: bytes) -> set[bytes] | None:
+    """They follow the version, in every version of ConsumerProtocolSubscription. None: this is something else."""
+    found, at = set(), 6
+    try:
+        for _ in range(struct.unpack_from(">I", subscription, 2)[0]):
+            end = at + 2 + struct.unpack_from(">H", subscription, at)[0]
+            found.add(subscription[at + 2 : end])
+            at = end
+    except struct.error:
+        return None
+    return found

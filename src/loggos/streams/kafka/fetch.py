@@ -1,0 +1,206 @@
+"""Fetch, and where to begin."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from dataclasses import dataclass
+from typing import Any
+
+from loggos.base.limits import KAFKA_FETCH_BYTES_MAX, KAFKA_FETCH_DISCARDED_BYTES_MAX
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.broker import Broker
+from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.kafka.fetch_codec import write_response
+from loggos.streams.kafka.lookup import MISSING, TOPIC_IDS_FROM, find_replica
+from loggos.streams.log.batch import HEADER_BYTES, CorruptRecordsError
+from loggos.streams.log.segment_reader import ReadResult
+from loggos.streams.replicas.partition import LocalReplica
+from loggos.streams.replicas.rules import LeaderEpoch, epoch_at
+
+logger = logging.getLogger(__name__)
+
+LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL = -1, -2, -3, -4  # instead of a time
+LATEST_TIERED = -5  # there is no such offset without tiered storage
+READ_COMMITTED = 1  # isolation level
+FULL_FETCH_EPOCHS = (-1, 0)  # with these session epochs a request names all its partitions, whatever its session id (KIP-227)
+
+
+@dataclass(slots=True)
+class FetchSize:
+    """The byte counts of one Fetch response (KIP-74; Kafka's ReplicaManager.readFromLog and DelayedFetch)."""
+
+    limit: int
+    returned: int = 0
+    available: int = 0  # what counts against min_bytes
+    discarded: int = 0  # read from the log, but too large for this response
+
+    async def read(self, partition: LocalReplica, offset: int, partition_limit: int, until: int) -> ReadResult:
+        """Read whole batches within both limits. Only the first batch of the whole response may exceed them."""
+        limit = min(partition_limit, self.limit - self.returned)
+        if self.returned and (limit < HEADER_BYTES or self.discarded > KAFKA_FETCH_DISCARDED_BYTES_MAX):
+            self.available += max(partition_limit, 0) if offset < until else 0
+            return ReadResult([], offset)
+        found = await partition.read(offset, max(limit, 1), until)
+        size = sum(map(len, found.chunks))
+        # Whole batches seldom fill the limit exactly, so a backlog counts as the limit: else the consumer would wait in vain.
+        has_backlog = size > 0 and found.end < until
+        self.available += max(size, partition_limit) if has_backlog else size
+        if self.returned and size > limit:
+            self.discarded += size
+            return ReadResult([], offset)
+        self.returned += size
+        return found
+
+
+async def fetch(broker: Broker, request: Request) -> Response:
+    message = request.message
+    if message.session_epoch not in FULL_FETCH_EPOCHS:
+        return {"error_code": Code.FETCH_SESSION_ID_NOT_FOUND}
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + message.max_wait_ms / 1000
+    max_bytes = min(message.max_bytes, KAFKA_FETCH_BYTES_MAX)
+    is_current = False
+    while True:
+        size = FetchSize(request.connection.reserve(max_bytes))
+        try:
+            answers, errors, partitions = await _read(broker, request, size)
+        finally:
+            request.connection.release(size.limit)
+        if not is_current and not errors.isdisjoint(MISSING):
+            is_current = True
+            await _catch_up(broker)  # the client may have learnt of a new topic before this broker did
+            continue
+        left = deadline - loop.time()
+        if size.available >= min(message.min_bytes, max_bytes) or left <= 0 or errors or not partitions:
+            return {"responses": answers}
+        moved = asyncio.Event()
+        for partition in partitions:
+            partition.add_waiter(moved.set)
+        try:
+            await asyncio.wait_for(moved.wait(), left)
+        except TimeoutError:
+            pass
+        for partition in partitions:
+            partition.remove_waiter(moved.set)
+
+
+async def _read(broker: Broker, request: Request, size: FetchSize) -> tuple[list[dict[str, Any]], set[Code], list[LocalReplica]]:
+    """Return the response for each topic, the errors in them, and the partitions that may have more records later."""
+    is_committed = request.message.isolation_level == READ_COMMITTED
+    answers, errors, partitions = [], set(), []
+    for entry in request.message.topics:
+        name_or_id = entry.topic_id if request.version >= TOPIC_IDS_FROM else entry.topic
+        found = []
+        for one in entry.partitions:
+            partition = find_replica(broker, name_or_id, one.partition)
+            answer = await _read_partition(broker, partition, one, size, is_committed)
+            if isinstance(partition, Code) or answer["error_code"]:
+                errors.add(answer["error_code"])
+            else:
+                partitions.append(partition)
+            found.append(answer)
+        answers.append({"topic": entry.topic, "topic_id": entry.topic_id, "partitions": found})
+    return answers, errors, partitions
+
+
+def _leader_error(partition: LocalReplica | Code, client_epoch: int) -> Code:
+    """Why this node says nothing of the partition to a client that knows this leader epoch (-1: none)."""
+    if isinstance(partition, Code):
+        return partition
+    if partition.leader_state is None:
+        return Code.NOT_LEADER_OR_FOLLOWER
+    if client_epoch in (-1, partition.leader_state.epoch):
+        return Code.NONE
+    return Code.FENCED_LEADER_EPOCH if client_epoch < partition.leader_state.epoch else Code.UNKNOWN_LEADER_EPOCH
+
+
+async def _catch_up(broker: Broker) -> bool:
+    """Wait until this broker has applied all that the cluster has committed. Return False if that cannot be confirmed."""
+    is_current: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+    broker.read_barrier(lambda confirmed: None if is_current.done() else is_current.set_result(confirmed))
+    return await is_current
+
+
+async def _confirm_leadership(broker: Broker, partition: LocalReplica) -> bool:
+    """A consumer that is told that its offset is out of range gives up its place, so the cell is asked first. A lease does not
+    tell: a partition may go to another while this broker lives and its copy of the log stands still, as on a full disk."""
+    leading = partition.leader_state
+    return await _catch_up(broker) and partition.leader_state is leading
+
+
+async def _read_partition(
+    broker: Broker, partition: LocalReplica | Code, one: Any, size: FetchSize, is_committed: bool
+) -> dict[str, Any]:
+    leader_error = _leader_error(partition, one.current_leader_epoch)
+    answer = {"partition_index": one.partition, "error_code": leader_error, "high_watermark": -1, "records": ()}
+    if isinstance(partition, Code) or partition.leader_state is None or leader_error:
+        return answer
+    watermark, stable, log = partition.leader_state.watermark, partition.stable_end, partition.log
+    answer |= {"high_watermark": watermark, "last_stable_offset": stable, "log_start_offset": log.start}
+    answer["aborted_transactions"] = [] if is_committed else None
+    if one.fetch_offset > log.end and not await _confirm_leadership(broker, partition):
+        return answer | {"error_code": Code.NOT_LEADER_OR_FOLLOWER}  # others may lead, and have it
+    if not log.start <= one.fetch_offset <= log.end:
+        return answer | {"error_code": Code.OFFSET_OUT_OF_RANGE}
+    try:
+        found = await size.read(partition, one.fetch_offset, one.partition_max_bytes, stable if is_committed else watermark)
+    except CorruptRecordsError as error:
+        logger.error("%s is damaged on this disk near offset %s: %s", log.name, one.fetch_offset, error)
+        return answer | {"error_code": Code.CORRUPT_MESSAGE}
+    answer["records"] = found.chunks
+    if is_committed and found.chunks:
+        aborted = log.producers.aborted_between(one.fetch_offset, found.end)
+        answer["aborted_transactions"] = [{"producer_id": each.producer, "first_offset": each.first} for each in aborted]
+    return answer
+
+
+async def list_offsets(broker: Broker, request: Request) -> Response:
+    named = Counter([(entry.name, one.partition_index) for entry in request.message.topics for one in entry.partitions])
+    if any(find_replica(broker, *key) in MISSING for key in named):
+        await _catch_up(broker)  # the client may have learnt of a new topic before this broker did
+    is_committed = request.message.isolation_level == READ_COMMITTED
+    topics = []
+    for entry in request.message.topics:
+        found = []
+        for one in entry.partitions:
+            key = entry.name, one.partition_index
+            replica = Code.INVALID_REQUEST if named[key] > 1 else find_replica(broker, *key)
+            found.append(await _find_offset(replica, one, is_committed))
+        topics.append({"name": entry.name, "partitions": found})
+    return {"topics": topics}
+
+
+async def _find_offset(partition: LocalReplica | Code, one: Any, is_committed: bool) -> dict[str, Any]:
+    leader_error = _leader_error(partition, one.current_leader_epoch)
+    answer = {"partition_index": one.partition_index, "error_code": leader_error, "timestamp": -1, "offset": -1}
+    if isinstance(partition, Code) or partition.leader_state is None or leader_error:
+        return answer
+    if one.timestamp < LATEST_TIERED:
+        return answer | {"error_code": Code.UNSUPPORTED_VERSION}
+    present = LeaderEpoch(partition.leader_state.epoch, partition.leader_state.epoch_start)
+    if one.timestamp in (EARLIEST, EARLIEST_LOCAL):
+        return answer | _position(partition, present, partition.log.start)
+    if not partition.leader_state.is_watermark_current:
+        return answer | {"error_code": Code.OFFSET_NOT_AVAILABLE}
+    end = partition.stable_end if is_committed else partition.leader_state.watermark
+    if one.timestamp == LATEST:
+        return answer | {"offset": end, "leader_epoch": present.number}
+    try:
+        if one.timestamp == MAX_TIMESTAMP:
+            found = await partition.log.newest_record(end)
+        else:
+            found = await partition.log.record_at(one.timestamp, end) if one.timestamp >= 0 else None
+    except CorruptRecordsError as error:
+        logger.warning("no offset by time in %s: %s", partition.log.name, error)
+        return answer | {"error_code": Code.CORRUPT_MESSAGE}
+    return answer if found is None else answer | _position(partition, present, found[0]) | {"timestamp": found[1]}
+
+
+def _position(partition: LocalReplica, present: LeaderEpoch, offset: int) -> dict[str, int]:
+    """Return an offset with the leader epoch in which it was written, by which clients detect truncation (KIP-320)."""
+    return {"offset": offset, "leader_epoch": epoch_at([*partition.log.epochs, present], offset)}
+
+
+APIS = (Api("Fetch", range(4, 17), fetch, write=write_response), Api("ListOffsets", range(1, 10), list_offsets))

@@ -1,0 +1,238 @@
+"""Who is there, and who leads what: Metadata and its kin."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from loggos.base.errors import NotReadyError
+from loggos.base.limits import FIRST_BROKER_WAIT_MS, KAFKA_PARTITIONS_PER_PAGE_MAX, LEADER_POLL_MS
+from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.protocols.kafka.schema import UUID_BYTES
+from loggos.streams.broker import Broker
+from loggos.streams.kafka.addresses import BrokerEndpoint, broker_endpoints
+from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.topics.creation import TopicSpec
+from loggos.streams.topics.records import PartitionRow, Topic
+from loggos.streams.topics.rules import topic_name_error
+
+_NO_ID: Final = bytes(UUID_BYTES)
+_NOT_REQUESTED: Final = -(1 << 31)
+_NULL_NAMES_FROM: Final = 12  # the version of Metadata from which a topic may have no name
+_BROKERS: Final = 1  # end points that DescribeCluster may be asked for
+METADATA_TOPIC: Final = "__cluster_metadata"  # the log of a Kafka cluster itself, as its tools call it
+
+
+def _bits(*operations: int) -> int:
+    return sum([1 << operation for operation in operations])
+
+
+TOPIC_OPERATIONS: Final = _bits(3, 4, 5, 6, 7, 8, 10, 11)  # read, write, create, delete, alter, describe, settings
+CLUSTER_OPERATIONS: Final = _bits(5, 7, 8, 9, 10, 11, 12)  # create, alter, describe, cluster action, settings, idempotent write
+
+
+# --- Metadata ----------------------------------------------------------------------------------------------------------------
+
+
+async def metadata(broker: Broker, request: Request) -> Response:
+    message = request.message
+    await _await_first_broker(broker)
+    await _await_new_leaders(broker, request)
+    known = broker_endpoints(broker, request.connection, fenced=True)
+    # librdkafka gives up a broker that is not named, and for a second whatever it led, though the successor is named beside it
+    live = [endpoint for endpoint in known if not endpoint.is_fenced or broker.has_just_lost(endpoint.node)]
+    controller = controller_id(broker, live)
+    wanted = message.topics
+    if wanted is None or (request.version == 0 and not wanted):
+        found = [_topic(broker, topic) for topic in broker.topics.topics]
+    else:
+        ids = dict.fromkeys([one.topic_id for one in wanted if one.topic_id != _NO_ID])
+        names = {} if ids else dict.fromkeys([one.name for one in wanted])  # as in Kafka, ids take precedence over all names
+        found = [_by_id(broker, request, topic_id) for topic_id in ids]
+        found += [_by_id(broker, request, _NO_ID) if name is None else await _by_name(broker, request, name) for name in names]
+    if message.include_topic_authorized_operations:
+        found = [each | {"topic_authorized_operations": TOPIC_OPERATIONS} if "partitions" in each else each for each in found]
+    return {
+        "brokers": broker_entries(live),
+        "cluster_id": broker.context.config.cell,
+        "controller_id": controller,
+        "topics": found,
+        "cluster_authorized_operations": CLUSTER_OPERATIONS if message.include_cluster_authorized_operations else _NOT_REQUESTED,
+    }
+
+
+async def _await_first_broker(broker: Broker) -> None:
+    """The port opens a moment before the broker registers. A request that arrives in between waits, as it does in Kafka."""
+    for _ in range(FIRST_BROKER_WAIT_MS // LEADER_POLL_MS):
+        if broker.topics.brokers:
+            return
+        await asyncio.sleep(LEADER_POLL_MS / 1000)
+
+
+async def _await_new_leaders(broker: Broker, request: Request) -> None:
+    """Clients ask at once when they lose a leader. If they are told of the same one, they ask again after a second or two: so
+    they wait for its successor. They may be a moment ahead of this broker, which loses it, too."""
+    others = {row.leader: None for row in _requested_partitions(broker, request) if row.leader != broker.node}
+    if others:
+        await asyncio.sleep(LEADER_POLL_MS / 1000)
+    lost = [node for node in others if broker.has_just_lost(node)]
+    while lost and any(row.leader in lost for row in _requested_partitions(broker, request)):
+        await asyncio.sleep(LEADER_POLL_MS / 1000)
+        lost = [node for node in lost if broker.has_just_lost(node)]
+
+
+def _requested_partitions(broker: Broker, request: Request) -> Iterator[PartitionRow]:
+    if request.message.topics is None:
+        yield from broker.topics.partitions
+        return
+    for one in request.message.topics:
+        topic = broker.topics.topics.get(one.topic_id) if one.topic_id != _NO_ID else broker.topics.named(one.name or "")
+        if topic is not None:
+            yield from [broker.topics.partitions[topic.id, number] for number in range(topic.partitions)]
+
+
+def _by_id(broker: Broker, request: Request, topic_id: bytes) -> dict[str, Any]:
+    topic = broker.topics.topics.get(topic_id)
+    if topic is not None:
+        return _topic(broker, topic)
+    no_name = None if request.version >= _NULL_NAMES_FROM else ""
+    return {"error_code": Code.UNKNOWN_TOPIC_ID, "topic_id": topic_id, "name": no_name}
+
+
+async def _by_name(broker: Broker, request: Request, name: str) -> dict[str, Any]:
+    topic = broker.topics.named(name)
+    error = Code.INVALID_TOPIC_EXCEPTION if topic_name_error(name) else Code.UNKNOWN_TOPIC_OR_PARTITION
+    if topic is None and request.message.allow_auto_topic_creation and broker.context.section.create_topics:
+        try:
+            await broker.create_topic(TopicSpec(name))
+        except KafkaError as failure:
+            error = failure.code
+        topic = broker.topics.named(name)
+    return _topic(broker, topic) if topic is not None else {"error_code": error, "name": name, "topic_id": _NO_ID}
+
+
+def _topic(broker: Broker, topic: Topic) -> dict[str, Any]:
+    rows = [broker.topics.partitions[topic.id, number] for number in range(topic.partitions)]
+    return {"name": topic.name, "topic_id": topic.id, "partitions": [_partition(broker, row) for row in rows]}
+
+
+def _partition(broker: Broker, row: PartitionRow) -> dict[str, Any]:
+    is_led = broker.topics.has_leader(row)
+    return {
+        "error_code": Code.NONE if is_led else Code.LEADER_NOT_AVAILABLE,
+        "partition_index": row.number,
+        "leader_id": row.leader if is_led else -1,
+        "leader_epoch": row.leader_epoch,
+        "replica_nodes": row.replicas,
+        "isr_nodes": row.in_sync,
+        "offline_replicas": [node for node in row.replicas if node not in broker.topics.brokers],
+    }
+
+
+def _address_fields(endpoint: BrokerEndpoint) -> dict[str, Any]:
+    return {"host": endpoint.host, "port": endpoint.port, "rack": endpoint.rack}
+
+
+def broker_entries(found: Iterable[BrokerEndpoint]) -> list[dict[str, Any]]:
+    return [{"node_id": endpoint.node, **_address_fields(endpoint)} for endpoint in found]
+
+
+def controller_id(broker: Broker, found: Iterable[BrokerEndpoint]) -> int:
+    """Any broker will do: what changes something goes to the log. NotReadyError: none is known yet, as when the first one starts.
+    A client that heard so might ask again only after a minute; one that is sent away comes back at once."""
+    live = [endpoint.node for endpoint in found if not endpoint.is_fenced and endpoint.node in broker.topics.brokers]
+    if not live:
+        raise NotReadyError("no broker is known yet")
+    return min(live)
+
+
+# --- its kin -----------------------------------------------------------------------------------------------------------------
+
+
+async def describe_cluster(broker: Broker, request: Request) -> Response:
+    message = request.message
+    if message.endpoint_type != _BROKERS:
+        what = "clients reach brokers here, and no controllers"
+        return {"error_code": Code.MISMATCHED_ENDPOINT_TYPE, "error_message": what, "cluster_id": broker.context.config.cell}
+    await _await_first_broker(broker)
+    found = broker_endpoints(broker, request.connection, fenced=message.include_fenced_brokers)
+    return {
+        "cluster_id": broker.context.config.cell,
+        "controller_id": controller_id(broker, found),
+        "brokers": [
+            {"broker_id": endpoint.node, "is_fenced": endpoint.is_fenced, **_address_fields(endpoint)} for endpoint in found
+        ],
+        "cluster_authorized_operations": CLUSTER_OPERATIONS if message.include_cluster_authorized_operations else _NOT_REQUESTED,
+    }
+
+
+def describe_topic_partitions(broker: Broker, request: Request) -> Response:
+    """Topics by their names, so many partitions at a time; the answer's cursor says where the next page begins."""
+    message = request.message
+    left = max(1, min(message.response_partition_limit, KAFKA_PARTITIONS_PER_PAGE_MAX))
+    topics: list[dict[str, Any]] = []
+    for name, topic, first in _from_cursor(broker, message):
+        if topic is None:
+            error = Code.INVALID_TOPIC_EXCEPTION if topic_name_error(name) else Code.UNKNOWN_TOPIC_OR_PARTITION
+            topics.append({"name": name, "topic_id": _NO_ID, "error_code": error, "topic_authorized_operations": _NOT_REQUESTED})
+            continue
+        if not left:
+            return {"topics": topics, "next_cursor": {"topic_name": name, "partition_index": first}}
+        numbers = range(first, min(topic.partitions, first + left))
+        rows = [_partition(broker, broker.topics.partitions[topic.id, number]) for number in numbers]
+        found = {"name": name, "topic_id": topic.id, "topic_authorized_operations": TOPIC_OPERATIONS}
+        topics.append(found | {"partitions": [row | {"eligible_leader_replicas": [], "last_known_elr": []} for row in rows]})
+        left -= len(numbers)
+        if numbers.stop < topic.partitions:
+            return {"topics": topics, "next_cursor": {"topic_name": name, "partition_index": numbers.stop}}
+    return {"topics": topics}
+
+
+def _from_cursor(broker: Broker, message: Any) -> Iterator[tuple[str, Topic | None, int]]:
+    """The wanted topics from the cursor on, each with the partition to begin with."""
+    cursor = message.cursor
+    names = {topic.name for topic in message.topics} or {topic.name for topic in broker.topics.topics}
+    for name in sorted(names):
+        if cursor is None or name >= cursor.topic_name:
+            is_begun = cursor is not None and name == cursor.topic_name
+            yield name, broker.topics.named(name), max(cursor.partition_index, 0) if is_begun else 0
+
+
+def describe_quorum(broker: Broker, request: Request) -> Response:
+    """Of the cell's log: its voters, and how far this node's copy is. How far the others are is not known here, nor under
+    which ballot the leader leads."""
+    topics = []
+    for entry in request.message.topics:
+        found = [_quorum(broker, entry.topic_name, one.partition_index) for one in entry.partitions]
+        topics.append({"topic_name": entry.topic_name, "partitions": found})
+    return {"topics": topics}
+
+
+def _quorum(broker: Broker, topic: str, number: int) -> dict[str, Any]:
+    log, config = broker.context.log, broker.context.config
+    if (topic, number) != (METADATA_TOPIC, 0):
+        failure = {"error_code": Code.UNKNOWN_TOPIC_OR_PARTITION, "error_message": f"ask for partition 0 of {METADATA_TOPIC}"}
+        return {"partition_index": number, "leader_id": -1, "leader_epoch": -1, "high_watermark": -1, **failure}
+
+    def members(names: Iterable[str]) -> list[dict[str, int]]:
+        nodes = sorted(map(int, names))
+        return [{"replica_id": node, "log_end_offset": log.index if node == config.id else -1} for node in nodes]
+
+    return {
+        "partition_index": number,
+        "error_message": None,
+        "leader_id": log.leader or -1,
+        "leader_epoch": 0,
+        "high_watermark": log.index,
+        "current_voters": members(config.voters),
+        "observers": members(config.learners),
+    }
+
+
+APIS = (
+    Api("Metadata", range(14), metadata),
+    Api("DescribeCluster", range(3), describe_cluster),
+    Api("DescribeTopicPartitions", range(1), describe_topic_partitions),
+    Api("DescribeQuorum", range(3), describe_quorum),
+)

@@ -1,0 +1,162 @@
+"""Produce: each batch goes to its partition, and the request is answered when all of them are."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.streams.broker import Broker
+from loggos.streams.kafka.apis import Api, DeferredResponse, Request
+from loggos.streams.kafka.first_batches import FirstBatches
+from loggos.streams.kafka.lookup import TOPIC_IDS_FROM, find_replica
+from loggos.streams.kafka.produce_codec import PartitionData, read_request, write_response
+from loggos.streams.kafka.validation import Validator
+from loggos.streams.log.batch import CODECS, BatchHeader, CorruptRecordsError, header
+from loggos.streams.replicas.partition import AppendCallback, AppendResult, LocalReplica
+from loggos.streams.transactions.admission import is_transactional
+
+ACKS = (-1, 0, 1)
+ABORTABLE_FROM = 11  # the version from which clients know TRANSACTION_ABORTABLE
+JOINS_FROM = 12  # the version from which a transaction's first batch for a partition lets that join it (KIP-890)
+ZSTD, ZSTD_FROM = CODECS.index("zstd"), 7  # the version from which batches may be compressed with it (KIP-110)
+FIRST_LEADER_EPOCH = 1  # of a new partition
+
+
+class ProduceState:
+    """What a broker keeps between Produce requests."""
+
+    def __init__(self, broker: Broker) -> None:
+        self.validator = Validator(broker.clock)
+        self.first_batches = FirstBatches()
+
+
+_STATES: WeakKeyDictionary[Broker, ProduceState] = WeakKeyDictionary()
+
+
+def _header(records: memoryview | None) -> BatchHeader | None:
+    """Return None for records without a valid header; the partition reports what is wrong with them."""
+    try:
+        return None if records is None else header(records)
+    except CorruptRecordsError:
+        return None
+
+
+class PendingProduce(DeferredResponse):
+    """One request. `left`: batches whose fate is not known yet."""
+
+    __slots__ = ("_request", "_left", "_state", "_topics", "_wants_answer")
+
+    def __init__(self, broker: Broker, request: Request, state: ProduceState) -> None:
+        super().__init__()
+        message = request.message
+        self._request = request
+        self._state = state
+        self._wants_answer = message.acks != 0
+        self._left = batches = sum([len(topic.partition_data) for topic in message.topic_data])
+        self._topics: list[dict[str, Any]] = []
+        for entry in message.topic_data:
+            topic = entry.topic_id if request.version >= TOPIC_IDS_FROM else entry.name
+            done: list[dict[str, Any]] = []
+            self._topics.append({"name": entry.name, "topic_id": entry.topic_id, "partition_responses": done})
+            for data in entry.partition_data:
+                self._produce(broker, topic, data, done)
+        if not batches:
+            self._finish()
+
+    def _produce(self, broker: Broker, topic: str | bytes, data: PartitionData, done: list[dict[str, Any]]) -> None:
+        message = self._request.message
+        partition = find_replica(broker, topic, data.index)
+        batch = _header(data.records)
+        on_done = partial(self._on_appended, done, topic, data.index, partition, batch)
+        if message.acks not in ACKS:
+            on_done(AppendResult(Code.INVALID_REQUIRED_ACKS, reason=f"acks is 0, 1 or -1 (all), not {message.acks}"))
+        elif isinstance(partition, Code):
+            on_done(AppendResult(partition))
+        elif data.records is None:
+            on_done(AppendResult(Code.CORRUPT_MESSAGE, reason="there are no records"))
+        elif batch is not None and (rejection := self._rejection(topic, partition, data, batch)):
+            on_done(rejection)
+        elif is_transactional(data.records):
+            name = message.transactional_id or ""
+            append = partial(self._append_transactional, topic, partition, data.records, on_done)
+            broker.transactions.produce(partition, data.records, append, on_done, name, self._request.version >= JOINS_FROM)
+        else:
+            partition.produce(data.records, message.acks, on_done)
+
+    def _rejection(
+        self, topic: str | bytes, partition: LocalReplica, data: PartitionData, batch: BatchHeader
+    ) -> AppendResult | None:
+        """Run the checks that depend on the request, the connection, or earlier requests."""
+        if partition.leader_state is None:
+            return AppendResult(Code.NOT_LEADER_OR_FOLLOWER)
+        if batch.codec == ZSTD and self._request.version < ZSTD_FROM:
+            return AppendResult(Code.UNSUPPORTED_COMPRESSION_TYPE, reason=f"zstd needs Produce version {ZSTD_FROM} or later")
+        try:
+            self._state.validator.check(data.records, batch, partition.log.settings, self._request.connection)
+        except KafkaError as failure:
+            return AppendResult(failure.code, reason=failure.reason)
+        return None if batch.is_transactional else self._check_first_batch(topic, partition, batch)
+
+    def _check_first_batch(self, topic: str | bytes, partition: LocalReplica, batch: BatchHeader) -> AppendResult | None:
+        """Return a retriable error for a producer's first batch if an earlier one may be missing."""
+        if batch.sequence <= 0 or partition.leader_state is None or not partition.log.producers.is_new(batch.producer):
+            return None
+        had_other_leader = partition.leader_state.epoch > FIRST_LEADER_EPOCH
+        if self._state.first_batches.is_oldest(topic, partition.row.number, batch, had_other_leader=had_other_leader):
+            return None
+        reason = f"producer {batch.producer} starts at sequence {batch.sequence}: retry from the oldest unacknowledged batch"
+        return AppendResult(Code.NOT_ENOUGH_REPLICAS, reason=reason)  # all clients retry this code with the same epoch
+
+    def _append_transactional(
+        self, topic: str | bytes, partition: LocalReplica, records: memoryview, on_done: AppendCallback
+    ) -> None:
+        """Append an admitted batch; the producer's earlier batches are appended or rejected by now. Before KIP-890, sequence
+        numbers continue from one transaction to the next, and so also on a topic that was created again."""
+        acks, batch = self._request.message.acks, _header(records)
+        if batch is None or self._request.version >= JOINS_FROM:
+            partition.produce(records, acks, on_done)
+        elif rejection := self._check_first_batch(topic, partition, batch):
+            on_done(rejection)
+        else:
+            partition.produce(records, acks, on_done, is_oldest=True)
+
+    def _on_appended(
+        self,
+        done: list[dict[str, Any]],
+        topic: str | bytes,
+        index: int,
+        partition: LocalReplica | Code,
+        batch: BatchHeader | None,
+        result: AppendResult,
+    ) -> None:
+        answer = {"index": index, "error_code": result.error, "base_offset": result.base, "error_message": result.reason or None}
+        if result.error and result.error == Code.TRANSACTION_ABORTABLE and self._request.version < ABORTABLE_FROM:
+            answer["error_code"] = Code.INVALID_TXN_STATE
+        if result.time_ms >= 0:
+            answer["log_append_time_ms"] = result.time_ms
+        if not isinstance(partition, Code):
+            answer["log_start_offset"] = partition.log.start
+        if result.error and batch is not None and batch.producer >= 0:
+            self._state.first_batches.rejected(topic, index, batch)
+        if not self._wants_answer and result.error != Code.NONE:
+            self._request.connection.close()  # the only way to make the client refresh its metadata
+        done.append(answer)
+        self._left -= 1
+        if not self._left:
+            self._finish()
+
+    def _finish(self) -> None:
+        self.complete({"responses": self._topics} if self._wants_answer else None)
+
+
+def produce(broker: Broker, request: Request) -> DeferredResponse:
+    state = _STATES.get(broker)
+    if state is None:
+        state = _STATES[broker] = ProduceState(broker)
+    return PendingProduce(broker, request, state)
+
+
+# librdkafka before 2.11.1 compresses nothing unless it is told of version 0 (its issue 4956); Apache Kafka tells of it, too
+APIS = (Api("Produce", range(3, 14), produce, read_request, write_response, advertised=range(14), is_pipelined=True),)

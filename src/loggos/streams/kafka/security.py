@@ -1,0 +1,63 @@
+"""Requests about who may do what: answered as a broker without authentication and authorization does.
+
+ACLs are refused, users with passwords there are none, and a client that wants to authenticate hears that no way to do so is on.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.broker import Broker
+from loggos.streams.kafka.apis import Api, Request, Response
+
+NO_ACLS = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker has no authorizer: everybody may do everything"}
+NO_USERS = {"error_code": Code.RESOURCE_NOT_FOUND, "error_message": "this broker has no users with passwords"}
+
+
+def describe_acls(broker: Broker, request: Request) -> Response:
+    return NO_ACLS
+
+
+def create_acls(broker: Broker, request: Request) -> Response:
+    return {"results": [NO_ACLS for _ in request.message.creations]}
+
+
+def delete_acls(broker: Broker, request: Request) -> Response:
+    return {"filter_results": [NO_ACLS for _ in request.message.filters]}
+
+
+def describe_users(broker: Broker, request: Request) -> Response:
+    """None named: all, of whom there are none."""
+    return {"error_message": None, "results": [_no_user(entry) for entry in request.message.users or ()]}
+
+
+def alter_users(broker: Broker, request: Request) -> Response:
+    refused = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker keeps no users: clients come in without one"}
+    answers = {each.name: _no_user(each) for each in request.message.deletions}
+    answers |= {each.name: {"user": each.name, **refused} for each in request.message.upsertions}
+    return {"results": list(answers.values())}
+
+
+def _no_user(entry: Any) -> dict[str, Any]:
+    return {"user": entry.name, **NO_USERS}
+
+
+def sasl_handshake(broker: Broker, request: Request) -> Response:
+    return {"error_code": Code.ILLEGAL_SASL_STATE}
+
+
+def sasl_authenticate(broker: Broker, request: Request) -> Response:
+    reason = "this door takes clients without authentication: use security.protocol=PLAINTEXT"
+    return {"error_code": Code.ILLEGAL_SASL_STATE, "error_message": reason}
+
+
+APIS = (
+    Api("SaslHandshake", range(2), sasl_handshake),
+    Api("SaslAuthenticate", range(3), sasl_authenticate),
+    Api("DescribeAcls", range(1, 4), describe_acls),
+    Api("CreateAcls", range(1, 4), create_acls),
+    Api("DeleteAcls", range(1, 4), delete_acls),
+    Api("DescribeUserScramCredentials", range(1), describe_users),
+    Api("AlterUserScramCredentials", range(1), alter_users),
+)

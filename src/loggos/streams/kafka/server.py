@@ -1,0 +1,200 @@
+"""Where Kafka's clients come in: each request goes to who answers its API, in a version that is offered.
+
+A newcomer is never refused: where there is no place left, the connection whose last request is the longest ago is closed. Clients
+open such a one again when they need it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict
+from collections.abc import Awaitable, Iterable, Mapping
+from functools import partial
+from inspect import iscoroutinefunction
+from itertools import count
+from typing import Any, cast
+
+from loggos.base.errors import FrameError, NotReadyError, OverloadedError
+from loggos.base.interfaces import Buffer
+from loggos.base.limits import CONNECTIONS_MAX
+from loggos.protocols.kafka.codec import after_tags, reader, writer
+from loggos.protocols.kafka.errors import Code
+from loggos.protocols.kafka.schema import Message, messages
+from loggos.streams.broker import Broker
+from loggos.streams.kafka import (
+    classic_groups,
+    configs,
+    consumer_groups,
+    fetch,
+    group_admin,
+    metadata,
+    offsets,
+    partition_admin,
+    produce,
+    quotas,
+    security,
+    topics,
+    transaction_admin,
+    transactions,
+)
+from loggos.streams.kafka.apis import Api, DeferredResponse, Request, Response
+from loggos.streams.kafka.connection import KafkaConnection, RawRequest
+from loggos.streams.kafka.memory_budget import MemoryBudget
+from loggos.streams.kafka.throttling import RequestThrottler
+
+logger = logging.getLogger(__name__)
+
+API_VERSIONS = "ApiVersions"
+FEATURES = {  # by which clients choose between protocols
+    "supported_features": [{"name": "transaction.version", "min_version": 0, "max_version": 2}],
+    "finalized_features_epoch": 1,
+    "finalized_features": [{"name": "transaction.version", "min_version_level": 2, "max_version_level": 2}],
+}
+NO_TAGS = b"\0"  # at the end of a flexible header
+MODULES = (
+    security,
+    metadata,
+    configs,
+    consumer_groups,
+    fetch,
+    group_admin,
+    classic_groups,
+    offsets,
+    produce,
+    quotas,
+    partition_admin,
+    topics,
+    transaction_admin,
+    transactions,
+)
+
+
+class ServedApi:
+    """One API with its messages."""
+
+    __slots__ = ("api", "is_async", "request", "response")
+
+    def __init__(self, api: Api) -> None:
+        self.api = api
+        self.is_async = iscoroutinefunction(api.handler)
+        self.request: Message = messages()[api.name, "request"]
+        self.response: Message = messages()[api.name, "response"]
+
+
+class KafkaServer:
+    """`Connection`s are made by `connection`, and there are never more than `connections_max`."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        apis: Iterable[Api] | None = None,
+        budget: MemoryBudget | None = None,
+        connections_max: int = CONNECTIONS_MAX,
+    ) -> None:
+        self._broker, self._spawner = broker, broker.context.env.spawner
+        self._clock = broker.context.env.clock
+        self._throttler = RequestThrottler(broker.machine.quotas, self._clock)
+        served = [ServedApi(api) for api in (apis or [api for module in MODULES for api in module.APIS])]
+        self._served = {each.request.key: each for each in served}
+        self._served[messages()[API_VERSIONS, "request"].key] = ServedApi(Api(API_VERSIONS, range(5), self._api_versions))
+        self._pipelined = {each.request.key for each in served if each.api.is_pipelined}
+        self.connections: OrderedDict[KafkaConnection, None] = OrderedDict()  # the last one asked last
+        self._connections_max, self.displaced = connections_max, 0
+        self._numbers = count(1)
+        self.budget = budget or MemoryBudget()
+
+    def connection(self) -> KafkaConnection:
+        connection = KafkaConnection(self.dispatch, self._on_closed, next(self._numbers), self.budget, self._pipelined)
+        self.connections[connection] = None
+        if len(self.connections) > self._connections_max:
+            self._evict_idlest()
+        return connection
+
+    def _evict_idlest(self) -> None:
+        oldest, _ = self.connections.popitem(last=False)
+        if not self.displaced:
+            logger.warning("more than %d Kafka clients: who was silent for longest makes way", self._connections_max)
+        self.displaced += 1
+        oldest.evict()
+
+    def _on_closed(self, connection: KafkaConnection) -> None:
+        self.connections.pop(connection, None)
+
+    # --- requests ------------------------------------------------------------------------------------------------------------
+
+    def dispatch(self, request: RawRequest) -> None:
+        """FrameError: it cannot be read, or is of an API or a version that was not offered."""
+        self.connections.move_to_end(request.connection)
+        served = self._served.get(request.key)
+        if served is None or request.version not in served.api.versions:
+            if served is None or served.api.name != API_VERSIONS:
+                raise FrameError(f"API {request.key} is not offered in version {request.version}")
+            self._respond(
+                served, request, 0, {"error_code": Code.UNSUPPORTED_VERSION, "api_keys": [self._advertised_versions(served)]}
+            )
+            return
+        began_s = self._clock.monotonic() if self._throttler.is_needed else 0.0
+        decoded = Request(self._decode(served, request), request.version, request.client, request.connection)
+        try:
+            self._call_handler(served, request, decoded)
+        except Exception as error:
+            self._fail(served, request, error)
+        if began_s:
+            self._throttler.charge_time(request, began_s)
+
+    def _call_handler(self, served: ServedApi, request: RawRequest, decoded: Request) -> None:
+        if served.is_async:  # the task calls the handler, because a shutdown may cancel it before it starts
+            self._spawner.spawn(self._call_async_handler(served, request, decoded), served.api.name)
+            return
+        response = cast("Response | DeferredResponse", served.api.handler(self._broker, decoded))
+        if isinstance(response, DeferredResponse):
+            response.then(partial(self._respond, served, request, request.version))
+        else:
+            self._respond(served, request, request.version, response)
+
+    def _fail(self, served: ServedApi, request: RawRequest, error: Exception) -> None:
+        """The client is sent away; others go on. What is no error of ours ends like that, too: clients try again elsewhere."""
+        request.connection.close()
+        if not isinstance(error, NotReadyError | OverloadedError):
+            what = f"{served.api.name} {request.version} from {request.connection.host} failed"
+            self._broker.context.env.loop.call_exception_handler({"message": what, "exception": error})
+
+    def _decode(self, served: ServedApi, request: RawRequest) -> object:
+        body = after_tags(request.body) if request.version >= served.request.flexible_from else request.body
+        read = served.api.read
+        return read(body, request.version) if read else reader(served.api.name, "request", request.version)(body)
+
+    async def _call_async_handler(self, served: ServedApi, request: RawRequest, decoded: Request) -> None:
+        try:
+            response = await cast("Awaitable[Response]", served.api.handler(self._broker, decoded))
+            self._respond(served, request, request.version, response)
+        except Exception as error:
+            self._fail(served, request, error)
+
+    def _respond(self, served: ServedApi, request: RawRequest, version: int, response: Response) -> None:
+        chunks = self._encode(served, version, response) if response is not None else []
+        if self._throttler.is_needed:
+            wait_ms = self._throttler.charge_response(served.api.name, request, response, sum(map(len, chunks)))
+            if wait_ms and response is not None:
+                chunks = self._encode(served, version, {**response, "throttle_time_ms": wait_ms})
+        if response is None:
+            request.respond(())
+            return
+        has_tags = version >= served.response.flexible_from and served.api.name != API_VERSIONS
+        request.respond([NO_TAGS, *chunks] if has_tags else chunks)
+
+    def _encode(self, served: ServedApi, version: int, response: Mapping[str, Any]) -> list[Buffer]:
+        if served.api.write is not None:
+            return served.api.write(response, version)
+        out = bytearray()
+        writer(served.api.name, "response", version)(out, response)
+        return [out]
+
+    # --- what is offered -----------------------------------------------------------------------------------------------------
+
+    def _api_versions(self, broker: Broker, decoded: Request) -> Response:
+        return {"api_keys": [self._advertised_versions(self._served[key]) for key in sorted(self._served)], **FEATURES}
+
+    def _advertised_versions(self, served: ServedApi) -> dict[str, int]:
+        versions = served.api.advertised or served.api.versions
+        return {"api_key": served.request.key, "min_version": versions[0], "max_version": versions[-1]}

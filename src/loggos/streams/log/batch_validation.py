@@ -1,0 +1,155 @@
+"""What a client may append to a partition: one whole batch of records, in today's format, as its topic takes it. Pure.
+
+The first record of an uncompressed batch is always decoded. All records are if the topic requires full validation, a key (it is
+compacted), or a recent timestamp (timestamps.py); other batches are decoded within a CPU budget (kafka/validation.py).
+What that takes is bounded: a batch of a megabyte may hold a thousand times as much.
+
+Source: ProduceRequest.validateRecords and LogValidator of Apache Kafka 4.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from loggos.base.limits import CHECKED_RECORDS_MAX
+from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.protocols.kafka.topic_config import COMPACT, FOREVER
+from loggos.streams.log.batch import (
+    CODECS,
+    HEADER,
+    HEADER_BYTES,
+    MAGIC,
+    BatchHeader,
+    CorruptRecordsError,
+    check_crc,
+    header,
+    write_crc,
+)
+from loggos.streams.log.compression import check_magic, decompress, has_codecs
+from loggos.streams.log.records import BatchRecord, check_records, recompress, records_of
+from loggos.streams.topics.settings import FULL, UNCOMPRESSED, TopicSettings
+
+_MAGIC_AT: Final = 16  # in all formats
+_RECORD_BYTES_MIN: Final = 7
+
+
+def validate_batch(records: memoryview, settings: TopicSettings) -> BatchHeader:
+    """The header of the batch that a client sent. Wrong: it is not taken."""
+    if len(records) > _MAGIC_AT and records[_MAGIC_AT] != MAGIC:
+        reason = f"records of format {records[_MAGIC_AT]}; this broker takes format {MAGIC}, which all clients write by now"
+        raise KafkaError(Code.INVALID_RECORD, reason)
+    try:
+        batch = header(records)
+        if batch.size > settings.max_message_bytes:
+            reason = f"a batch of {batch.size} bytes; its topic takes {settings.max_message_bytes} at the most"
+            raise KafkaError(Code.MESSAGE_TOO_LARGE, reason)
+        check_crc(records, 0, batch)
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.CORRUPT_MESSAGE, str(error)) from None
+    reason = _header_problem(batch, len(records))
+    if reason:
+        raise KafkaError(Code.INVALID_RECORD, reason)
+    if batch.codec >= len(CODECS):
+        raise KafkaError(Code.UNSUPPORTED_COMPRESSION_TYPE, f"a batch is compressed in way {batch.codec}, which nobody knows")
+    batch = _check_start(records, batch)
+    if COMPACT in settings.cleanup_policy:
+        _require_keys(records, batch, settings)
+    if settings.loggos_record_validation == FULL:
+        _check_record_count(batch)
+        try:
+            decode(records, batch, settings)
+        except CorruptRecordsError as error:
+            raise KafkaError(Code.INVALID_RECORD, str(error)) from None
+        return header(records)
+    return batch
+
+
+def _check_start(records: memoryview, batch: BatchHeader) -> BatchHeader:
+    try:
+        if batch.codec:
+            check_magic(records[HEADER_BYTES:], batch.codec)
+            return batch
+        delta_ms = check_records(records[HEADER_BYTES:], batch, 1)
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.INVALID_RECORD, str(error)) from None
+    return with_max_timestamp(records, batch, batch.first_ms + delta_ms) if batch.records == 1 else batch
+
+
+def with_max_timestamp(records: memoryview, batch: BatchHeader, newest_ms: int) -> BatchHeader:
+    """Correct the header's max timestamp in place, since retention and look-ups by time rely on it. Return the header."""
+    if newest_ms == batch.last_ms or batch.has_log_time:
+        return batch
+    try:
+        check_crc(records, 0, batch)  # a fresh checksum must not hide damage
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.CORRUPT_MESSAGE, str(error)) from None
+    if not -FOREVER <= newest_ms <= FOREVER:
+        raise KafkaError(Code.INVALID_TIMESTAMP, f"a record has the timestamp {newest_ms}, which does not fit in 64 bits")
+    HEADER.pack_into(records, 0, *batch._replace(last_ms=newest_ms))
+    write_crc(records[: batch.size])
+    return header(records)
+
+
+def decode(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> int:
+    """Decode a batch as a consumer does, up to CHECKED_RECORDS_MAX records, and return its uncompressed size in bytes.
+    Correct a wrong max timestamp in place. Raise BadRecords if the batch is malformed, DecompressedTooLarge, or Wrong."""
+    body = records[HEADER_BYTES:]
+    if batch.codec:
+        body = memoryview(decompress(body, batch.codec, settings.max_decompressed_message_bytes))
+    delta_ms = check_records(body, batch, min(batch.records, CHECKED_RECORDS_MAX))
+    if 0 < batch.records <= CHECKED_RECORDS_MAX:
+        with_max_timestamp(records, batch, batch.first_ms + delta_ms)
+    return len(body)
+
+
+def recompress_for_topic(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> tuple[memoryview, BatchHeader]:
+    """The same batch as its topic wants it packed (compression.type), as far as this broker can. Wrong: it is not taken."""
+    name = settings.compression_type
+    codec = 0 if name == UNCOMPRESSED else CODECS.index(name)
+    if batch.codec == codec or not has_codecs():
+        return records, batch
+    try:
+        changed = recompress(records, batch, codec, settings.max_decompressed_message_bytes, settings.compression_level)
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.INVALID_RECORD, str(error)) from None
+    if len(changed) > settings.max_message_bytes:
+        reason = f"a batch of {len(changed)} bytes, packed as {name}; its topic takes {settings.max_message_bytes} at the most"
+        raise KafkaError(Code.MESSAGE_TOO_LARGE, reason)
+    return memoryview(changed), header(changed)
+
+
+def _header_problem(batch: BatchHeader, size: int) -> str:
+    """Why its header cannot be true."""
+    if batch.size != size:
+        return "a request has one batch for a partition"
+    if batch.is_control:
+        return "only brokers write control records"
+    if batch.records != batch.last_delta + 1:
+        return f"a batch says that it has {batch.records} records, and offsets for {batch.last_delta + 1}"
+    if not batch.codec and batch.records * _RECORD_BYTES_MIN > size - HEADER_BYTES:
+        return f"a batch says that it has {batch.records} records; {size - HEADER_BYTES} bytes cannot hold them"
+    if batch.producer >= 0 and (batch.producer_epoch < 0 or batch.sequence < 0):
+        return f"producer {batch.producer} sent a batch without a number"
+    return ""
+
+
+def _require_keys(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> None:
+    if any(record.key is None for record in checked_records(records, batch, settings)):
+        reason = "a record without a key, and its topic is compacted: it keeps the newest of each key"
+        raise KafkaError(Code.INVALID_RECORD, reason)
+
+
+def _check_record_count(batch: BatchHeader) -> None:
+    if batch.records > CHECKED_RECORDS_MAX:
+        reason = f"a batch of {batch.records} records; a topic that looks at each takes {CHECKED_RECORDS_MAX} at the most"
+        raise KafkaError(Code.MESSAGE_TOO_LARGE, f"{reason}: send smaller ones")
+
+
+def checked_records(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> Iterator[BatchRecord]:
+    """To be checked one by one. Wrong: there are too many, or they are damaged."""
+    _check_record_count(batch)
+    try:
+        yield from records_of(records, batch, settings.max_decompressed_message_bytes)
+    except CorruptRecordsError as error:
+        raise KafkaError(Code.INVALID_RECORD, str(error)) from None

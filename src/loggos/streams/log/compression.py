@@ -1,0 +1,95 @@
+"""How the records of a batch are packed, in the forms that all clients of Kafka read."""
+
+from __future__ import annotations
+
+from functools import cache
+from importlib.util import find_spec
+from typing import Any, Final
+
+from loggos.base.interfaces import Buffer
+from loggos.streams.log.batch import CODECS, CorruptRecordsError
+
+_XERIAL: Final = b"\x82SNAPPY\x00"  # how Java's clients frame Snappy: two versions i32 follow, then blocks with their length i32
+_XERIAL_BYTES: Final = 16
+_LZ4_HEAD: Final = b"\x04\x22\x4d\x18\x60\x40\x82"  # of a frame of blocks that stand alone: Java's clients refuse others
+_LZ4_BLOCK_BYTES: Final = 64 << 10
+_LZ4_PLAIN: Final = 1 << 31  # in a block's size: it is not packed
+_ZSTD_LEVEL: Final = 3
+_LZ4_FLAGS_AT: Final = 4
+_LZ4_INDEPENDENT_BLOCKS: Final = 0x20
+_MAGIC: Final = {"gzip": b"\x1f\x8b", "lz4": _LZ4_HEAD[:_LZ4_FLAGS_AT], "zstd": b"\x28\xb5\x2f\xfd"}  # raw Snappy has none
+
+
+class DecompressedTooLarge(CorruptRecordsError):
+    """A batch decompresses to more bytes than the caller allows."""
+
+
+def check_magic(body: memoryview, codec: int) -> None:
+    """Raise BadRecords unless the data starts as its codec's format does. This needs no compression library."""
+    magic = _MAGIC.get(CODECS[codec], b"")
+    if body[: len(magic)] != magic:
+        raise CorruptRecordsError(f"the batch is marked as {CODECS[codec]}, but its records are not in that format")
+
+
+def has_linked_blocks(body: memoryview, codec: int) -> bool:
+    """Return whether this is an LZ4 frame whose blocks depend on each other, which Java's consumer cannot decode."""
+    return CODECS[codec] == "lz4" and len(body) > _LZ4_FLAGS_AT and not body[_LZ4_FLAGS_AT] & _LZ4_INDEPENDENT_BLOCKS
+
+
+@cache
+def has_codecs() -> bool:
+    """Can this broker pack and unpack?"""
+    return find_spec("cramjam") is not None
+
+
+def _codecs() -> Any:
+    try:
+        import cramjam
+    except ImportError:
+        raise CorruptRecordsError("this broker cannot look into compressed batches: pip install 'loggos[streams]'") from None
+    return cramjam
+
+
+def decompress(body: memoryview, codec: int, size_max: int) -> Buffer:
+    """BadRecords: it is damaged, or more than `size_max` bytes."""
+    cramjam = _codecs()
+    try:
+        name = CODECS[codec]
+        if name != "snappy":
+            found: Buffer = getattr(cramjam, name).decompress(body, max_output_size=size_max)
+            return found
+        if bytes(body[: len(_XERIAL)]) != _XERIAL:
+            return bytes(cramjam.snappy.decompress_raw(body, max_output_size=size_max))
+        blocks, at, left = [], _XERIAL_BYTES, size_max
+        while at < len(body):
+            end = at + 4 + int.from_bytes(body[at : at + 4], "big")
+            blocks.append(bytes(cramjam.snappy.decompress_raw(body[at + 4 : end], max_output_size=left)))
+            at, left = end, left - len(blocks[-1])
+        return b"".join(blocks)
+    except cramjam.OutputLimitExceededError:
+        raise DecompressedTooLarge(f"a batch decompresses to more than {size_max} bytes") from None
+    except (cramjam.DecompressionError, IndexError) as error:
+        raise CorruptRecordsError(f"a batch cannot be decompressed: {error}") from None
+
+
+def compress(body: Buffer, codec: int, level: int | None = None) -> bytes:
+    """`level` applies to gzip and zstd; None is the codec's default."""
+    cramjam, name = _codecs(), CODECS[codec]
+    if name == "lz4":
+        return _lz4(cramjam, memoryview(body))
+    if name == "snappy":
+        return bytes(cramjam.snappy.compress_raw(body))
+    if name == "zstd":
+        return bytes(cramjam.zstd.compress(body, level=_ZSTD_LEVEL if level is None else level))
+    return bytes(cramjam.gzip.compress(body, level=level))
+
+
+def _lz4(cramjam: Any, body: memoryview) -> bytes:
+    pieces: list[Buffer] = [_LZ4_HEAD]
+    for start in range(0, len(body), _LZ4_BLOCK_BYTES):
+        plain = body[start : start + _LZ4_BLOCK_BYTES]
+        packed = bytes(cramjam.lz4.compress_block(plain, store_size=False))
+        is_smaller = len(packed) < len(plain)
+        size = len(packed) if is_smaller else len(plain) | _LZ4_PLAIN
+        pieces += [size.to_bytes(4, "little"), packed if is_smaller else plain]
+    return b"".join([*pieces, bytes(4)])

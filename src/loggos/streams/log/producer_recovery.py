@@ -1,0 +1,33 @@
+"""Learns anew who wrote what to a partition, from all its batches: after a cut deeper than its producers can take back."""
+
+from __future__ import annotations
+
+import asyncio
+
+from loggos.base.limits import STREAMS_READ_BYTES
+from loggos.streams.log.batch import batches
+from loggos.streams.log.partition_log import PartitionLog
+from loggos.streams.log.producers import Producers
+
+
+async def rebuild_producers(log: PartitionLog) -> None:
+    """Until they are whole. What is appended or cut meanwhile counts."""
+    while not log.producers.is_whole:
+        stale, cuts, offset = log.producers, log.producers.cuts, log.start
+        rebuilt = Producers()
+        if offset:
+            rebuilt.begin()
+        while offset < log.end and stale.cuts == cuts and log.producers is stale:
+            found = log.read_cached(offset, STREAMS_READ_BYTES, log.end) or await log.read(
+                offset, STREAMS_READ_BYTES, log.flushed
+            )
+            for chunk in found.chunks:
+                for at, batch in batches(chunk):
+                    rebuilt.appended(batch, chunk, at)
+            offset = found.end
+            if not found.chunks:  # it is on its way to the disk, or was removed there
+                break
+        if offset >= log.end and stale.cuts == cuts and log.producers is stale:
+            log.producers = rebuilt
+        else:
+            await asyncio.sleep(0)

@@ -1,0 +1,135 @@
+"""Segments begin, are ended by cuts, and go: what happens to the partitions' files besides growing."""
+
+from __future__ import annotations
+
+import logging
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import zip_longest
+
+from loggos.base.errors import OutOfSpaceError
+from loggos.base.interfaces import Disk
+from loggos.streams.log.aborted_file import ABORTED
+from loggos.streams.log.checkpoint import CheckpointFile
+from loggos.streams.log.file_cache import FileCache
+from loggos.streams.log.partition_log import PartitionLog
+from loggos.streams.log.segment import INDEX, LOG, Segment, SegmentName
+
+logger = logging.getLogger(__name__)
+
+
+class SegmentManager:
+    """Of all partitions. `version`: of the next one; no two have the same."""
+
+    def __init__(self, disk: Disk, directory: str, files: FileCache, checkpoint: CheckpointFile) -> None:
+        self._disk, self._directory, self._files, self._checkpoint = disk, directory, files, checkpoint
+        self.version = 0
+        self._obsolete: list[str] = []  # files that no log uses any more; they outlast a change that ran out of space
+
+    async def roll(self, logs: Sequence[PartitionLog]) -> None:
+        """Each gets a segment that begins with what it has to write next. OutOfSpaceError: none does, and no file is left that a
+        start would take for the end of an older segment."""
+        wanted = [(log, log.submitted) for log in logs]  # now: a cut that comes meanwhile is for `change`
+        for log, segment in zip(logs, await self._create_all(wanted), strict=True):
+            log.segments.append(segment)
+
+    async def _create_all(self, wanted: Sequence[tuple[PartitionLog, int]]) -> list[Segment]:
+        """Create a durable empty segment at each base offset. Raises OutOfSpaceError, and then leaves none of them."""
+        created = list[Segment]()
+        try:
+            for log, base in wanted:
+                created.append(await self._create(log, base))
+            if created:
+                await self._disk.sync_dir(self._directory)
+        except OutOfSpaceError:
+            await self.remove([path for (log, _), made in zip(wanted, created, strict=False) for path in _paths(log, [made])])
+            raise
+        return created
+
+    async def _create(self, log: PartitionLog, base: int | None) -> Segment:
+        assert base is not None
+        name = SegmentName(base, self.version)
+        self.version += 1
+        self._files.release(await self._files.acquire(name.path(log.name), create=True))
+        return Segment(name)
+
+    async def apply_truncations(self, logs: Sequence[PartitionLog]) -> None:
+        """Make void on the disk what they gave up: by a new segment where each ends, or where it begins anew."""
+        await self._checkpoint.invalidate({log.name: log.start if log.reset_to is None else 0 for log in logs})
+        changes = [(log, log.reset_to, log.truncate_to) for log in logs]
+        restarting = [(log, log.segments[0].base) for log, begins_at, _ in changes if begins_at is not None and log.segments]
+        for (log, _), emptied in zip(restarting, await self._create_all(restarting), strict=True):
+            self._obsolete += _paths(log, log.segments)
+            log.segments = [emptied]
+        created = [await self._create(log, cut_to if at is None else at) for log, at, cut_to in changes]
+        await self._disk.sync_dir(self._directory)
+        for (log, begins_at, cut_to), segment in zip(changes, created, strict=True):
+            ending = 0 if begins_at is not None else bisect_left(log.segments, segment.base, key=lambda each: each.base)
+            if ending:
+                await self._truncate(log, log.segments[ending - 1], segment.base)
+            self._obsolete += _paths(log, log.segments[ending:])
+            log.segments[ending:] = [segment]
+            if (log.reset_to, log.truncate_to) == (begins_at, cut_to):
+                log.reset_to = log.truncate_to = None
+        await self._remove_obsolete()
+
+    async def _remove_obsolete(self) -> None:
+        obsolete, self._obsolete = self._obsolete, []
+        await self.remove(obsolete)
+
+    async def _truncate(self, log: PartitionLog, segment: Segment, end: int) -> None:
+        """What follows this offset in it counts no more."""
+        size, newest_ms = await log.reader.position(segment, end)
+        index = await log.reader.index(segment)
+        index.truncate(size)
+        segment.size, segment.newest_ms = size, newest_ms
+
+    async def replace(self, log: PartitionLog, old: Sequence[Segment], new: Segment, written: str) -> None:
+        """`old`: neighbours. `written`: the file of the new one, whole and synced, under another name."""
+        await self._disk.rename(written, new.name.path(log.name))
+        await self._disk.sync_dir(self._directory)
+        first = log.segments.index(old[0])
+        log.segments[first : first + len(old)] = [new]
+        await self.remove(_paths(log, old))
+
+    async def remove_oldest(self, logs: Mapping[PartitionLog, Sequence[Segment]]) -> None:
+        """Segments that their logs have no more: of each the oldest first, so that none is ever missing between others."""
+        for together in zip_longest(*[[_paths(log, [segment]) for segment in segments] for log, segments in logs.items()]):
+            await self.remove([path for paths in together if paths is not None for path in paths])
+
+    async def remove_all(self, logs: Sequence[PartitionLog]) -> None:
+        """Delete every file of these logs. They are first emptied atomically, so that a crash leaves no log that lacks its
+        beginning. That needs a little space; on a full disk the files are deleted without it."""
+        stored = [log for log in logs if log.segments]
+        for log in logs:
+            log.detach()
+            log.reset(log.start)
+        if stored:
+            try:
+                await self.apply_truncations(stored)
+            except OutOfSpaceError as error:
+                logger.warning("partitions are removed without being emptied first: %s", error)
+                await self._remove_obsolete()
+        remaining = {log: log.segments for log in stored}
+        for log in logs:
+            log.segments = []
+            log.reset_to = None
+        await self.remove_oldest(remaining)
+        if stored:
+            await self.remove([log.name + ABORTED for log in stored])
+        for log in logs:
+            self._checkpoint.drop(log.name)
+
+    async def remove(self, paths: Sequence[str]) -> None:
+        """For good. Who reads one now may go on."""
+        for path in paths:
+            self._files.forget(path)
+            try:
+                await self._disk.remove(path)
+            except FileNotFoundError:  # a segment may have no index
+                pass
+        await self._disk.sync_dir(self._directory)
+
+
+def _paths(log: PartitionLog, segments: Iterable[Segment]) -> list[str]:
+    return [segment.name.path(log.name, kind) for segment in segments for kind in (INDEX, LOG)]

@@ -1,0 +1,124 @@
+"""What lies in the files of one partition: found by offset or by time, and read in whole batches."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import NamedTuple
+
+from loggos.base.interfaces import Buffer
+from loggos.base.limits import STREAMS_BATCH_BYTES_MAX, STREAMS_INDEX_BYTES
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, LENGTH_AT, PREFIX, BatchHeader, CorruptRecordsError, header
+from loggos.streams.log.file_cache import FileCache
+from loggos.streams.log.segment import INDEX, Segment, SegmentIndex, decode_index
+
+
+class ReadResult(NamedTuple):
+    """Batches, and the offset after them."""
+
+    chunks: list[Buffer]
+    end: int
+
+
+class SegmentReader:
+    """Of the partition with this name. BadRecords: its file is damaged there."""
+
+    def __init__(self, partition: str, files: FileCache) -> None:
+        self._partition, self._files = partition, files
+
+    async def headers(self, segment: Segment, position: int) -> AsyncGenerator[tuple[int, BatchHeader], None]:
+        """The batches from this position on, where each begins. FileNotFoundError: the segment was removed."""
+        async with self._files.use(segment.name.path(self._partition)) as file:
+            data, start = b"", position
+            while position < segment.size:
+                if position + HEADER_BYTES > start + len(data):
+                    data, start = await file.read(position, min(STREAMS_INDEX_BYTES, segment.size - position)), position
+                batch = BatchHeader(*HEADER.unpack_from(data, position - start))
+                if not HEADER_BYTES <= batch.size <= segment.size - position:
+                    raise CorruptRecordsError(f"a batch says that it has {batch.size} bytes")
+                yield position, batch
+                position += batch.size
+
+    async def index(self, segment: Segment) -> SegmentIndex:
+        """From its file; if that is not whole, from the batches."""
+        if segment.index is None:
+            found = SegmentIndex()
+            if segment.entries == 1:
+                found.add(segment.base, 0, -1)
+            elif segment.entries:
+                found = await self._saved_index(segment) or await self._rebuild_index(segment)
+            segment.index = segment.index or found  # somebody else may have been faster
+        return segment.index
+
+    async def _saved_index(self, segment: Segment) -> SegmentIndex | None:
+        try:
+            async with self._files.use(segment.name.path(self._partition, INDEX)) as file:
+                found = decode_index(await file.read(0, await file.size()))
+        except FileNotFoundError:
+            return None
+        if found is None or len(found.offsets) < segment.entries:
+            return None
+        found.truncate(segment.size)
+        return found
+
+    async def _rebuild_index(self, segment: Segment) -> SegmentIndex:
+        index, newest_ms = SegmentIndex(), -1
+        try:
+            async for position, batch in self.headers(segment, 0):
+                if not index.positions or position - index.positions[-1] >= STREAMS_INDEX_BYTES:
+                    index.add(batch.base, position, newest_ms)
+                newest_ms = max(newest_ms, batch.last_ms)
+        except CorruptRecordsError:  # who reads there hears of it
+            pass
+        return index
+
+    async def position(self, segment: Segment, offset: int) -> tuple[int, int]:
+        """Where the first batch lies that does not end before this offset or at it, and the newest time in front of it; the end,
+        if there is none."""
+        index = await self.index(segment)
+        near = index.position(offset)
+        newest_ms = index.times[bisect_left(index.positions, near)] if near else -1
+        async with aclosing(self.headers(segment, near)) as headers:
+            async for position, batch in headers:
+                if batch.end > offset:
+                    return position, newest_ms
+                newest_ms = max(newest_ms, batch.last_ms)
+        return segment.size, newest_ms
+
+    async def find_by_time(self, segment: Segment, time_ms: int, offset: int) -> BatchHeader | None:
+        """Return the first batch that ends after `offset` and whose max timestamp is at least `time_ms`."""
+        index = await self.index(segment)
+        near = max(index.position_of_time(time_ms), index.position(offset))
+        async with aclosing(self.headers(segment, near)) as headers:
+            async for _, batch in headers:
+                if batch.last_ms >= time_ms and batch.end > offset:
+                    return batch
+        return None
+
+    async def read(self, segment: Segment, offset: int, size_max: int, until: int) -> ReadResult:
+        """Whole batches from the one with `offset` on that end at `until` or before, the first one however large it is."""
+        position, at, wanted = (await self.index(segment)).position(offset), 0, max(size_max, HEADER_BYTES)
+        data, first, end = memoryview(b""), -1, offset
+        async with self._files.use(segment.name.path(self._partition)) as file:
+            while position + at < segment.size:
+                size = (
+                    int.from_bytes(data[at + LENGTH_AT : at + PREFIX], "big") + PREFIX
+                    if at + PREFIX <= len(data)
+                    else HEADER_BYTES
+                )
+                if size > min(STREAMS_BATCH_BYTES_MAX, segment.size - position - at):
+                    raise CorruptRecordsError(f"a batch says that it has {size} bytes")
+                if at + size > len(data):
+                    if first >= 0:
+                        break
+                    position, at = position + at, 0
+                    data = memoryview(await file.read(position, min(max(size, wanted), segment.size - position)))
+                    continue
+                batch = header(data, at)
+                if batch.end > until or (first >= 0 and at + batch.size - first > size_max):
+                    break
+                if batch.end > offset:
+                    first, end = at if first < 0 else first, batch.end
+                at += batch.size
+        return ReadResult([data[first:at]] if first >= 0 else [], end)

@@ -1,0 +1,62 @@
+"""Which times the records of a topic have: those of their producers, within bounds, or the one at which the log gets them
+(message.timestamp.type). Source: LogValidator of Apache Kafka 4."""
+
+from __future__ import annotations
+
+from loggos.base.interfaces import Clock
+from loggos.base.limits import CHECKED_RECORDS_MAX
+from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.protocols.kafka.topic_config import FOREVER, LOG_APPEND_TIME
+from loggos.streams.log.batch import BatchHeader, set_log_append_time
+from loggos.streams.log.batch_validation import checked_records, with_max_timestamp
+from loggos.streams.log.compression import has_codecs
+from loggos.streams.topics.settings import TopicSettings
+
+
+class TimestampValidator:
+    """Of one partition."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._settings: TopicSettings | None = None  # with these,
+        self._accepted_until_ms = 0  # what is not newer than this is taken without a look at the clock
+
+    def validate(self, records: memoryview, batch: BatchHeader, settings: TopicSettings) -> BatchHeader:
+        """The batch that is there, with the times that it has in the log. Wrong: its topic does not take them."""
+        if settings is self._settings and 0 <= batch.first_ms <= batch.last_ms <= self._accepted_until_ms:
+            return batch  # most are
+        now_ms = self._clock.wall_ms()
+        if settings.message_timestamp_type == LOG_APPEND_TIME:
+            if batch.has_log_time:
+                raise KafkaError(
+                    Code.INVALID_TIMESTAMP, "a producer says that its records have the log's time; only the log gives it"
+                )
+            return set_log_append_time(records, batch, now_ms)
+        if not 0 <= batch.first_ms <= batch.last_ms and not batch.has_log_time:
+            batch = _fill_in_max_timestamp(records, batch, settings)
+        newest_ms = now_ms + settings.message_timestamp_after_max_ms
+        if batch.last_ms > newest_ms:
+            reason = f"a record of {batch.last_ms} ms since 1970, and its topic takes none after {newest_ms}: is the clock right?"
+            raise KafkaError(Code.INVALID_TIMESTAMP, reason)
+        if settings.message_timestamp_before_max_ms == FOREVER:
+            self._settings, self._accepted_until_ms = settings, newest_ms
+        else:
+            _reject_old(records, batch, settings, now_ms - settings.message_timestamp_before_max_ms)
+        return batch
+
+
+def _fill_in_max_timestamp(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> BatchHeader:
+    """Compute the header's max timestamp from the records: older versions of Sarama leave it at -1. If this broker cannot
+    decode the batch, the first record's timestamp is the best that it knows."""
+    newest_ms = batch.first_ms
+    if batch.records <= CHECKED_RECORDS_MAX and (not batch.codec or has_codecs()):
+        newest_ms += max([record.time for record in checked_records(records, batch, settings)], default=0)
+    return with_max_timestamp(records, batch, newest_ms)
+
+
+def _reject_old(records: memoryview, batch: BatchHeader, settings: TopicSettings, oldest_ms: int) -> None:
+    for record in checked_records(records, batch, settings):
+        time_ms = batch.last_ms if batch.has_log_time else batch.first_ms + record.time
+        if 0 <= time_ms < oldest_ms:
+            reason = f"a record of {time_ms} ms since 1970, and its topic takes none before {oldest_ms}"
+            raise KafkaError(Code.INVALID_TIMESTAMP, reason)

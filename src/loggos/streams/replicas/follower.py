@@ -1,0 +1,217 @@
+"""The other end of link.py: a connection from a broker that leads partitions of which this one has replicas.
+
+Rules:
+- What is flushed is said only once it is on this disk, and in the order in which it came.
+- Nothing is taken for a partition before it was opened under the leader epoch that the log of the cell shows here. An older one
+  is refused; a newer one waits until the log has told it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from typing import NamedTuple, Protocol, cast
+
+import msgspec
+
+from loggos.base.errors import PeerError
+from loggos.base.interfaces import Buffer
+from loggos.base.limits import REPLICA_FRAME_BYTES_MAX
+from loggos.node.bulk_frames import BulkFrameReader
+from loggos.node.wire import frame
+from loggos.streams.log.batch import BatchHeader, CorruptRecordsError, batches, check_crc
+from loggos.streams.log.partition_log import PartitionLog
+from loggos.streams.replicas.partition import LocalReplica
+from loggos.streams.replicas.wire import (
+    COUNT,
+    PROTOCOL,
+    BrokerHello,
+    LeaderLog,
+    PartitionId,
+    ReplicaFrame,
+    decode_follows,
+    decode_hello,
+    decode_leader_log,
+    decode_partition,
+    encode_end,
+)
+from loggos.streams.topics.records import PartitionKey
+
+logger = logging.getLogger(__name__)
+
+
+class FollowerContext(Protocol):
+    """The broker."""
+
+    @property
+    def partitions(self) -> dict[PartitionKey, LocalReplica]: ...
+
+    def hello(self) -> BrokerHello: ...
+
+
+class _PendingAck(NamedTuple):
+    """What is said when this much of a log is on the disk. `log`: None for what waits for nothing, for it was refused. `count`:
+    of frames; 0: `message` is said."""
+
+    partition_id: PartitionId
+    log: PartitionLog | None
+    end: int
+    frames: int
+    message: tuple[ReplicaFrame, bytes, bytes] | None = None
+
+
+def _append_across_start(log: PartitionLog, records: Buffer, batch: BatchHeader) -> None:
+    """Append the first batch of an empty log whose start offset is inside that batch, as DeleteRecords may leave it."""
+    start = log.start
+    if start != log.end or batch.end <= start:
+        raise PeerError(f"the leader sent offset {batch.base} of {log.name}, whose log ends at {log.end}")
+    log.reset(batch.base)
+    log.append(records, batch)
+    log.delete_before(start)
+
+
+class FollowerConnection(asyncio.BufferedProtocol):
+    """`gone(self)` is called when the connection is closed."""
+
+    def __init__(self, broker: FollowerContext, on_closed: Callable[[FollowerConnection], None]) -> None:
+        self._broker, self._on_closed = broker, on_closed
+        self._opened: dict[PartitionKey, PartitionId] = {}
+        self._early: dict[
+            PartitionKey, tuple[PartitionId, LeaderLog]
+        ] = {}  # opened under an epoch that the log has not told here yet
+        self._pending_acks: deque[_PendingAck] = deque()
+        self._count = 0
+        self._is_greeted = False
+        self._frames = BulkFrameReader(self._received, ReplicaFrame)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._frames.get_buffer()
+
+    def buffer_updated(self, nbytes: int) -> None:
+        try:
+            self._frames.buffer_updated(nbytes)
+        except (PeerError, CorruptRecordsError) as error:
+            logger.warning("replication connection closed", {"why": str(error)})
+            self._transport.abort()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._on_closed(self)
+
+    def close(self) -> None:
+        self._transport.abort()
+
+    def _send_frame(self, kind: ReplicaFrame, *body: Buffer) -> None:
+        self._transport.writelines(frame(kind, *body))
+
+    def send_welcome(self) -> None:
+        """Say who this broker is, and whether its disk has room."""
+        if self._is_greeted:
+            self._send_frame(ReplicaFrame.WELCOME, msgspec.json.encode(self._broker.hello()))
+
+    # --- what the leader says ------------------------------------------------------------------------------------------------
+
+    def _received(self, kind: ReplicaFrame, body: memoryview) -> None:
+        if not self._is_greeted:
+            own, hello = self._broker.hello(), decode_hello(body) if kind is ReplicaFrame.HELLO else None
+            if hello is None or (hello.protocol, hello.cell) != (PROTOCOL, own.cell):
+                raise PeerError("whoever dials is no broker of this cell")
+            self._is_greeted = True
+            self._frames.size_max = REPLICA_FRAME_BYTES_MAX
+            self.send_welcome()
+            return
+        partition_id, rest = decode_partition(body)
+        if kind is ReplicaFrame.OPEN:
+            self._open(partition_id, decode_leader_log(rest))
+        elif kind is ReplicaFrame.RECORDS:
+            self._count += 1
+            self._append(partition_id, rest)
+        else:
+            raise PeerError(f"a leader sent {kind.name}")
+
+    def _open(self, partition_id: PartitionId, leader_log: LeaderLog) -> None:
+        self._early.pop(partition_id.key, None)
+        if self._opened.pop(partition_id.key, None) is not None:
+            self._pending_acks = deque(
+                [due._replace(log=None) if due.partition_id.key == partition_id.key else due for due in self._pending_acks]
+            )
+        partition = self._broker.partitions.get(partition_id.key)
+        if partition is None or partition.row.leader_epoch < partition_id.epoch:
+            self._early[partition_id.key] = partition_id, leader_log
+        elif partition.row.leader_epoch == partition_id.epoch and partition.leader_state is None:
+            end = partition.truncate_to_leader(leader_log)
+            self._opened[partition_id.key] = partition_id
+            self._pending_acks.append(
+                _PendingAck(partition_id, partition.log, end, 0, (ReplicaFrame.OPENED, partition_id.packed(), encode_end(end)))
+            )
+            self.send_acks()
+
+    def on_partitions_changed(self) -> None:
+        """The log of the cell has told more: other leaders, or what an early one waits for."""
+        for partition_id in list(self._opened.values()):
+            if not self._is_open(partition_id):
+                self._reject(partition_id)
+        for partition_id, leader_log in list(self._early.values()):
+            self._open(partition_id, leader_log)
+        self.send_acks()
+
+    def _is_open(self, partition_id: PartitionId) -> bool:
+        partition = self._broker.partitions.get(partition_id.key)
+        return (
+            partition is not None
+            and partition.row.leader_epoch == partition_id.epoch
+            and self._opened.get(partition_id.key) == partition_id
+        )
+
+    def _append(self, partition_id: PartitionId, rest: memoryview) -> None:
+        follows, safe, records = decode_follows(rest)
+        partition = self._broker.partitions[partition_id.key] if self._is_open(partition_id) else None
+        if partition is None or follows != partition.log.end:
+            self._reject(partition_id)
+            self._pending_acks.append(_PendingAck(partition_id, None, 0, self._count))
+            self.send_acks()
+            return
+        log = partition.log
+        for at, batch in batches(records):
+            check_crc(records, at, batch)
+            if batch.base < log.end:
+                _append_across_start(log, records[at : at + batch.size], batch)
+            else:
+                log.append(records[at : at + batch.size], batch)
+        if log.sparse_end > follows:  # the leader may have compacted all that is committed
+            log.sparse_end = max(log.sparse_end, safe)
+        partition.update_watermark(safe)
+        self._pending_acks.append(_PendingAck(partition_id, log, log.end, self._count))
+        if log.is_in_memory:
+            self.send_acks()
+
+    def _reject(self, partition_id: PartitionId) -> None:
+        """Nothing that comes for it counts before it is opened anew."""
+        if self._opened.pop(partition_id.key, None) is not None:
+            self._send_frame(ReplicaFrame.REFUSED, partition_id.packed())
+
+    # --- what is on this disk ------------------------------------------------------------------------------------------------
+
+    def send_acks(self) -> None:
+        """More is on the disk, or may be. What is not open any more was refused: the count passes it, and says nothing of it."""
+        due, count = self._pending_acks, 0
+        while due and self._is_done(due[0]):
+            done = due.popleft()
+            if done.message is None:
+                count = done.frames
+            elif self._is_open(done.partition_id):
+                if count:
+                    self._send_frame(ReplicaFrame.FLUSHED, COUNT.pack(count))
+                    count = 0
+                self._send_frame(done.message[0], *done.message[1:])
+        if count:
+            self._send_frame(ReplicaFrame.FLUSHED, COUNT.pack(count))
+
+    def _is_done(self, due: _PendingAck) -> bool:
+        return (
+            due.log is None or due.log.flushed >= due.end or due.log.durable_end >= due.end or not self._is_open(due.partition_id)
+        )

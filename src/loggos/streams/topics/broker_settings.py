@@ -1,0 +1,61 @@
+"""What brokers are told while they run, all of them or one: above all the defaults of topics. Pure.
+
+Names are those that Apache Kafka has for brokers; topics have others for the same. What is said to one broker counts more than
+what is said to all, and what a topic was told itself counts most.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from loggos.base.table import Table
+from loggos.protocols.kafka.topic_config import FOREVER
+from loggos.streams.topics.records import BrokerSettings, Setting
+from loggos.streams.topics.settings import KNOWN, InvalidSettingError, Range, SettingDefinition, check_settings
+
+ALL_BROKERS: Final = 0  # in the place of a node
+TOPIC_NAMES: Final[Mapping[str, str]] = {
+    "compression.type": "compression.type",
+    "log.cleaner.delete.retention.ms": "delete.retention.ms",
+    "log.cleaner.max.compaction.lag.ms": "max.compaction.lag.ms",
+    "log.cleaner.min.cleanable.ratio": "min.cleanable.dirty.ratio",
+    "log.cleaner.min.compaction.lag.ms": "min.compaction.lag.ms",
+    "log.cleanup.policy": "cleanup.policy",
+    "log.message.timestamp.after.max.ms": "message.timestamp.after.max.ms",
+    "log.message.timestamp.before.max.ms": "message.timestamp.before.max.ms",
+    "log.message.timestamp.type": "message.timestamp.type",
+    "log.retention.bytes": "retention.bytes",
+    "log.retention.ms": "retention.ms",
+    "log.roll.ms": "segment.ms",
+    "log.segment.bytes": "segment.bytes",
+    "max.decompressed.message.bytes": "max.decompressed.message.bytes",
+    "message.max.bytes": "max.message.bytes",
+    "min.insync.replicas": "min.insync.replicas",
+    "unclean.leader.election.enable": "unclean.leader.election.enable",
+}
+BROKER_NAMES: Final[Mapping[str, str]] = {topic: broker for broker, topic in TOPIC_NAMES.items()}
+CLUSTER_WIDE: Final = ("min.insync.replicas", "unclean.leader.election.enable")  # they hold for a partition, whoever leads it
+_THROTTLE_DESCRIPTION: Final = "So many bytes a second, at the most, for replicas that catch up and that their topics name."
+BROKER_SETTINGS: Final[Mapping[str, SettingDefinition]] = {
+    **{name: KNOWN[topic]._replace(name=name) for name, topic in TOPIC_NAMES.items()},
+    **{
+        name: SettingDefinition(name, int, str(FOREVER), Range(0, FOREVER), _THROTTLE_DESCRIPTION)
+        for name in ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
+    },
+}
+
+
+def check_broker_settings(node: int, settings: Iterable[tuple[str, str | None]]) -> tuple[Setting, ...]:
+    """As the log has them, sorted. BadSetting: one of them is wrong, or not for one broker."""
+    found = check_settings(settings, BROKER_SETTINGS)
+    alone = [setting.name for setting in found if setting.name in CLUSTER_WIDE] if node != ALL_BROKERS else ()
+    if alone:
+        raise InvalidSettingError(f"{alone[0]} is the same for all brokers: name none")
+    return found
+
+
+def topic_defaults(settings: Table[int, BrokerSettings], node: int) -> tuple[Setting, ...]:
+    """By the names of topics, for `settings_of`: of two with the same name the later one counts."""
+    found = [setting for scope in (ALL_BROKERS, node) if scope in settings for setting in settings[scope].settings]
+    return tuple([Setting(TOPIC_NAMES[each.name], each.value) for each in found if each.name in TOPIC_NAMES])

@@ -1,0 +1,114 @@
+"""What a wanted topic becomes: the commands that make it, or why it cannot be. Pure.
+
+One with many partitions takes several, and has fewer until the last of them is through.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from loggos.base.limits import PARTITIONS_PER_COMMAND_MAX, PARTITIONS_PER_TOPIC_MAX
+from loggos.base.state_machine import Command
+from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.streams.topics.changes import AddPartitions
+from loggos.streams.topics.placement import count_replicas, place_replicas
+from loggos.streams.topics.records import Topic, TopicId
+from loggos.streams.topics.rules import CreateTopic, Topics, topic_name_error
+from loggos.streams.topics.settings import InvalidSettingError, check_topic_settings
+
+Assignment = tuple[tuple[int, ...], ...]  # the nodes of each partition, the preferred leader first
+
+
+class TopicSpec(NamedTuple):
+    """A topic as somebody asks for it. `partitions`, `copies`: None for as many as the configuration says. `assignment`: where
+    its replicas are to be; () if that is left to us."""
+
+    name: str
+    partitions: int | None = None
+    replication_factor: int | None = None
+    assignment: Assignment = ()
+    settings: Iterable[tuple[str, str | None]] = ()
+
+
+def plan_topic(topics: Topics, racks: Mapping[int, str], spec: TopicSpec, topic: TopicId) -> list[Command]:
+    """Return the commands that create a topic, or raise Wrong. `racks` covers all brokers, live or not. `wanted` must have an
+    assignment, or both a partition count and a replication factor."""
+    name, partitions, replication_factor, assignment, settings = spec
+    if reason := topic_name_error(name):
+        raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, reason)
+    if topics.named(name) is not None:
+        raise KafkaError(Code.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
+    if assignment:
+        _check_assignment(topics, assignment, racks)
+    else:
+        assert partitions is not None and replication_factor is not None
+        _check_count(partitions)
+        assignment = _place(topics, racks, partitions, replication_factor)
+    try:
+        first = CreateTopic(topic, name, assignment[:PARTITIONS_PER_COMMAND_MAX], check_topic_settings(settings))
+    except InvalidSettingError as error:
+        raise KafkaError(Code.INVALID_CONFIG, str(error)) from None
+    return [first, *_add_partition_commands(topic, PARTITIONS_PER_COMMAND_MAX, assignment[PARTITIONS_PER_COMMAND_MAX:])]
+
+
+def _add_partition_commands(topic: TopicId, had: int, assignment: Assignment) -> list[Command]:
+    step = PARTITIONS_PER_COMMAND_MAX
+    return [AddPartitions(topic, had + at, assignment[at : at + step]) for at in range(0, len(assignment), step)]
+
+
+def plan_partitions(
+    topics: Topics, racks: Mapping[int, str], topic: Topic, count: int, assignment: Assignment | None = None
+) -> list[Command]:
+    """`count`: how many it is to have then. Wrong: it cannot."""
+    more = count - topic.partitions
+    if more <= 0:
+        raise KafkaError(
+            Code.INVALID_PARTITIONS, f"topic {topic.name} has {topic.partitions} partitions, and cannot have {count}"
+        )
+    _check_count(count)
+    if assignment is None:
+        first = topics.partitions[topic.id, 0]
+        replication_factor = len(first.replicas) - len(
+            first.removing
+        )  # during a reassignment it has both the old and the new replicas
+        return _add_partition_commands(topic.id, topic.partitions, _place(topics, racks, more, replication_factor))
+    if len(assignment) != more:
+        raise KafkaError(
+            Code.INVALID_REPLICA_ASSIGNMENT, f"{more} partitions are to come, and nodes are named for {len(assignment)}"
+        )
+    _check_assignment(topics, assignment, racks)
+    return _add_partition_commands(topic.id, topic.partitions, assignment)
+
+
+def _place(topics: Topics, racks: Mapping[int, str], partitions: int, replication_factor: int) -> Assignment:
+    """Choose the nodes of new partitions. The replication factor is never lowered. Raises Wrong if it cannot be met."""
+    if not 0 < replication_factor <= len(racks):
+        reason = f"replication factor {replication_factor} is not possible: the cluster has {len(racks)} brokers, so choose 1 to {len(racks)}"
+        raise KafkaError(Code.INVALID_REPLICATION_FACTOR, reason)
+    down = [node for node in racks if node not in topics.brokers or topics.brokers[node].is_draining]
+    if len(down) == len(racks):
+        raise KafkaError(Code.BROKER_NOT_AVAILABLE, "every broker is down or shutting down: try again when one has started")
+    return tuple(
+        place_replicas(partitions, replication_factor, racks, count_replicas([row.replicas for row in topics.partitions]), down)
+    )
+
+
+def _check_count(partitions: int) -> None:
+    if not 0 < partitions <= PARTITIONS_PER_TOPIC_MAX:
+        raise KafkaError(Code.INVALID_PARTITIONS, f"a topic has 1 to {PARTITIONS_PER_TOPIC_MAX} partitions, not {partitions}")
+
+
+def _check_assignment(topics: Topics, assignment: Sequence[tuple[int, ...]], racks: Mapping[int, str]) -> None:
+    _check_count(len(assignment))
+    for number, nodes in enumerate(assignment):
+        unknown = [node for node in nodes if node not in racks]
+        if unknown:
+            raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, f"the cluster has no broker {unknown[0]}; it has {sorted(racks)}")
+        if not nodes or len(set(nodes)) < len(nodes) or len(nodes) != len(assignment[0]):
+            what = "each partition has equally many replicas, each on a node of its own"
+            raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, f"{what}; number {number} of those named has {list(nodes)}")
+        if not any(node in topics.brokers for node in nodes):
+            raise KafkaError(
+                Code.INVALID_REPLICA_ASSIGNMENT, f"brokers {list(nodes)} are all down: a new partition needs a live one"
+            )

@@ -1,0 +1,123 @@
+"""Writes the markers that end transactions, in the partitions that this broker leads.
+
+The log says which are missing: of transactions that are decided, for partitions that still belong to them. Whoever leads such a
+partition writes the marker, or finds that an earlier leader did, and says so to the log once all that are in sync have it. What
+comes to nothing is done again: another leader finds the same on the log.
+
+After `loggos recover` a partition may be ahead of the log, and hold transactions of which the log knows nothing. Its leader
+aborts those, because they would block read_committed consumers for ever.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Protocol
+
+from loggos.base.interfaces import Environment
+from loggos.base.limits import MARKERS_PER_COMMAND_MAX
+from loggos.base.state_machine import Command, Outcome
+from loggos.protocols.kafka.errors import Code
+from loggos.streams.log.markers import MARKER_NUMBERS, Marker, marker_batch
+from loggos.streams.log.producers import ProducerState
+from loggos.streams.replicas.partition import ACKS_INTERNAL, AppendResult, LocalReplica
+from loggos.streams.topics.records import PartitionKey, TopicId
+from loggos.streams.transactions.records import TransactionPartition, TransactionRow, TransactionState
+from loggos.streams.transactions.rules import MarkersWritten, Transactions
+
+MarkerKey = tuple[TopicId, int, int, int]  # topic, partition, producer, number of the transaction
+
+
+class MarkerContext(Protocol):
+    """The broker."""
+
+    @property
+    def partitions(self) -> Mapping[PartitionKey, LocalReplica]: ...
+    def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None: ...
+
+
+class MarkerWriter:
+    def __init__(self, env: Environment, broker: MarkerContext, log: Transactions) -> None:
+        self._env, self._broker, self._log = env, broker, log
+        self._in_flight: dict[MarkerKey, None] = {}  # written, and the log does not say so yet
+        self._replicated: list[MarkerKey] = []  # to be told to the log
+        self._failed: dict[PartitionKey, None] = {}  # the log did not take it, or nobody knows
+        self._is_proposing = False
+
+    def tick(self) -> None:
+        """Call it now and then."""
+        failed, self._failed = self._failed, {}
+        for partition in failed:
+            self.check_partition(partition)
+        if self._log.first_live_producer:
+            for key, replica in self._broker.partitions.items():
+                self._abort_orphans(key, replica)
+
+    def _abort_orphans(self, key: PartitionKey, partition: LocalReplica) -> None:
+        producers = partition.log.producers
+        if partition.leader_state is None or not producers.is_whole:
+            return
+        for producer in list(producers.open):
+            if producer < self._log.first_live_producer and (*key, producer) not in self._log.joined:
+                epoch = producers.known[producer].epoch
+                marker = marker_batch(producer, epoch, Marker(False, 0), self._env.clock.wall_ms())
+                partition.append_internal(
+                    marker, lambda result: None
+                )  # if it is lost, the next leader finds the transaction open
+
+    def check_transaction(self, name: str) -> None:
+        """A transaction may have been decided."""
+        row = self._log.ids.get(name)
+        for key in self._log.partitions_of.of(name) if row is not None and row.state.is_decided else ():
+            self._write_if_needed(self._log.joined[key])
+
+    def check_partition(self, partition: PartitionKey) -> None:
+        """It may have another leader."""
+        for key in self._log.joined_in.of(partition):
+            self._write_if_needed(self._log.joined[key])
+
+    def _write_if_needed(self, joined: TransactionPartition) -> None:
+        row = self._log.ids[joined.name]
+        partition = self._broker.partitions.get((joined.topic, joined.partition))
+        due = (*joined.key, row.number)
+        if row.state.is_decided and partition is not None and partition.leader_state is not None and due not in self._in_flight:
+            self._in_flight[due] = None
+            self._write(partition, row, lambda on_done: self._on_written(due, on_done))
+
+    def _write(self, partition: LocalReplica, row: TransactionRow, on_done: Callable[[AppendResult], None]) -> None:
+        assert row.marker is not None
+        producer, number = row.marker.producer, row.number % MARKER_NUMBERS
+        known = partition.log.producers.known.get(producer)
+        if known is not None and self._has_marker(producer, known, number):
+            partition.await_ack(known.marked[1] - 1, known.marked[1], ACKS_INTERNAL, on_done)
+            return
+        marker = Marker(row.state is TransactionState.COMMITTING, number)
+        partition.append_internal(marker_batch(producer, row.marker.epoch, marker, self._env.clock.wall_ms()), on_done)
+
+    def _has_marker(self, producer: int, known: ProducerState, number: int) -> bool:
+        if producer < self._log.first_live_producer:  # a later transaction may be open, which this marker must not commit
+            return known.marked[0] >= number
+        return known.marked[0] == number and known.first < 0
+
+    def _on_written(self, due: MarkerKey, result: AppendResult) -> None:
+        if result.error != Code.NONE:
+            del self._in_flight[due]
+            return
+        if not self._replicated:
+            self._env.loop.call_soon(self._report_markers)
+        self._replicated.append(due)
+
+    def _report_markers(self) -> None:
+        if self._is_proposing or not self._replicated:
+            return
+        batch, self._replicated = self._replicated[:MARKERS_PER_COMMAND_MAX], self._replicated[MARKERS_PER_COMMAND_MAX:]
+        self._is_proposing = True
+
+        def answer(outcome: Outcome | None) -> None:
+            self._is_proposing = False
+            for due in batch:
+                del self._in_flight[due]
+                if outcome is None:
+                    self._failed[due[:2]] = None
+            self._report_markers()
+
+        self._broker.propose(MarkersWritten(tuple(batch)), answer)

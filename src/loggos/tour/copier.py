@@ -1,0 +1,71 @@
+"""A process of the streams chapter: it copies one topic to another, each record exactly once, whenever it is killed.
+
+    python -m loggos.tour.copier SERVERS SOURCE TARGET
+
+What it reads, what it writes and how far it is belong to one transaction. After each it tells how many records it has copied in
+this life.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Any, Final
+
+from confluent_kafka import Consumer, KafkaException, Producer
+
+GROUP: Final = "copier"
+BATCH_SIZE: Final = 500  # records in one transaction
+TIMEOUT_S: Final = 30.0
+QUIET: Final = {"log_level": 0}
+
+
+def copy(servers: str, source: str, target: str) -> None:
+    """Until it is ended."""
+    producer = Producer({"bootstrap.servers": servers, "transactional.id": "copier", **QUIET})
+    producer.init_transactions(TIMEOUT_S)
+    reading = {"enable.auto.commit": False, "auto.offset.reset": "earliest", "isolation.level": "read_committed"}
+    reading |= {"session.timeout.ms": 6_000, "heartbeat.interval.ms": 1_000}  # so that the next life need not wait long
+    consumer = Consumer({"bootstrap.servers": servers, "group.id": GROUP, **reading, **QUIET})
+    consumer.subscribe([source])
+    copied = 0
+    while True:
+        messages = [message for message in consumer.consume(BATCH_SIZE, 1.0) if message.error() is None]
+        if messages:
+            copied += _copy_batch(producer, consumer, target, messages)
+            sys.stdout.write(f"{copied}\n")
+            sys.stdout.flush()
+
+
+def _copy_batch(producer: Any, consumer: Any, target: str, messages: list[Any]) -> int:
+    """One transaction. Gives how many records it copied: 0 if it came to nothing, and they will be read again."""
+    producer.begin_transaction()
+    try:
+        for message in messages:
+            producer.produce(target, message.value(), message.key(), headers=message.headers())
+        producer.send_offsets_to_transaction(
+            consumer.position(consumer.assignment()), consumer.consumer_group_metadata(), TIMEOUT_S
+        )
+        producer.commit_transaction(TIMEOUT_S)
+    except KafkaException as error:
+        if not error.args[0].txn_requires_abort():
+            raise
+        _abort(producer)
+        for place in consumer.committed(consumer.assignment(), TIMEOUT_S):
+            consumer.seek(place)
+        return 0
+    return len(messages)
+
+
+def _abort(producer: Any) -> None:
+    """However often a broker goes away meanwhile."""
+    while True:
+        try:
+            producer.abort_transaction(TIMEOUT_S)
+            return
+        except KafkaException as error:
+            if not error.args[0].retriable():
+                raise
+
+
+if __name__ == "__main__":
+    copy(*sys.argv[1:4])

@@ -1,0 +1,61 @@
+"""What the chapter of files and jobs has seen, what it proves, and its part of the report. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from html import escape
+
+from loggos.tour.lock_checks import Proof
+from loggos.tour.report import proof_section, section, table
+
+Lines = dict[bytes, bytes]  # by word
+
+
+@dataclass
+class JobHistory:
+    """`counts`, `index`: as the jobs have them, and as they should be. `words`: by the job's counter."""
+
+    files: int = 0
+    size: int = 0
+    counts: tuple[Lines, Lines] = field(default_factory=lambda: ({}, {}))
+    index: tuple[Lines, Lines] = field(default_factory=lambda: ({}, {}))
+    words: int = 0
+    failed: int = 0
+    block: str = ""
+    damage_found: int = 0
+    is_repaired: bool = False
+    events: list[tuple[float, str]] = field(default_factory=list)
+
+
+def _equal(title: str, found: Lines, right: Lines) -> Proof:
+    wrong = [word for word in found | right if found.get(word) != right.get(word)]
+    evidence = f"{len(wrong):,} words differ, such as {wrong[0]!r:.60}" if wrong else f"{len(right):,} different words"
+    return Proof(title, not wrong, evidence, "the nodes' logs")
+
+
+def prove(story: JobHistory) -> list[Proof]:
+    total = sum(map(int, story.counts[1].values()))
+    counted = f"{story.words:,} words of {total:,}; attempts that failed: {story.failed}"
+    repaired = f"block {story.block} on node 1 {'has' if story.is_repaired else 'has not'} the bytes again that were written"
+    return [
+        _equal("the word count equals that of sort | uniq -c", *story.counts),
+        _equal("the index names the files of each word", *story.index),
+        Proof("the counter is exact", story.words == total, counted, "the nodes' logs"),
+        Proof("the corruption was found and repaired", story.damage_found > 0 and story.is_repaired, repaired, "node 1's log"),
+    ]
+
+
+def job_body(story: JobHistory, proofs: Sequence[Proof]) -> str:
+    intro = (
+        f"{story.files:,} files of text, {story.size / 1e6:.1f} MB, were stored with three replicas. A word count and an "
+        "inverted index ran over them while a block was corrupted on disk, and a worker and a node were killed."
+    )
+    most = sorted(story.counts[0].items(), key=lambda each: -int(each[1]))[:5]
+    rows = [(word.decode(errors="replace")[:40], f"{int(count):,}") for word, count in most]
+    parts = [
+        proof_section(proofs),
+        section("What happened", "", table(("at", "what"), [(f"{at_s:.1f} s", what) for at_s, what in story.events], (1,))),
+        section("The most common words", "", table(("word", "count"), rows)),
+    ]
+    return f'<h1>Files and jobs</h1><p class="soft">{escape(intro)}</p>' + "".join(parts)

@@ -1,0 +1,230 @@
+"""`loggos tour`: the chapters, one after another, and their exit code.
+
+0: every proof holds. 1: a proof failed, or something did not happen in time; the data directory is kept and named.
+130: interrupted.
+Whatever happens, every process that was started has ended when this returns.
+"""
+
+from __future__ import annotations
+
+import platform
+import shutil
+import signal
+import tempfile
+from collections.abc import Callable, Mapping
+from datetime import datetime
+from importlib.metadata import version
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from loggos import __version__
+from loggos.base.errors import ConfigError, LoggosError
+from loggos.bench import host_probe
+from loggos.host.signals import stop_signals
+from loggos.lib.report_files import check_report_path, write_report
+from loggos.tour import lock_metrics
+from loggos.tour.balancing_experiment import LoadSpec
+from loggos.tour.lock_chapter import LockChapter, LockOptions
+from loggos.tour.lock_checks import Proof, prove
+from loggos.tour.lock_records import LockHistory
+from loggos.tour.report import lock_body, render
+from loggos.tour.screen import TourScreen
+
+COMMANDS: Final = ("python3 dev.py tour", "loggos tour --report tour-report.html", "loggos tour --chapter 1")
+EXIT_OK, EXIT_FAILED, EXIT_INTERRUPTED = 0, 1, 130
+ChapterOutput = tuple[list[Proof], str]  # what a chapter proved, and its part of the report
+Facts = Mapping[str, str]  # of the machine, as it was before the first chapter
+
+
+class TourSizes(NamedTuple):
+    """How large the chapters are; tests make them smaller."""
+
+    lock: LockOptions = LockOptions()
+    load: LoadSpec = LoadSpec()
+    lines: int = 60_000
+    source: Path | None = None  # of the text
+
+
+class ChapterResult(NamedTuple):
+    """What came of a chapter: its exit code, and its part of the report ("": it has none)."""
+
+    code: int
+    body: str
+
+
+def run(chapter: int | None = None, report: Path = Path("tour-report.html"), sizes: TourSizes = TourSizes()) -> int:
+    """Run one chapter, or all."""
+    if chapter is not None and chapter not in CHAPTERS:
+        known = ", ".join(f"{number} ({title})" for number, (title, _) in CHAPTERS.items())
+        raise ConfigError(f"there is no chapter {chapter}: there is {known}")
+    check_report_path(report)
+    screen = TourScreen()
+    previous = {number: signal.signal(number, interrupt) for number in stop_signals() if number != signal.SIGINT}
+    try:
+        numbers = list(CHAPTERS) if chapter is None else [chapter]
+        facts = machine_facts()
+        results = [CHAPTERS[number][1](number, screen, facts, sizes) for number in numbers]
+        if bodies := [one.body for one in results if one.body]:
+            write_report(report, render(bodies, {**facts, **software()}, COMMANDS))
+            screen.line()
+            screen.line(f"  the report is {report}")
+        return max(one.code for one in results)
+    except KeyboardInterrupt:
+        screen.line("interrupted; every process of the tour has ended")
+        return EXIT_INTERRUPTED
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
+
+
+def interrupt(*_: object) -> None:
+    raise KeyboardInterrupt
+
+
+def machine_facts() -> dict[str, str]:
+    with tempfile.TemporaryDirectory(prefix="loggos-tour-") as directory:
+        return host_probe.machine_facts(Path(directory))
+
+
+def lock_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    options = sizes.lock
+    title = CHAPTERS[number][0]
+    screen.title(f"Chapter {number}: {title}")
+
+    def play(directory: Path) -> ChapterOutput:
+        screen.line(f"  {options.workers} workers, {options.total:,} increments; {facts['machine']}", "dim")
+        story = LockChapter(directory, options, screen).run()
+        proofs = prove(story)
+        show(screen, story, proofs)
+        return proofs, lock_body(story, proofs)
+
+    return in_directory(screen, play)
+
+
+def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> ChapterResult:
+    """Play a chapter in a directory of its own, which is kept if something goes wrong."""
+    directory = Path(tempfile.mkdtemp(prefix="loggos-tour-"))
+    code, body = EXIT_FAILED, ""
+    try:
+        proofs, body = play(directory)
+        code = EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED
+    except (KeyboardInterrupt, BrokenPipeError):  # or nobody reads on: `tour | head`
+        code = EXIT_INTERRUPTED
+        raise
+    except LoggosError as error:
+        screen.event(f"the tour cannot go on: {error}", "red")
+    finally:
+        if code == EXIT_FAILED:
+            screen.line(f"  what was left is kept in {directory}", "red")
+        else:
+            shutil.rmtree(directory, ignore_errors=True)
+    return ChapterResult(code, body)
+
+
+def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
+    try:
+        from loggos.tour import planning_chapter as chapter
+        from loggos.tour.planning_report import planning_body
+    except ModuleNotFoundError as error:
+        if error.name not in ("numpy", "scipy"):
+            raise
+        screen.line(f"  left out: it needs {error.name}; install it with: pip install 'loggos[plan]'", "yellow")
+        return ChapterResult(EXIT_OK, "")
+    results, proofs = chapter.run(screen, sizes.load)
+    return ChapterResult(EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED, planning_body(results, proofs))
+
+
+def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
+    try:
+        from loggos.tour.stream_chapter import StreamChapter
+    except ModuleNotFoundError as error:
+        if error.name != "confluent_kafka":
+            raise
+        screen.line("  left out: it needs a Kafka client; install it with: pip install 'loggos[streams]'", "yellow")
+        return ChapterResult(EXIT_OK, "")
+    from loggos.tour.sample_text import lines
+    from loggos.tour.stream_checks import prove as prove_streams
+    from loggos.tour.stream_report import stream_body
+
+    text = lines(sizes.source, sizes.lines)
+    where = sizes.source or "the Python standard library"
+    screen.line(f"  {len(text):,} lines of {where}, to 6 partitions with 3 replicas each", "dim")
+
+    def play(directory: Path) -> ChapterOutput:
+        story = StreamChapter(directory, text, screen).run()
+        proofs = prove_streams(story)
+        screen.line()
+        screen.line(f"  {story.total / story.seconds:,.0f} lines per second, all faults included; {story.again:,} read twice")
+        for proof in proofs:
+            screen.verdict(proof.holds, proof.title, proof.evidence)
+        return proofs, stream_body(story, proofs)
+
+    return in_directory(screen, play)
+
+
+def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    from loggos.tour import job_checks
+    from loggos.tour.job_chapter import JobChapter
+    from loggos.tour.sample_text import lines
+
+    screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
+    text = lines(sizes.source, sizes.lines)
+    screen.line(f"  {len(text):,} lines of {sizes.source or 'the Python standard library'}, stored, counted and indexed", "dim")
+
+    def play(directory: Path) -> ChapterOutput:
+        story = JobChapter(directory, text, screen).run()
+        screen.line()
+        for proof in (proofs := job_checks.prove(story)):
+            screen.verdict(proof.holds, proof.title, proof.evidence)
+        return proofs, job_checks.job_body(story, proofs)
+
+    return in_directory(screen, play)
+
+
+def software() -> dict[str, str]:
+    """What ran, for the report."""
+    return {
+        "software": f"Loggos {__version__}, Python {platform.python_version()}, kazoo {version('kazoo')}",
+        "cluster": "3 nodes, defaults of `loggos node`: fdatasync by a quorum before every acknowledgement",
+        "finished": datetime.now().astimezone().strftime("%Y-%m-%d %H:%M %Z"),
+    }
+
+
+def show(screen: TourScreen, story: LockHistory, proofs: list[Proof]) -> None:
+    """Figures, then one line per proof."""
+    waits = lock_metrics.percentiles(lock_metrics.waits(story))
+    gaps = lock_metrics.failover_gaps(story)
+    fails = lock_metrics.percentiles([gap.seconds for gap in gaps])
+    screen.line()
+    screen.line(f"  {lock_metrics.throughput(story):,.0f} increments per second, all faults included")
+    rows = [
+        ("wait for the lock", ms(waits.p50), ms(waits.p99), ms(waits.max), f"{waits.number:,}"),
+        ("fail-over gap", ms(fails.p50), ms(fails.p99), ms(fails.max), f"{fails.number:,}"),
+    ]
+    screen.table(("", "p50", "p99", "max", "count"), rows)
+    screen.line()
+    screen.table(("fault", "at", "longest gap"), [fault_row(story, gap) for gap in lock_metrics.gaps(story)])
+    screen.line()
+    for proof in proofs:
+        screen.verdict(proof.holds, proof.title, proof.evidence)
+        if not proof.holds:
+            screen.line(f"      look at {proof.look_at}")
+
+
+def fault_row(story: LockHistory, gap: lock_metrics.Gap) -> tuple[str, str, str]:
+    fault, seconds = gap
+    return f"{fault.kind} ({fault.target})", f"{fault.at - story.began:.1f} s", ms(seconds)
+
+
+def ms(seconds: float) -> str:
+    return f"{1000 * seconds:,.0f} ms"
+
+
+CHAPTERS: Final[dict[int, tuple[str, Callable[[int, TourScreen, Facts, TourSizes], ChapterResult]]]] = {
+    1: ("a lock that survives", lock_chapter),
+    2: ("deciding well", planning_chapter),
+    3: ("text through a topic", stream_chapter),
+    4: ("files and jobs", job_chapter),
+}

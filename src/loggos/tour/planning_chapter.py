@@ -1,0 +1,68 @@
+"""The deciding chapter as a person sees it: the advice, the plan, the policies while they run, and what was proven."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+
+from loggos.host.loop import new_loop
+from loggos.tour import planning, planning_report
+from loggos.tour.balancing_experiment import LoadSpec, PolicyResult, side_by_side
+from loggos.tour.lock_checks import Proof
+from loggos.tour.planning import PlanningResults
+from loggos.tour.screen import TourScreen
+
+
+def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[Proof]]:
+    """Decide everything, show it, and check it."""
+    advice = planning.sample_advice()
+    screen.line(f"  an application: {advice.needs.name}, {', '.join(advice.needs.uses)}", "dim")
+    screen.event(f"advice: {advice.summary}")
+    plan = planning.sample_plan()
+    chosen = plan.chosen
+    screen.event(f"plan: {chosen.nodes} {chosen.kind.name} nodes for {chosen.cost:,.0f} a month; {chosen.binding.binding.why}")
+    node = planning.simulated_node(plan)
+    sizes = f"{load.servers} servers, {load.slow} of them at {load.slow_speed:g} of the others' speed"
+    screen.event(f"load: {load.rate_per_s:,.0f} requests/s over {sizes}, for {load.seconds:.0f} s under each policy at once")
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        sides = runner.run(run_interruptibly(load))
+    results = PlanningResults(advice, plan, node, sides, planning.against_theory())
+    proofs = planning.prove(results)
+    show(screen, results, proofs)
+    return results, proofs
+
+
+async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
+    """The load. The first Ctrl-C ends it; a second one while it ends would only tear what is being closed."""
+    task = asyncio.current_task()
+    assert task is not None
+    loop, is_ending = asyncio.get_running_loop(), False
+
+    def end() -> None:
+        nonlocal is_ending
+        if not is_ending:
+            is_ending = True
+            task.cancel()
+
+    loop.add_signal_handler(signal.SIGINT, end)
+    try:
+        return await side_by_side(load)
+    except asyncio.CancelledError:
+        if is_ending:
+            raise KeyboardInterrupt from None
+        raise
+    finally:
+        loop.remove_signal_handler(signal.SIGINT)
+
+
+def show(screen: TourScreen, results: PlanningResults, proofs: list[Proof]) -> None:
+    """Tables, then one line per proof."""
+    screen.line()
+    screen.table(planning_report.COLUMNS, planning_report.side_rows(results.sides))
+    screen.line()
+    screen.table(("choices", "simulated", "theory", "off by"), planning_report.theory_rows(results))
+    screen.line()
+    for proof in proofs:
+        screen.verdict(proof.holds, proof.title, proof.evidence)
+        if not proof.holds:
+            screen.line(f"      look at {proof.look_at}")

@@ -1,0 +1,271 @@
+"""The streams chapter: real text goes through a topic while a broker is killed and another one hangs, and is copied exactly once.
+
+Six partitions with three replicas; one idempotent producer that waits for all of them; three consumers in a group; a copier in a
+process of its own, which is killed amid its work. Nothing is timed: each fault strikes when so much has been acknowledged.
+"""
+
+from __future__ import annotations
+
+import select
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable
+from itertools import pairwise
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
+
+from loggos.app.ports import DATA, KAFKA
+from loggos.base.limits import TOUR_STOP_DEADLINE_S, TOUR_WAIT_S
+from loggos.bench.clusters import NODES
+from loggos.host.processes import child_environment
+from loggos.protocols.kafka.client import Kafka
+from loggos.tour.processes import NodeProcesses, TourError
+from loggos.tour.sample_text import TextLine
+from loggos.tour.screen import TourScreen
+from loggos.tour.stream_checks import BrokerFault, StreamHistory
+
+TOPIC, COPY = "lines", "copy"
+PARTITIONS: Final = 6
+READERS: Final = 3
+KILL_AT, PAUSE_AT = 0.25, 0.6  # share of the lines after which a broker is struck
+COPIER_KILLS: Final = 2
+BATCH_SIZE: Final = 1_000  # lines that are sent at a time
+TRICKLE: Final = 20  # while a broker is away
+QUIET: Final = {"log_level": 0}
+
+
+class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """`source`: a text or a folder of them; None: the Python standard library."""
+
+    lines: int = 60_000
+    source: Path | None = None
+
+
+class Brokers(NodeProcesses):
+    """Nodes that serve streams, too."""
+
+    def config(self, node: int) -> str:
+        port = self.client_port(node)
+        return f"{super().config(node)}[streams]\nport = {port + KAFKA}\nreplica_port = {port + DATA}\n"
+
+    @property
+    def servers(self) -> str:
+        return ",".join(map(self.address, range(1, NODES + 1)))
+
+    def address(self, node: int) -> str:
+        return f"127.0.0.1:{self.client_port(node) + KAFKA}"
+
+
+class StreamChapter:
+    """One run, in an empty directory."""
+
+    def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
+        self.directory, self.lines, self.screen = directory, lines, screen
+        self.story = StreamHistory(total=len(lines))
+        self.brokers = Brokers(directory)
+        self._acked: dict[int, list[float]] = {number: [] for number in range(PARTITIONS)}
+        self._failures: list[str] = []
+        self._sent, self._began = 0, 0.0
+        self._is_over = threading.Event()
+        self._lock = threading.Lock()
+        self._copier: subprocess.Popen[bytes] | None = None
+
+    def run(self) -> StreamHistory:
+        """TourError: something did not happen in time."""
+        readers = [self._reader(TOPIC, "readers", self.story.read) for _ in range(READERS)]
+        try:
+            self.screen.event(f"three nodes serve after {self.brokers.start():.1f} s")
+            self._make_topics()
+            for reader in readers:
+                reader.start()
+            self._began = time.monotonic()
+            self._send()
+            self.story.seconds = time.monotonic() - self._began
+            self.story.acked_s = sorted([at - self._began for times in self._acked.values() for at in times])
+            self._wait(lambda: len(self.story.read) >= self.story.total, "the last line at the readers")
+            self.screen.event("the group has read every line")
+            self._finish_copy()
+        finally:
+            self._is_over.set()
+            self.screen.end_bar()
+            if self._copier is not None:
+                self._copier.kill()
+                self._copier.wait()
+            for reader in readers:
+                if reader.ident is not None:
+                    reader.join(TOUR_STOP_DEADLINE_S)
+            self.brokers.stop()
+        return self.story
+
+    def _wait(self, condition: Callable[[], Any], what: str) -> None:
+        deadline = time.monotonic() + TOUR_WAIT_S
+        while not condition():
+            if self._failures:
+                raise TourError(self._failures[0])
+            if time.monotonic() > deadline:
+                raise TourError(f"{what} did not come within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
+            time.sleep(0.02)
+
+    # --- topics --------------------------------------------------------------------------------------------------------------
+
+    def _make_topics(self) -> None:
+        admin = AdminClient({"bootstrap.servers": self.brokers.servers, **QUIET})
+        self._wait(lambda: len(admin.list_topics(timeout=TOUR_WAIT_S).brokers) == NODES, "the last broker")
+        made = admin.create_topics([NewTopic(name, PARTITIONS, NODES) for name in (TOPIC, COPY)])
+        for future in made.values():
+            future.result(TOUR_WAIT_S)
+
+    def _partitions(self, excluded: int = 0) -> list[Any]:
+        """Of the topic, by the word of another node than `unasked`."""
+        with Kafka(",".join(self.brokers.address(node) for node in range(1, NODES + 1) if node != excluded)) as kafka:
+            found: list[Any] = kafka.any().ask("Metadata", {"topics": [{"name": TOPIC}]}).topics[0].partitions
+        return found
+
+    def _led_by(self, excluded: int = 0) -> dict[int, list[int]]:
+        """Partitions, by the node that leads them."""
+        found: dict[int, list[int]] = {}
+        for partition in self._partitions(excluded):
+            found.setdefault(partition.leader_id, []).append(partition.partition_index)
+        return found
+
+    # --- sending, and faults -------------------------------------------------------------------------------------------------
+
+    def _send(self) -> None:
+        """All lines. Each fault strikes when so many are acknowledged, and more are sent meanwhile."""
+        settings = {"acks": "all", "enable.idempotence": True, "linger.ms": 5, "message.timeout.ms": int(TOUR_WAIT_S * 1000)}
+        self._producer = Producer({"bootstrap.servers": self.brokers.servers, **settings, **QUIET})
+        self.screen.start_bar("lines", len(self.lines))
+        for share, fault in ((KILL_AT, self._kill), (PAUSE_AT, self._pause), (1.0, None)):
+            while self._sent < share * len(self.lines):
+                self._send_some(BATCH_SIZE)
+            if fault is not None:
+                self._wait(lambda: self._poll() >= self._sent, "an acknowledgement")
+                fault()
+        if self._producer.flush(TOUR_WAIT_S):
+            raise TourError(f"not every line was acknowledged within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
+        self.screen.end_bar()
+        self.screen.event(f"all {len(self.lines):,} lines are acknowledged")
+
+    def _send_some(self, count: int) -> None:
+        """The next ones, as far as there is room for them on their way."""
+        for line in self.lines[self._sent : self._sent + count]:
+            headers: list[Any] = [("n", b"%d" % line.number)]
+            try:
+                self._producer.produce(TOPIC, line.text, line.file.encode(), headers=headers, on_delivery=self._delivered)
+            except BufferError:
+                break
+            self._sent += 1
+        self._poll()
+
+    def _poll(self) -> int:
+        """Hear what is acknowledged. Gives how much there is by now."""
+        self._producer.poll(0.01)
+        return sum(map(len, self._acked.values()))
+
+    def _delivered(self, error: Any, message: Any) -> None:
+        if error is not None:
+            self._failures.append(f"a line was not taken: {error.str()}")
+        else:
+            self._acked[message.partition()].append(time.monotonic())
+            self.screen.advance(sum(map(len, self._acked.values())))
+
+    def _inject_fault(self, what: str, inject: Callable[[int], None], recover: Callable[[int], None]) -> None:
+        """Hurt who leads most, and go on sending until others lead its partitions, and until it is in sync again."""
+        led = self._led_by()
+        node = max(led, key=lambda each: len(led[each]))
+        began = time.monotonic()
+        inject(node)
+        self.screen.event(f"node {node}, which leads {len(led[node])} of {PARTITIONS} partitions, is {what}", "red")
+
+        def is_over() -> bool:
+            self._send_some(TRICKLE)
+            led_by = self._led_by(excluded=node)
+            return node not in led_by and -1 not in led_by
+
+        self._wait(is_over, "other leaders")
+        self.screen.event(f"others lead its partitions after {time.monotonic() - began:.1f} s")
+        recover(node)
+
+        def is_back() -> bool:
+            self._send_some(TRICKLE)
+            return all(len(partition.isr_nodes) == NODES for partition in self._partitions())
+
+        self._wait(is_back, "the node that was away")  # with another one gone as well, nobody could decide
+        back = time.monotonic()
+        self._wait(lambda: self._poll() >= self._sent, "an acknowledgement")
+        gap_s = max([self._gap(number, began) for number in led[node]])
+        self.story.faults.append(BrokerFault(f"node {node} {what}", gap_s, began - self._began, back - self._began))
+        self.screen.event(f"node {node} is back; {1000 * gap_s:,.0f} ms without an acknowledgement at the most", "green")
+
+    def _gap(self, partition: int, since: float) -> float:
+        at = [since, *[moment for moment in self._acked[partition] if moment > since]]
+        return max([later - earlier for earlier, later in pairwise(at)], default=0.0)
+
+    def _kill(self) -> None:
+        self._inject_fault("killed", self.brokers.kill, self.brokers.restart)
+
+    def _pause(self) -> None:
+        """When it wakes it believes that it still leads, and is refused."""
+        self._inject_fault("paused", self.brokers.pause, self.brokers.resume)
+
+    # --- reading -------------------------------------------------------------------------------------------------------------
+
+    def _reader(self, topic: str, group: str, seen: dict[tuple[int, int], int]) -> threading.Thread:
+        """Nobody waits for it for long: librdkafka may never return from closing a consumer whose brokers were restarted."""
+        return threading.Thread(target=self._read, args=(topic, group, seen), daemon=True)
+
+    def _read(self, topic: str, group: str, seen: dict[tuple[int, int], int]) -> None:
+        """One consumer of a group."""
+        settings = {"group.id": group, "auto.offset.reset": "earliest", "isolation.level": "read_committed"}
+        consumer = Consumer({"bootstrap.servers": self.brokers.servers, **settings, **QUIET})
+        consumer.subscribe([topic])
+        while not self._is_over.is_set():
+            messages: list[Any] = consumer.consume(1_000, 0.2)
+            for message in messages:
+                if message.error() is None:
+                    position = message.partition(), message.offset()
+                    with self._lock:
+                        self.story.again += position in seen
+                        seen[position] = int(dict(message.headers())["n"])
+        consumer.close()
+
+    # --- the copy ------------------------------------------------------------------------------------------------------------
+
+    def _start_copier(self) -> None:
+        command = [sys.executable, "-m", "loggos.tour.copier", self.brokers.servers, TOPIC, COPY]
+        self._copier = subprocess.Popen(command, stdout=subprocess.PIPE, env=child_environment(), start_new_session=True)
+
+    def _finish_copy(self) -> None:
+        """Kill the copier while it works; what it has not committed must not show."""
+        reader = self._reader(COPY, "check", self.story.copied)
+        reader.start()
+        try:
+            self._start_copier()
+            while self.story.copier_kills < COPIER_KILLS and self._has_copied():
+                assert self._copier is not None
+                self._copier.kill()
+                self._copier.wait()
+                self.story.copier_kills += 1
+                self._start_copier()
+            self.screen.event(f"the copier was killed {self.story.copier_kills} times while it worked, and goes on", "red")
+            self._wait(self._is_copied, "the last line of the copy")
+        finally:
+            self._is_over.set()
+            reader.join(TOUR_STOP_DEADLINE_S)
+        self.screen.event("the copy is whole")
+
+    def _has_copied(self) -> bool:
+        """Wait until the copier tells of a transaction. False: nothing is left for it."""
+        assert self._copier is not None and self._copier.stdout is not None
+        output = self._copier.stdout
+        self._wait(lambda: select.select([output], [], [], 0)[0] or self._is_copied(), "a transaction of the copier")
+        return not self._is_copied() and bool(output.readline())
+
+    def _is_copied(self) -> bool:
+        return len(self.story.copied) >= self.story.total

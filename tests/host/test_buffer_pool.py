@@ -1,0 +1,22 @@
+"""Memory for bulk data."""
+
+from loggos.host.buffer_pool import BufferPool, is_page_aligned
+
+MIB = 1 << 20
+
+
+def test_a_place_is_used_again_only_when_its_last_view_is_gone():
+    pages = BufferPool(2 * MIB)
+    part = pages.allocate(MIB)[5:9]
+    part[:] = b"kept"
+    others = [pages.allocate(MIB) for _ in range(3)]  # more than there is
+    for other in others:
+        other[:] = b"x" * MIB
+    assert part == b"kept"
+    del part
+    assert pages.allocate(MIB)[5:9] == b"kept"
+
+
+def test_whole_pages_behind_a_head_begin_on_a_page():
+    place = BufferPool(2 * MIB).allocate(38 + MIB)
+    assert len(place) == 38 + MIB and is_page_aligned(place[38:]) and not is_page_aligned(place)

@@ -1,0 +1,33 @@
+"""What the benchmarks say that processes use."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from loggos.host.processes import process_tree, rss_bytes, tree_bytes
+
+FORKED = """
+import os
+kept = bytes(range(256)) * (1 << 17)  # 32 MiB
+if os.fork() == 0:
+    os.read(0, 1)
+    os._exit(0)
+print("forked", flush=True)
+os.read(0, 1)
+"""
+
+
+@pytest.mark.process
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
+def test_what_forked_processes_share_counts_once() -> None:
+    with subprocess.Popen([sys.executable, "-c", FORKED], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        assert parent.stdout is not None and parent.stdin is not None
+        parent.stdout.readline()
+        each = [rss_bytes(process) for process in process_tree(parent.pid)]
+        told = tree_bytes(parent.pid)
+        parent.stdin.close()
+    assert len(each) == 2 and max(each) <= told <= sum(each) - (24 << 20)

@@ -1,0 +1,31 @@
+"""Short slices of the processor, asked of the system."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import platform
+import subprocess
+import sys
+
+import pytest
+
+from loggos.host.processes import child_environment
+from loggos.host.time_slices import SLICE_NS, request_short_time_slices
+
+ASK = "import os; os.nice(3); from loggos.host.time_slices import ask_for_short_slices as ask; ask(); print(os.nice(0))"
+GET = 315  # sched_getattr on x86-64
+
+
+def test_a_process_keeps_its_priority() -> None:
+    told = subprocess.run([sys.executable, "-c", ASK], env=child_environment(), capture_output=True, text=True, check=True)
+    assert int(told.stdout) == min(os.nice(0) + 3, 19)
+
+
+@pytest.mark.skipif(platform.machine() != "x86_64" or sys.platform != "linux", reason="the call has another number there")
+def test_the_system_knows_what_was_asked_for() -> None:
+    request_short_time_slices()
+    told = ctypes.create_string_buffer(56)
+    assert ctypes.CDLL(None).syscall(GET, 0, told, len(told), 0) == 0
+    release = tuple(int(part) for part in platform.release().split(".")[:2])
+    assert int.from_bytes(told.raw[24:32], sys.byteorder) == (SLICE_NS if release >= (6, 12) else 0)

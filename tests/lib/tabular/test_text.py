@@ -1,0 +1,55 @@
+"""Files in the encodings and with the line ends that people save them in."""
+
+from __future__ import annotations
+
+import gzip
+from pathlib import Path
+
+import pytest
+
+from loggos.base.errors import InputError
+from loggos.lib.tabular.text import BLOCK_BYTES, TextLines, read_small_text
+
+TEXT = "Zeit;Größe\n1;2\n\n3;4\n"
+
+
+def lines(path: Path, most: int = 1000) -> list[str]:
+    return list(TextLines(path, most))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "cp1252"])
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("zipped", [False, True])
+def test_a_file_is_the_same_however_it_is_saved(tmp_path: Path, encoding: str, end: str, zipped: bool) -> None:
+    raw = TEXT.replace("\n", end).encode(encoding)
+    (tmp_path / "file").write_bytes(gzip.compress(raw) if zipped else raw)
+    assert "".join(lines(tmp_path / "file")) == TEXT
+    assert read_small_text(tmp_path / "file") == TEXT
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])
+def test_lines_are_whole_across_blocks(tmp_path: Path, encoding: str) -> None:
+    wanted = [f"{number};größer als {number}\n" for number in range(BLOCK_BYTES // 16)]
+    (tmp_path / "file").write_bytes("".join(wanted).encode(encoding))
+    assert lines(tmp_path / "file") == wanted
+
+
+def test_a_last_line_without_an_end_is_one(tmp_path: Path) -> None:
+    (tmp_path / "file").write_bytes(b"a\nb")
+    assert lines(tmp_path / "file") == ["a\n", "b\n"]
+    (tmp_path / "empty").write_bytes(b"")
+    assert lines(tmp_path / "empty") == []
+
+
+@pytest.mark.parametrize(
+    ("raw", "says"),
+    [
+        (bytes(5000), "no text file"),
+        (b"x" * 3 * BLOCK_BYTES, ":1: a line of more than"),
+        (b"a\n" + b"x" * 2000 + b"\n", ":2: a line"),
+    ],
+)
+def test_what_is_no_table_is_refused_with_its_line(tmp_path: Path, raw: bytes, says: str) -> None:
+    (tmp_path / "file").write_bytes(raw)
+    with pytest.raises(InputError, match=says):
+        lines(tmp_path / "file")

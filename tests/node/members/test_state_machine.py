@@ -1,0 +1,70 @@
+"""The members machine: parts, their epochs, and what others hear of them."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import strategies as st
+
+from loggos.base.events import RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.state_machine import Outcome
+from loggos.node.members.state_machine import (
+    Address,
+    ChangeState,
+    Fence,
+    FenceReason,
+    Location,
+    MembersStateMachine,
+    Register,
+    RegistrationState,
+)
+from tests.base.machine_suite import CHECKS, Check, Driver
+
+
+def register(former: int = 0, life: int = 7) -> Register:
+    return Register(1, "data", life, 6_000, 99, Location("r1"), (3, 4), former)
+
+
+def commands() -> st.SearchStrategy[bytes]:
+    nodes, kinds, epochs = st.integers(1, 2), st.sampled_from(["data", "data", ""]), st.integers(1, 6)
+    addresses = st.lists(st.builds(Address, st.just("kafka"), st.just("a:1")), max_size=2).map(tuple)
+    places, former = st.none() | st.just(Location("r")), epochs | st.just(0)
+    one = st.one_of(
+        st.builds(Register, nodes, kinds, epochs, st.integers(0, 9), epochs, places, st.just((3, 4)), former),
+        st.builds(ChangeState, nodes, kinds, epochs, st.sampled_from(RegistrationState), addresses),
+        st.builds(Fence, nodes, kinds, epochs, st.sampled_from(FenceReason)),
+    )
+    return one.map(lambda command: command.encoded())
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_tables(check: Check) -> None:
+    check(MembersStateMachine, commands())
+
+
+def test_a_part_has_the_epoch_of_its_entry_until_it_is_fenced_or_registers_anew() -> None:
+    driver = Driver(MembersStateMachine)
+    machine = driver.machine
+    assert isinstance(machine, MembersStateMachine)
+
+    def heard(command: Register | ChangeState | Fence) -> tuple[Outcome, list[object]]:
+        outcome = driver.run(command.encoded())
+        return outcome, [*machine.events(outcome, MembersStateMachine.MAKES)]
+
+    assert heard(register()) == (Outcome([0], [1]), [])
+    assert machine.registrations[1, "data"].state is RegistrationState.STARTING
+    at = (Address("kafka", "10.0.0.1:9092"),)
+    assert heard(ChangeState(1, "data", 1, RegistrationState.LIVE, at))[1] == [RegistrationLive(1, "data", 1, 99)]
+    assert machine.registrations[1, "data"].addresses == at
+    assert not heard(ChangeState(1, "data", 1, RegistrationState.LIVE, at))[0].is_done, "it is that already"
+    assert heard(register(1, life=8)) == (Outcome([0], [4]), [RegistrationFenced(1, "data", 1)]), (
+        "a new epoch ends the one before"
+    )
+    assert not heard(register(1))[0].is_done, "a late one does nothing"
+    assert heard(Fence(1, "data", 1, FenceReason.SILENT)) == (
+        Outcome([-1], [-1], "node 1 has no part 'data' with the epoch 1, or it is fenced"),
+        [],
+    )
+    assert heard(ChangeState(1, "data", 4, RegistrationState.DRAINING, at))[1] == [RegistrationDraining(1, "data", 4)]
+    assert heard(Fence(1, "data", 4, FenceReason.ENDED))[1] == [RegistrationFenced(1, "data", 4)]
+    assert (machine.current(1, "data", 4), machine.registrations[1, "data"].why) == (None, FenceReason.ENDED)
+    assert heard(register(4, life=9)) == (Outcome([0], [9]), []), "nobody need be told twice"

@@ -1,0 +1,59 @@
+"""Room on the disk, in words for people."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import cast
+
+import pytest
+
+from loggos.base.ids import NodeId
+from loggos.base.interfaces import Disk
+from loggos.host.environment import HostClock
+from loggos.node.disk_space import DiskSpaceMonitor
+
+
+class Owner:
+    def __init__(self, finds_no_room: bool) -> None:
+        self._finds_no_room = finds_no_room
+        self.told = asyncio.Event()
+
+    def space_changed(self, is_low: bool, free_bytes: int) -> None:
+        self.told.set()
+
+    def last_write_found_no_space(self) -> bool:
+        return self._finds_no_room
+
+    def reclaim_space(self) -> None: ...
+
+    def yield_leadership(self) -> None: ...
+
+
+class Volume:
+    def __init__(self, free_bytes: int) -> None:
+        self._free_bytes = free_bytes
+
+    async def free_bytes(self) -> int:
+        return self._free_bytes
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "finds_no_room", "told"),
+    [
+        (3 << 20, False, "less than 64 MiB free"),
+        (3 << 20, True, "less than 64 MiB free"),
+        (900 << 20, True, "900 MiB are free.*quota.*inodes"),
+    ],
+)
+def test_what_there_is_too_little_of(free_bytes: int, finds_no_room: bool, told: str) -> None:
+    async def program() -> None:
+        owner = Owner(finds_no_room)
+        watch = DiskSpaceMonitor(cast(Disk, Volume(free_bytes)), owner, HostClock(), 64 << 20, NodeId(1), votes=True)
+        looking = asyncio.ensure_future(watch.run())
+        await owner.told.wait()
+        looking.cancel()
+        assert watch.is_cluster_full()
+        assert re.search(told, watch.shortage)
+
+    asyncio.run(program())

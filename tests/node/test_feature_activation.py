@@ -1,0 +1,159 @@
+"""Machines that came with a feature level: a cell of nodes with and without them, in simulation."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from loggos.base.errors import NotReadyError
+from loggos.base.ids import Incarnation, NodeId
+from loggos.node.batch import encode_run
+from loggos.node.feature_levels import OLDEST_LEVEL
+from loggos.node.registry import StateMachineRegistry
+from loggos.node.wire import EPOCH, FrameType
+from tests.node.kit import ECHO, LEDGER, Cell, CellNode, Echo, Ledger, Watcher, connect, connect_all, in_simulation, until
+
+
+class OldRegistry(StateMachineRegistry):
+    """Of a release that knows no later machine."""
+
+    levels = range(OLDEST_LEVEL, OLDEST_LEVEL + 1)
+
+
+class NewRegistry(StateMachineRegistry):
+    levels = range(OLDEST_LEVEL, OLDEST_LEVEL + 2)
+
+
+class Later(Echo):
+    LEVEL = OLDEST_LEVEL + 1
+
+
+def release(cell: Cell, number: int, *, is_new: bool) -> None:
+    cell.parts_of[number] = replace(cell.parts, registry=NewRegistry if is_new else OldRegistry)
+    cell.machines = lambda number: [Ledger(), *([Later()] if cell.parts_of[number].registry is NewRegistry else [])]
+
+
+async def attempt(cell: Cell, node: CellNode) -> NotReadyError | None:
+    try:
+        await cell.propose(node.number, b"early=1", machine=ECHO)
+    except NotReadyError as error:
+        return error
+    return None
+
+
+@pytest.mark.parametrize("waiting", [1, 2])
+def test_an_early_command_is_refused_alone_and_the_machine_opens_when_all_nodes_have_it(waiting: int) -> None:
+    """One node is of the old release. Nobody else is interrupted, and nothing need be written for the machine to open where one
+    node waits for it, be it the leader or not."""
+
+    async def scenario(cell: Cell) -> None:
+        for number in (1, 2, 3):
+            release(cell, number, is_new=number != 3)
+        watchers: dict[int, Watcher] = {}
+
+        def attach(node: CellNode) -> None:
+            watchers[node.number] = Watcher(node.replica)
+            node.replica.subscribe(LEDGER, watchers[node.number])
+            if node.number == waiting:
+                node.replica.subscribe(ECHO, Watcher(node.replica))
+
+        cell.attach = attach
+        cell.start()
+        await cell.until_led()
+        for number in (1, 2):
+            node = cell.nodes[number]
+            await cell.propose(number, b"a=1")
+            error = await attempt(cell, node)
+            assert error is not None and "machine 8 came with feature level 4, and level" in str(error)
+            await cell.propose(number, b"a=1")
+        await until(lambda: all(node.ledger.totals == {"a": 4} for node in cell.running()))
+        assert not any(watcher.of("interrupted") for watcher in watchers.values())
+        assert all(len([e for e in watchers[n].of("applied") if e[5]]) == 2 for n in (1, 2)), "both were answered"
+
+        await cell.stop(3)
+        release(cell, 3, is_new=True)
+        cell.start(3)
+        await until(lambda: all(node.runs and node.replica.level == Later.LEVEL for node in cell.nodes.values()))
+        assert cell.nodes[1].replica.index == 4, "by a batch without commands"
+        assert await attempt(cell, cell.nodes[3]) is None
+        await until(lambda: all(node.machines[1].totals == {"early": 1} for node in cell.running()))
+        await cell.until_equal()
+
+    in_simulation(scenario)
+
+
+def test_a_leader_takes_what_a_follower_proposes_that_knows_first_that_the_machine_is_open() -> None:
+    """To refuse it would interrupt all services of that node."""
+
+    async def scenario(cell: Cell) -> None:
+        for number in (1, 2, 3):
+            release(cell, number, is_new=True)
+        watchers: dict[int, Watcher] = {}
+
+        def attach(node: CellNode) -> None:
+            watchers[node.number] = Watcher(node.replica)
+            node.replica.subscribe(LEDGER, watchers[node.number])
+
+        cell.attach = attach
+        cell.start()
+        leader = await cell.until_led()
+        other = cell.nodes[leader.number % 3 + 1]
+        assert ECHO in leader.replica.registry.inactive
+        epoch = other.replica.outbox.epoch
+        forward = EPOCH.pack(epoch) + encode_run(ECHO, NodeId(other.number), epoch, b"a=1")
+        await cell.site.on(
+            leader.number,
+            lambda: leader.replica.peer_frame(NodeId(other.number), Incarnation(1), FrameType.FORWARD, forward),
+        )
+        await until(lambda: all(node.machines[1].totals == {"a": 1} for node in cell.running()))
+        assert not any(watcher.of("interrupted") for watcher in watchers.values())
+
+    in_simulation(scenario)
+
+
+def test_a_process_of_the_later_release_waits_until_its_machine_opens() -> None:
+    async def scenario(cell: Cell) -> None:
+        for number in (1, 2, 3):
+            release(cell, number, is_new=number != 3)
+        cell.serves = [LEDGER]
+        cell.start()
+        await cell.until_led()
+        await cell.propose(1, b"a=1")
+        await until(lambda: cell.nodes[1].ledger.totals)
+        _, ledger, _ = await connect(cell.nodes[1])
+        assert ledger.totals == {"a": 1}, "who follows older machines need not wait"
+        cell.serves = [LEDGER, ECHO]
+        await cell.stop(1)
+        cell.start(1)
+        await cell.until_led()
+        waiting = asyncio.ensure_future(connect_all(cell.nodes[1], Ledger(), Later()))
+        await until(lambda: cell.nodes[1].logged("following process connected"))
+        await asyncio.sleep(2)
+        assert not waiting.done()
+        await cell.stop(3)
+        release(cell, 3, is_new=True)
+        cell.start(3)
+        log, _ = await waiting
+        await cell.site.on(1, lambda: log.propose(ECHO, b"b=1"))
+        await until(lambda: all(node.runs and node.machines[1].totals == {"b": 1} for node in cell.nodes.values()))
+
+    in_simulation(scenario)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_the_cell_is_left_alone_where_nobody_waits(is_new: bool) -> None:
+    """A cell of the old release, or one whose machine is used by nobody, is at rest when nobody writes."""
+
+    async def scenario(cell: Cell) -> None:
+        for number in (1, 2, 3):
+            release(cell, number, is_new=is_new)
+        cell.start()
+        leader = await cell.until_led()
+        before: Any = leader.replica.registry.slot
+        await asyncio.sleep(2)
+        assert leader.replica.registry.slot == before
+
+    in_simulation(scenario)
