@@ -1,4 +1,4 @@
-"""`loggos fleet`: resource management on files. Thin: what it does lives in loggos.fleet, and is imported only when asked for."""
+"""`loggos fleet`: compares scheduling policies on trace files. The logic is in `loggos.fleet`, which is imported on demand."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ fleet_app = typer.Typer(help="Resource management: what runs where, and what if 
 
 @fleet_app.callback()
 def fleet() -> None:
-    """A group of its own, also while it has one command."""
+    """Keep `fleet` a group, although it has only one command."""
 
 
 @fleet_app.command()
@@ -30,7 +30,10 @@ def whatif(
     learn: Annotated[bool, typer.Option("--learn", help="Scores get to know the workload only on the way")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="JSON for programs")] = False,
 ) -> None:
-    """Replay a trace under other policies, and compare what they leave unallocated."""
+    """Replay a trace under several policies, and compare the resources left unallocated.
+
+    Example: loggos fleet whatif --trace ./trace --policy all
+    """
     from loggos.cli.tables import show
     from loggos.fleet.scheduler import scores
     from loggos.fleet.whatif.replay import replay
@@ -41,7 +44,7 @@ def whatif(
         check_report_path(report)
     names = list(scores.NAMES) if not policy or "all" in policy else list(dict.fromkeys(policy))
     for name in names:
-        scores.make(name, ())  # an unknown one is said before hours of work
+        scores.make(name, ())  # reject an unknown policy before hours of work
     read = read_trace(trace)
     outcomes = []
     for name in names:
@@ -53,7 +56,7 @@ def whatif(
     else:
         heads, rows = table(outcomes)
         show(title(read, departures), heads, rows)
-    if report is not None:  # last, so that what was replayed is shown even if the disk is full
+    if report is not None:  # written last, so that the results are shown even if the disk is full
         write_report(report, html(read, outcomes))
         if not as_json:
             print(f"report: {report}")

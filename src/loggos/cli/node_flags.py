@@ -1,8 +1,7 @@
-"""The flags of `loggos node`, as changes to its configuration: each overrides the key of the TOML file, and together they
-can stand for the whole file.
+"""Turns the flags of `loggos node` into overrides of its configuration file. With enough flags, no file is needed.
 
-A flag that is not given changes nothing; `--voter` and `--learner` replace their whole table. The superuser's digest has no
-flag: what is on a command line can be read by every user of the machine. What the values mean is the configuration's to check.
+A flag that is not given changes nothing. `--voter` and `--learner` replace their whole table. The superuser's digest has no flag,
+because every user of the machine can read a command line. The values are validated later, with the rest of the configuration.
 """
 
 from __future__ import annotations
@@ -25,7 +24,11 @@ def config_overrides(
     learners: Sequence[str] = (),
     **plain: Any,
 ) -> dict[str, Any]:
-    """The keys that are given. `plain`: those of the first level, None where not given. ConfigError: not ID=HOST:PORT."""
+    """Return the configuration keys that the flags set.
+
+    `plain` holds the top-level keys, with None for a flag that is not given. Raises ConfigError if a voter or learner is not
+    ID=HOST:PORT.
+    """
     first = {} if base_port is None else {"zookeeper": base_port + ZOOKEEPER, "console": base_port + CONSOLE}
     tables = {
         "ports": {**first, **without_none(zookeeper=zookeeper_port, console=console_port)},
@@ -37,11 +40,12 @@ def config_overrides(
 
 
 def without_none(**values: Any) -> dict[str, Any]:
+    """Return the keyword arguments whose value is not None."""
     return {name: value for name, value in values.items() if value is not None}
 
 
 def parse_members(flag: str, words: Sequence[str]) -> dict[str, str]:
-    """Node id → address."""
+    """Return the addresses by node id, from the ID=HOST:PORT values of a repeated flag."""
     found: dict[str, str] = {}
     for word in words:
         number, _, address = word.partition("=")

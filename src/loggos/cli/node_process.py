@@ -1,9 +1,9 @@
-"""One node as a process: the real world, the node, its console, and the signals that stop it.
+"""Runs one node as a process: the host environment, the node, its console, and the signals that stop it.
 
-SIGTERM, SIGINT and SIGHUP stop it gracefully (exit code 0), and so does the end of whoever started it with a lifeline. An
-error that leaves the node untrustworthy ends it at once with exit code 1: what was acknowledged is durable, and the
-others go on. What keeps it from starting is one line, and nothing is overwritten: exit code 2 if the user must mend it
-(the configuration, a port, the choice of a directory), 1 if it is the node's own damage.
+SIGTERM, SIGINT and SIGHUP stop the node gracefully, with exit code 0. So does the exit of a parent that passed a lifeline pipe.
+An error after which the node cannot be trusted ends it at once with exit code 1: acknowledged writes are durable, and the other
+nodes continue. A failure to start is reported in one line and overwrites nothing. Its exit code is 2 if the user must fix the
+configuration, a port or the choice of directory, and 1 if the node's data is damaged.
 """
 
 from __future__ import annotations
@@ -40,32 +40,36 @@ if TYPE_CHECKING:
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
 POLL_S = 0.002
-MakeEnvironment = Callable[[str, FailureHandler], HostEnvironment]  # of a data directory, and whom it tells of what fails
+MakeEnvironment = Callable[[str, FailureHandler], HostEnvironment]  # takes the data directory and a handler for failed tasks
 
 
 class StartupReporter:
-    """Tells whoever started this process, through a pipe, that it serves or why it does not. Without a pipe only the latter is
-    told, on stderr: whoever holds the pipe's other end tells people."""
+    """Reports to the parent process, as JSON lines on a pipe, that the node serves or why it does not.
+
+    Without a pipe, only a failure is reported, on standard error. With one, the parent prints the messages.
+    """
 
     def __init__(self, pipe: int | None) -> None:
         self._pipe = pipe
 
     def report_failure(self, reason: str, exit_code: int) -> None:
+        """Report that the node cannot start."""
         if self._pipe is None:
             print(f"loggos: {reason}", file=sys.stderr)
         else:
             self.send({"error": reason, "exit_code": exit_code})
 
     def send(self, message: dict[str, Any]) -> None:
+        """Send a message to the parent, if there is one."""
         if self._pipe is not None:
             try:
                 os.write(self._pipe, json.dumps(message).encode() + b"\n")
             except OSError:
-                self._pipe = None  # nobody listens any more
+                self._pipe = None  # the parent has closed its end
 
 
 class NodeProcess:
-    """`lifeline`: a file descriptor to read from that ends when this node shall, or None."""
+    """One node with its console. `lifeline` is a pipe whose end of file stops the node, or None."""
 
     def __init__(
         self,
@@ -93,6 +97,7 @@ class NodeProcess:
         self._is_crash_looping = False
 
     async def main(self) -> int:
+        """Start the node, run it until it is asked to stop, and return the exit code."""
         loop = asyncio.get_running_loop()
         for number in stop_signals():
             loop.add_signal_handler(number, self._stop.set)
@@ -101,7 +106,7 @@ class NodeProcess:
         make_data_directory(Path(self.config.data))
         self._env = self._make_env(self.config.data, lambda name, error: self.fatal(error))
         self._env.host_children.preforked = self._preforked
-        await check_data_directory(self.config, self._env.disk)  # before the first line in its log
+        await check_data_directory(self.config, self._env.disk)  # must precede the first line of node.log
         limits = self._connection_limits()
         node = Node(self.config, self._env, self.log, self.fatal, self._components or Components(), limits)
         node.member.may_start_empty = not await has_retired_log(self._env.disk)
@@ -118,7 +123,7 @@ class NodeProcess:
         return EXIT_OK
 
     def _connection_limits(self) -> ConnectionLimits:
-        """For connections, by what this process may have open; said once if that is little. ConfigError: too little."""
+        """Derive the connection limits from the limit of open files, and log if that is low. Raises ConfigError if it is too low."""
         descriptors, peers = raise_descriptor_limit(), len(self.config.peer_addresses()) - 1
         limits = connection_limits(descriptors, peers)
         if limits.clients < CONNECTIONS_MAX:
@@ -136,11 +141,11 @@ class NodeProcess:
         try:
             await console.listen(node.env.network, self.config.host, self.config.ports.console)
             await node.start()
-        except DamageError as error:  # of the only node of its cell: nobody else has what is missing
+        except DamageError as error:  # raised only in a one-node cluster, where no other node has the missing data
             hint = f"restore it, or go on with what can be read: loggos recover --data {self.config.data}"
             self._fail_start(f"{error}: {hint}", EXIT_FAILED)
             return
-        except LoggosError as error:  # unusable, full or read-only: said in one line, and nothing was overwritten
+        except LoggosError as error:  # the directory is unusable, full or read-only; nothing was overwritten
             self._fail_start(str(error), exit_code_of(error))
             return
         except OSError as error:
@@ -155,7 +160,7 @@ class NodeProcess:
         await self._report_write_rejections(node)
 
     async def _report_write_rejections(self, node: Node) -> None:
-        """For ever: people hear when writes are refused, and when they are taken again."""
+        """Report whenever the node starts or stops rejecting writes. Never returns."""
         reported = ""
         while True:
             reason = node.refuses_writes
@@ -182,23 +187,25 @@ class NodeProcess:
     def _on_parent_exit(self, loop: asyncio.AbstractEventLoop, lifeline: int) -> None:
         loop.remove_reader(lifeline)
         self.log("stops", why="the process that started it has ended")
-        loop.call_later(UP_STOP_TIMEOUT_MS / 1000, os._exit, EXIT_FAILED)  # nobody else would end it if it hung
+        # no parent is left to kill a node that hangs while stopping
+        loop.call_later(UP_STOP_TIMEOUT_MS / 1000, os._exit, EXIT_FAILED)
         self._stop.set()
 
     def fatal(self, error: BaseException) -> None:
+        """Log an error after which the node cannot be trusted, and end the process."""
         self.log("fatal", error=f"{type(error).__name__}: {error}")
         code = exit_code_of(error)
         self.reporter.send({"error": str(error), "exit_code": code})
-        os._exit(code)  # at once, whatever hangs: what was acknowledged is durable
+        os._exit(code)  # skips cleanup, which could hang; acknowledged writes are already durable
 
 
 def exit_code_of(error: BaseException) -> int:
-    """2: what the user must mend; 1: a node's own trouble."""
+    """Return 2 for an error that the user must fix, and 1 for a failure of the node itself."""
     return EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILED
 
 
 def make_data_directory(path: Path) -> None:
-    """Durably, for this user alone. ConfigError if it cannot be made."""
+    """Create the directory durably, accessible only to this user. Raises ConfigError if that fails."""
     try:
         make_directory(path)
     except OSError as error:
@@ -206,7 +213,7 @@ def make_data_directory(path: Path) -> None:
 
 
 def prefork_data_process(config: NodeConfig) -> PreforkedProcess | None:
-    """Of a node that will have one: while this process can still be forked."""
+    """Fork the node's data process, if it will have one, while this process has no threads or event loop."""
     if not config.services:
         return None
     from loggos.app.data_process import KIND
@@ -225,8 +232,11 @@ def run_node(
     lifeline: int | None = None,
     make_env: MakeEnvironment = HostEnvironment,
 ) -> int:
-    """Run one node to its end; its exit code. `report_to`: file descriptor of a pipe that gets a JSON line when the node serves,
-    or why it does not. `lifeline`: one that ends when the node shall."""
+    """Run one node until it stops, and return its exit code.
+
+    `report_to` is a pipe that receives a JSON line when the node serves or fails to start. `lifeline` is a pipe whose end of file
+    stops the node.
+    """
     reporter = StartupReporter(report_to)
 
     async def main() -> int:
@@ -235,7 +245,7 @@ def run_node(
             return await process.main()
 
     try:
-        check_ports_free(config)  # before it makes a file or joins its cell
+        check_ports_free(config)  # before the node creates a file or joins its cluster
         preforked = prefork_data_process(config) if make_env is HostEnvironment else None
         return run(main)
     except LoggosError as error:

@@ -1,7 +1,7 @@
-"""`loggos plan`: make, advise, observe, fit, forecast. Files and prompts here; what they mean is decided in planner/.
+"""`loggos plan`: the commands make, advise, observe, fit and forecast.
 
-Exit codes: 0 there is a plan, 1 no plan satisfies the intent (said why, and what nearly does), 2 bad input. Output is tables for
-people and plain text otherwise; `--json` is for programs. Must not hold logic.
+This module handles files, prompts and output; the logic is in `planner/`. The exit code is 0 if there is a plan, 1 if no plan
+satisfies the intent, and 2 for invalid input.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 plan_app = typer.Typer(help="How many machines, of what size, and why; which services fit an application.", no_args_is_help=True)
 
 MONTH_S = 365.25 * 86_400 / 12
-SEED = 1  # of the simulated futures: the same data give the same plan
+SEED = 1  # for the simulated futures, so that the same data always give the same plan
 JsonOption = Annotated[bool, typer.Option("--json", help="JSON for programs")]
 SeriesOption = Annotated[str | None, typer.Option("--series", help="Which series of the data; not needed if there is one")]
 DataArgument = Annotated[str, typer.Argument(help="A table, Prometheus text, a saved answer of its API, or a server's address")]
@@ -66,7 +66,7 @@ SampleOption = Annotated[bool, typer.Option("--sample", help="Print a sample inp
 
 
 def require_plan_extra(load: Callable[[str], object] = importlib.import_module) -> None:
-    """ConfigError in one line if the planner's libraries are not installed."""
+    """Raise ConfigError if the libraries of the extra `plan` are not installed."""
     for name in ("numpy", "scipy"):
         try:
             load(name)
@@ -75,12 +75,12 @@ def require_plan_extra(load: Callable[[str], object] = importlib.import_module) 
 
 
 def read_text(path: Path) -> str:
-    """InputError says why a file cannot be read. "-" is standard input."""
+    """Return the text of a file, or of standard input for "-". Raises InputError if it cannot be read."""
     return decode_text(sys.stdin.buffer.read(), "standard input") if str(path) == "-" else read_small_text(path)
 
 
 def renderer(path: Path) -> Callable[[Report], str]:
-    """For HTML or Markdown, by the name's end."""
+    """Return the HTML or Markdown renderer, according to the file's extension. Raises InputError for any other."""
     from loggos.planner.report import html, markdown
 
     kinds = {".html": html.render, ".htm": html.render, ".md": markdown.render}
@@ -91,13 +91,14 @@ def renderer(path: Path) -> Callable[[Report], str]:
 
 
 def check_report(path: Path | None) -> None:
-    """Before the work begins: InputError or ConfigError if a report, where one is wanted, cannot be."""
+    """Raise InputError or ConfigError if the requested report could not be written. Call this before the work begins."""
     if path is not None:
         renderer(path)
         check_report_path(path)
 
 
 def save_report(report: Report, path: Path) -> None:
+    """Render a report and write it to a file."""
     write_report(path, renderer(path)(report))
     warn(f"the report is in {path}")
 
@@ -122,7 +123,12 @@ def make(
     as_json: JsonOption = False,
     sample: SampleOption = False,
 ) -> None:
-    """How many nodes of which type, voters, partitions and replicas satisfy an intent, and what they cost."""
+    """Size a cluster for an intent: node type and count, voters, partitions, replicas and cost.
+
+    Example: loggos plan make --sample > intent.toml
+
+    Example: loggos plan make --intent intent.toml --report plan.html
+    """
     require_plan_extra()
     from loggos.planner.advise.sample import SAMPLE_INTENT
 
@@ -166,7 +172,7 @@ def make(
 
 
 def intent_text(intent: Path | None, per_node: float | None, price: float, months: float) -> tuple[str, str]:
-    """An intent and where it is from: a file, or what is said of one machine."""
+    """Return the text of an intent and the name of its source: a file, or the options that describe one machine."""
     from loggos.planner.plan.quick_intent import quick_intent
 
     if intent is not None and per_node is None:
@@ -179,6 +185,7 @@ def intent_text(intent: Path | None, per_node: float | None, price: float, month
 
 
 def show_plan(answer: Plan | Refusal, outlook: Outlook | None = None) -> None:
+    """Print a plan with its reasons and alternatives, or the reasons why there is none."""
     from loggos.cli.tables import show
     from loggos.planner.plan.formatting import format_number
     from loggos.planner.plan.make import Refusal
@@ -220,7 +227,12 @@ def advise(
     as_json: JsonOption = False,
     sample: SampleOption = False,
 ) -> None:
-    """Which services and configuration fit an application, why, and what is given up. Asks, if no file is named on a terminal."""
+    """Recommend services and a configuration for an application, with their trade-offs.
+
+    On a terminal and without --needs, the command asks questions.
+
+    Example: loggos plan advise --needs needs.toml
+    """
     require_plan_extra()
     from loggos.planner.advise.advice import advise as give_advice
     from loggos.planner.advise.requirements import parse
@@ -248,7 +260,7 @@ def advise(
 
 
 def prompt_for_needs(prompt: Callable[..., str] = typer.prompt) -> Needs:
-    """Every question that matters, again until its answer makes sense."""
+    """Ask each relevant question, and repeat it until the answer is valid."""
     from loggos.planner.advise.questionnaire import QUESTIONS, needs_from_answers, parse_answer
 
     answers: dict[str, str] = {}
@@ -264,10 +276,12 @@ def prompt_for_needs(prompt: Callable[..., str] = typer.prompt) -> Needs:
 
 
 def format_choices(named: Sequence[str]) -> str:
+    """Return the choices of a question for its prompt, or "" if there are none or too many."""
     return f" ({', '.join(named)})" if named and len(named) < 6 else ""
 
 
 def show_advice(advice: Advice) -> None:
+    """Print the recommended voter layouts and the verdict on each service."""
     from loggos.cli.tables import show
     from loggos.planner.plan.formatting import format_number
 
@@ -293,7 +307,7 @@ def show_advice(advice: Advice) -> None:
 
 
 def forecast_peak(series: Series, horizon_s: float, lead_s: float, force: bool, quiet: bool) -> tuple[Estimate, str, Outlook]:
-    """The peak until the horizon with its interval, where it is from in words, and both series for the report."""
+    """Forecast a series. Return the peak up to the horizon, a description of its source, and the series for the report."""
     from loggos.planner.forecast.forecast import estimate_peak
     from loggos.planner.forecast.forecast import forecast as foresee
     from loggos.planner.observe.findings import format_time
@@ -327,7 +341,10 @@ def observe(
     csv: CsvOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """What measurements hold, and what is odd about them."""
+    """Summarise measurements, and report anomalies in them.
+
+    Example: loggos plan observe requests.csv
+    """
     require_plan_extra()
     from loggos.cli.tables import show
     from loggos.planner.observe.cleaning import counter_resets
@@ -357,7 +374,10 @@ def fit(
     force: Annotated[bool, typer.Option(help="Predict beyond twice the largest measured load")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Fit the scalability law to a load test: parameters with their intervals, and predictions."""
+    """Fit the universal scalability law to a load test, and predict throughput.
+
+    Example: loggos plan fit loadtest.csv --at 64
+    """
     require_plan_extra()
     from loggos.planner.fit.fit import fit as fit_models
     from loggos.planner.fit.models import AMDAHL, USL
@@ -395,7 +415,10 @@ def forecast_command(
         float | None, typer.Option("--max", help="Upper bound of the series; by default 100 for a percentage, 1 for a ratio")
     ] = None,
 ) -> None:
-    """What a measured load will be, with intervals, and the peak that capacity must hold."""
+    """Forecast a measured load with intervals, and the peak that capacity must cover.
+
+    Example: loggos plan forecast requests.csv --months 6
+    """
     require_plan_extra()
     from loggos.planner.forecast.forecast import forecast as foresee
 
@@ -407,6 +430,7 @@ def forecast_command(
 
 
 def show_forecast(found: Forecast, as_json: bool) -> None:
+    """Print a forecast's summary and the backtest scores of its models."""
     from loggos.cli.tables import show
 
     if as_json:

@@ -1,6 +1,6 @@
-"""Where `loggos plan` has measurements from: a file, or a Prometheus server; and what is said of them on standard error.
+"""Loads the measurements for `loggos plan` from a file or a Prometheus server, and prints findings about them.
 
-Must not hold logic: what measurements mean is decided in planner/.
+Their interpretation belongs to `planner/`.
 """
 
 from __future__ import annotations
@@ -19,17 +19,18 @@ if TYPE_CHECKING:
     from loggos.planner.types import Series
 
 DAY_S: Final = 86_400.0
-DAYS, STEP_S = 365.0, 3_600.0  # how far back, and on which steps, a server is asked unless told
+DAYS, STEP_S = 365.0, 3_600.0  # the default range and resolution of a query
 TOKEN_VARIABLE: Final = "LOGGOS_PROMETHEUS_TOKEN"
 PASSWORD_VARIABLE: Final = "LOGGOS_PROMETHEUS_PASSWORD"
 
 
 def warn(line: str) -> None:
+    """Print one line on standard error."""
     print(f"loggos: {line}", file=sys.stderr, flush=True)
 
 
 class DataSource(NamedTuple):
-    """A file, or the address of a Prometheus server and what to ask it for. None: not said on the command line."""
+    """A file, or the address of a Prometheus server with the options of its query. None is an option that was not given."""
 
     data: str
     query: str | None = None
@@ -41,13 +42,13 @@ class DataSource(NamedTuple):
 
     @property
     def server_options(self) -> str:
-        """The options that were said, which only a server heeds."""
+        """The given options that apply only to a server, separated by commas."""
         options = {"query": self.query, "days": self.days, "step-s": self.step_s, "token": self.token, "user": self.user}
         return ", ".join(f"--{name}" for name, value in options.items() if value is not None)
 
 
 def load_observation(source: DataSource, quiet: bool = False) -> Observation:
-    """The series of a file or a server; what was odd about it goes to standard error."""
+    """Load the series of a file or server, and print findings about them on standard error."""
     from loggos.planner.observe.format_detection import parse_csv_options, read_file
 
     if source.data.lower().startswith(("http://", "https://")):
@@ -60,7 +61,7 @@ def load_observation(source: DataSource, quiet: bool = False) -> Observation:
 
 
 def reject_server_options(source: DataSource) -> None:
-    """InputError if a file comes with options that only a server heeds: what they ask for would not happen."""
+    """Raise InputError if a file comes with options that apply only to a server, rather than ignore them."""
     if source.server_options:
         ahead = "" if source.days is None else "; how far ahead a forecast looks is --months, in an intent horizon_months"
         raise InputError(
@@ -70,7 +71,7 @@ def reject_server_options(source: DataSource) -> None:
 
 
 def query_server(source: DataSource) -> Observation:
-    """The answer of a Prometheus server up to now, on whole steps."""
+    """Query a Prometheus server for the range that ends at the latest whole step."""
     from loggos.planner.observe.prometheus_client import PrometheusClient
     from loggos.planner.observe.promql_windows import check_window_coverage
 
@@ -88,7 +89,10 @@ def query_server(source: DataSource) -> Observation:
 
 
 def split_credentials(address: str, user_option: str | None) -> tuple[str, str, str]:
-    """An address without what it may hold of a user, his name, and the password: said with either, or in the environment."""
+    """Return the address without credentials, the user name and the password.
+
+    The credentials come from --user, or else from the address. A missing password is read from the environment.
+    """
     scheme, _, rest = address.partition("://")
     host, slash, path = rest.partition("/")
     inside, at, host = host.rpartition("@")
@@ -97,7 +101,7 @@ def split_credentials(address: str, user_option: str | None) -> tuple[str, str, 
 
 
 def report_findings(findings: Sequence[Finding], quiet: bool) -> None:
-    """To standard error; `quiet`: no mere notes."""
+    """Print findings on standard error. `quiet` leaves out those of the lowest severity."""
     from loggos.planner.observe.findings import Severity
 
     for finding in findings:
@@ -108,9 +112,10 @@ def report_findings(findings: Sequence[Finding], quiet: bool) -> None:
 def request_rate(
     found: Observation, name: str | None, every: str | None = None, quiet: bool = False, others: bool = False
 ) -> Series:
-    """Requests per second, or with `others` whatever the data hold, in their own steps or those asked for.
+    """Return the requests per second, resampled if `every` is given. With `others`, any kind of series is accepted.
 
-    How the data came to that goes to standard error."""
+    Each conversion is explained on standard error.
+    """
     from loggos.planner.observe.request_rate import request_rate as rate_of
     from loggos.planner.observe.request_rate import resample_by_option
 

@@ -1,8 +1,10 @@
-"""Ports of a local cluster: P + 10·(i−1) + {0 zookeeper, 1 kafka, 2 webhdfs, 3 console, 4 peer, 5 replication} for node i.
+"""Assigns the ports of a local cluster, and checks that a node's ports are free.
 
-Without a base port, node 1 takes the standard ones (2181, 8080). Where a port for clients is in use the whole cluster is
-elsewhere, where another one is, only that. A port of a data service that is in use moves, too. Every move is announced.
-A node of whatever configuration looks whether it can listen (`check_ports_free`) before it touches anything.
+With base port P, node i uses P + 10·(i−1) + {0 ZooKeeper, 1 Kafka, 2 WebHDFS, 3 console, 4 peer, 5 replication}. Without a base
+port, node 1 uses the standard ports (2181, 8080). If a ZooKeeper port is in use, the whole cluster moves to another range. If any
+other port is in use, only that port moves. Every move is announced.
+
+Every node, however it is configured, calls `check_ports_free` before it changes anything.
 """
 
 from __future__ import annotations
@@ -23,19 +25,21 @@ from loggos.node.config import NodeConfig, Ports
 
 STANDARD = Ports(zookeeper=2181, console=8080, peer=2185)
 SERVICE_PORT_NAMES = {("streams", "port"): "Kafka", ("files", "port"): "WebHDFS"}
-RELEASE_WAIT_S = 2 * PROCESS_STOP_MS / 1000  # for the data process of a node that was just killed to exit
+RELEASE_WAIT_S = 2 * PROCESS_STOP_MS / 1000  # time for the data process of a node that was just killed to exit
 RELEASE_POLL_S = 0.05
 
 
 def ports_of(base: int, number: int) -> Ports:
-    """Ports of node `number` (from 1) of a cluster at `base`."""
+    """Return the ports of node `number` (from 1) of a cluster with this base port."""
     start = base + PORTS_PER_NODE * (number - 1)
     return Ports(zookeeper=start + ZOOKEEPER, console=start + CONSOLE, peer=start + PEER)
 
 
 def check_ports_free(config: NodeConfig) -> None:
-    """ConfigError, before the node touches anything, if it could not listen on one of its ports. Should one be taken after
-    this look, the node still says so when it listens."""
+    """Raise ConfigError if the node could not listen on one of its ports, or two of them are equal.
+
+    A port can still be taken after this check; the node then reports that when it starts to listen.
+    """
     host, wanted = config.host, dict[int, str]()
     of_services = _service_ports_to_check(config)
     for name, port in (
@@ -54,13 +58,14 @@ def check_ports_free(config: NodeConfig) -> None:
 
 
 def _service_ports_to_check(config: NodeConfig) -> list[tuple[str, int]]:
-    """Return the name and number of each data service's port, or nothing if the node's own former data process still runs.
+    """Return the name and number of each data service's port, or nothing if the node's former data process still runs.
 
-    That process may hang. The next one kills it, so its ports must not keep the node from starting."""
+    That process may hang. The next one kills it, so its ports must not keep the node from starting.
+    """
     ports = service_ports(config.services)
     directory = os.path.join(config.data, "data")
     if os.path.isdir(directory) and not all(is_free(config.host, port) for port in ports.values()):
-        from loggos.host.child import lock_holders  # here: an ordinary start does without psutil
+        from loggos.host.child import lock_holders  # imported here, so that a normal start does not load psutil
 
         if lock_holders(directory):
             return []
@@ -69,6 +74,7 @@ def _service_ports_to_check(config: NodeConfig) -> list[tuple[str, int]]:
 
 
 def port_name(section: str, key: str) -> str:
+    """Return the name that messages use for the port with this configuration key."""
     return SERVICE_PORT_NAMES.get((section, key), f"{section} {key.removesuffix('_port')}")
 
 
@@ -93,7 +99,7 @@ def with_free_service_ports(configs: Sequence[NodeConfig], notify: Callable[[str
                 port = free_port(config.host, last, reserved)
                 reserved.add(port)
                 services[section][key] = port
-            usual = defaults.get((section, key), wanted)  # a service gives up its standard port by itself
+            usual = defaults.get((section, key), wanted)  # a service avoids its standard port by itself if that is in use
             if port != usual:
                 notify(
                     f"port {usual} is in use on {config.host}: the {port_name(section, key)} port of node {config.id} is {port}"
@@ -103,6 +109,7 @@ def with_free_service_ports(configs: Sequence[NodeConfig], notify: Callable[[str
 
 
 def describe_listen_error(name: str, host: str, port: int, error: OSError) -> str:
+    """Return the message, with a hint, for a port on which the node cannot listen."""
     if error.errno == errno.EADDRINUSE:
         return f"the {name} port {port} is in use on {host}: stop what uses it, or choose another"
     if error.errno in (errno.EACCES, errno.EPERM):
@@ -112,11 +119,12 @@ def describe_listen_error(name: str, host: str, port: int, error: OSError) -> st
 
 
 def ports_in_use(host: str, ports: Ports) -> list[int]:
+    """Return those of a node's ZooKeeper, console and peer ports that are in use."""
     return [port for port in (ports.zookeeper, ports.console, ports.peer) if not is_free(host, port)]
 
 
 def free_base(host: str, nodes: int, start: int = 21_810) -> int:
-    """A base port whose whole range is free."""
+    """Return a base port at which the ports of all nodes are free. Raises ConfigError if there is none."""
     for base in range(start, 32_000, PORTS_PER_NODE * nodes):
         if not any(ports_in_use(host, ports_of(base, number)) for number in range(1, nodes + 1)):
             return base
@@ -124,7 +132,7 @@ def free_base(host: str, nodes: int, start: int = 21_810) -> int:
 
 
 def free_port(host: str, after: int, reserved: Container[int]) -> int:
-    """The next free one that nobody here wants."""
+    """Return the first free port above `after` that is not reserved. Raises ConfigError if there is none."""
     for port in range(after + 1, 65_536):
         if port not in reserved and is_free(host, port):
             return port
@@ -132,7 +140,10 @@ def free_port(host: str, after: int, reserved: Container[int]) -> int:
 
 
 def assign_ports(host: str, nodes: int, base: int | None, notify: Callable[[str], None] = lambda line: None) -> list[Ports]:
-    """Ports of every node. ConfigError if a named base has a port in use. `say` is told what is elsewhere than usual, and why."""
+    """Return the ports of every node, and call `notify` for each port that had to move.
+
+    With an explicit base port nothing moves, and a port in use raises ConfigError.
+    """
     if base is not None:
         if not 1024 <= base <= 65_535 - PORTS_PER_NODE * nodes:
             highest = 65_535 - PORTS_PER_NODE * nodes
@@ -151,8 +162,10 @@ def assign_ports(host: str, nodes: int, base: int | None, notify: Callable[[str]
 
 
 def avoid_ports_in_use(host: str, wanted: list[Ports], notify: Callable[[str], None]) -> list[Ports]:
-    """Where a port for clients is in use the whole cluster is elsewhere. A console or peer port that is in use is replaced by a
-    free one, and nothing else moves."""
+    """Return the wanted ports, replacing those in use.
+
+    If a ZooKeeper port is in use, the whole cluster moves. A console or peer port that is in use moves alone.
+    """
     busy = [ports.zookeeper for ports in wanted if not is_free(host, ports.zookeeper)]
     if busy:
         base = free_base(host, len(wanted))

@@ -1,4 +1,4 @@
-"""What `loggos recover` says and asks."""
+"""The messages and the confirmation prompt of `loggos recover`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ REJOIN = (
 
 
 def parse_voter_ids(text: str) -> list[int]:
-    """`1,2,3`. ConfigError: it is not that."""
+    """Parse node ids written as `1,2,3`. Raises ConfigError."""
     try:
         found = sorted({int(word) for word in text.split(",")})
     except ValueError:
@@ -31,6 +31,7 @@ def parse_voter_ids(text: str) -> list[int]:
 
 
 def describe(remains: RecoverySummary) -> str:
+    """Describe what a data directory holds, and what a recovery from it would lose."""
     identity = remains.identity
     written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(remains.wall_ms / 1000))
     whose = f"node {identity.node} of cell {identity.cell!r}"
@@ -54,6 +55,7 @@ def describe(remains: RecoverySummary) -> str:
 
 
 def confirm(description: str, yes: bool) -> bool:
+    """Print the description and ask for confirmation, unless `yes`. Raises ConfigError if there is no terminal to ask on."""
     print(description, flush=True)
     if not yes and not sys.stdin.isatty():
         raise ConfigError("nothing was changed: add --yes to go on")
@@ -61,7 +63,7 @@ def confirm(description: str, yes: bool) -> bool:
 
 
 def run(data: Path, yes: bool, rejoins: bool = False, **options: Any) -> int:
-    """Exit code 1: the answer was no."""
+    """Recover the data directory, or prepare it to rejoin. Return 0, or 1 if the user declines."""
     given = {name: value for name, value in options.items() if value is not None}
     if rejoins and given:
         raise ConfigError("--rejoin takes no --voters, --id or --cell: the node reads them from its configuration")

@@ -1,4 +1,4 @@
-"""Tables for people: rich on a terminal, plain columns elsewhere. Holds no logic but layout."""
+"""Prints tables: with Rich on a terminal, and as plain columns elsewhere."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 
 
 def show(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+    """Print a table below a title."""
     if sys.stdout.isatty():
         from rich.box import SIMPLE_HEAD
         from rich.console import Console
@@ -28,21 +29,22 @@ def show(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> N
 
 
 def show_nodes(description: dict[str, Any]) -> None:
+    """Print the nodes that `loggos up` has started, and how to connect to them."""
     nodes = description["nodes"]
     serving = [n for n in nodes if "error" not in n]
     count = f"{len(nodes)}" if len(serving) == len(nodes) else f"{len(serving)} of {len(nodes)}"
-    pids = ["does not serve" if "error" in n else str(n["pid"]) for n in nodes]  # why not, stderr has told
+    pids = ["does not serve" if "error" in n else str(n["pid"]) for n in nodes]  # the reason is already on standard error
     rows = [(str(n["id"]), pid, n["zookeeper"], n["console"]) for n, pid in zip(nodes, pids, strict=True)]
     title = "1 node serves; Ctrl-C stops it" if len(nodes) == 1 else f"{count} nodes serve; Ctrl-C stops them"
     show(title, ("node", "pid", "zookeeper", "console"), rows)
-    print(f"data: {os.path.dirname(nodes[0]['data'])}")  # in a line of its own, where no width cuts it short
+    print(f"data: {os.path.dirname(nodes[0]['data'])}")  # on its own line, so that no column width truncates it
     if serving and "webhdfs" in serving[0]:
         print(f"Kafka: {serving[0]['kafka']}; WebHDFS: {serving[0]['webhdfs']}")
     print(f"connect with kazoo, or loggos.connect: {','.join(n['zookeeper'] for n in serving)}", flush=True)
 
 
 def show_status(answers: Sequence[dict[str, Any]]) -> None:
-    """Narrow enough for 80 columns: an address is to be read, and to be copied."""
+    """Print the nodes and their services. The tables fit 80 columns, so that addresses stay whole and can be copied."""
     rows = []
     for answer in answers:
         version = str(answer.get("version", "")).partition(", built on")[0]

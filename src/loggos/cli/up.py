@@ -1,12 +1,13 @@
-"""`loggos up`: a cluster on this machine, each node a process of its own, in the foreground.
+"""`loggos up`: runs a cluster on this machine in the foreground, with one process per node.
 
-The parent imports everything once and forks the nodes before it has a thread or a loop: that is what makes a cold
-start quick. Each child tells through a pipe that it serves, or why it does not; the parent alone speaks to people.
+The parent imports everything once and forks the nodes before it has a thread or an event loop, which makes a cold start quick.
+Each child reports through a pipe that it serves, or why it does not. Only the parent prints messages.
 
-What the user must mend (a port in use, another cell's directory) stops all. A node that cannot start for a reason of
-its own (its files, its disk) is reported, and the others go on if they are a quorum. A node that dies stays dead and is
-reported, unless restart is asked for. SIGTERM, SIGINT and SIGHUP stop all. Should this process be killed, its nodes stop
-by themselves: each has one end of a pipe (the lifeline) whose other end is nobody's but the parent's.
+An error that the user must fix (a port in use, another cluster's directory) stops all nodes. A node that cannot start because of
+its own files or disk is reported, and the others continue if they form a quorum. A node that dies is reported, and is restarted
+only with --restart. SIGTERM, SIGINT and SIGHUP stop all nodes.
+
+If the parent is killed, the nodes stop by themselves: each reads a pipe, the lifeline, whose write end only the parent holds.
 """
 
 from __future__ import annotations
@@ -37,18 +38,21 @@ from loggos.node.config import NodeConfig, Ports, is_host
 Notify = Callable[[str], None]
 RunNode = Callable[[NodeConfig, int, int], int]
 ALL_INTERFACES = "0.0.0.0"
-POLL_INTERVAL_S = 0.1  # how often the children are looked at
+POLL_INTERVAL_S = 0.1  # how often the parent checks its children
 
 
 class NoQuorumError(LoggosError):
-    """Too few nodes can start, or serve in time."""
+    """Too few nodes can start, or too few serve in time."""
 
 
 @dataclass(frozen=True, slots=True)
 class UpOptions:
-    """`data` None: a temporary directory, removed at the end. `ephemeral`: one inside `data`. `services`: whether the nodes serve
-    more than coordination. `advertise`: the host at which clients elsewhere reach this machine; then the nodes listen on all of
-    its addresses."""
+    """The options of a local cluster.
+
+    If `data` is None, the cluster uses a temporary directory that is removed at the end. With `ephemeral`, that directory is
+    inside `data`. `services` enables streams and files. `advertise` is the host at which remote clients reach this machine; with
+    it, the nodes listen on all interfaces.
+    """
 
     nodes: int = 3
     data: Path | None = None
@@ -61,13 +65,16 @@ class UpOptions:
     start_timeout_ms: int = UP_START_TIMEOUT_MS
     services: bool = True
     advertise: str = ""
-    trust: tuple[str, ...] = ()  # networks from which WebHDFS believes user.name
+    trust: tuple[str, ...] = ()  # networks from which WebHDFS accepts user.name
 
 
 @dataclass(slots=True)
 class ChildNode:
-    """A node and its process: `pid` 0 while there is none. `served`: it has said that it serves. `why`: that it cannot start or
-    go on. `refuses_writes`: why it does."""
+    """The parent's view of one node.
+
+    `pid` is 0 while the node has no process. `served` is set once the node has reported that it serves. `error` is why it cannot
+    start or continue, and `refuses_writes` is why it rejects writes.
+    """
 
     config: NodeConfig
     pid: int = 0
@@ -80,18 +87,21 @@ class ChildNode:
 
     @property
     def number(self) -> int:
+        """The node's id."""
         return self.config.id
 
     @property
     def is_starting(self) -> bool:
+        """Whether the node has reported neither success nor failure yet."""
         return not self.served and not self.error
 
     @property
     def is_serving(self) -> bool:
+        """Whether the node has reported that it serves, and no failure since."""
         return self.served and not self.error
 
     def read_messages(self) -> list[str]:
-        """Take in what it has written, and return its warnings. A pipe that ends is closed."""
+        """Read the node's reports, update this record, and return the warnings among them. Closes the pipe at its end."""
         warnings = []
         data = os.read(self.pipe, 65_536)
         *lines, self.unread = (self.unread + data).split(b"\n")
@@ -111,12 +121,14 @@ class ChildNode:
         return warnings
 
     def close_pipe(self) -> None:
+        """Close the pipe from the node, if it is open."""
         if self.pipe >= 0:
             os.close(self.pipe)
             self.pipe = -1
 
 
 def node_configs(options: UpOptions, data: Path, ports: list[Ports]) -> list[NodeConfig]:
+    """Return the configuration of each node of a local cluster."""
     voters = {str(i): f"{options.host}:{p.peer}" for i, p in enumerate(ports, 1)}
 
     def config(number: int, own: Ports) -> NodeConfig:
@@ -134,11 +146,12 @@ def node_configs(options: UpOptions, data: Path, ports: list[Ports]) -> list[Nod
 
 
 def run_quietly(config: NodeConfig, report_to: int, lifeline: int) -> int:
+    """Run a node that logs only to its node.log, and return its exit code."""
     return run_node(config, report_to, quiet=True, lifeline=lifeline)
 
 
 class ClusterSupervisor:
-    """The processes of one `up`. `node`: what runs in each."""
+    """Starts, watches and stops the node processes of one `loggos up`. `node` is the function that each process runs."""
 
     def __init__(self, options: UpOptions, notify: Notify, node: RunNode = run_quietly) -> None:
         if not 1 <= options.nodes <= 7:
@@ -158,23 +171,25 @@ class ClusterSupervisor:
         self._temporary = make_temporary_directory(options.data) if options.data is None or options.ephemeral else None
         self.data = self._temporary or (options.data or Path()).resolve()
         self.children = [ChildNode(config) for config in with_free_service_ports(node_configs(options, self.data, ports), notify)]
-        self.late: list[ChildNode] = []  # that did not serve when the others went on
+        self.late: list[ChildNode] = []  # the nodes that did not serve when the cluster was announced
         self.is_up = self.stopping = False
-        self._write_rejection = ""  # of writes, as people were told
-        self._lifeline, self._lifeline_writer = os.pipe()  # the nodes' end, and ours
+        self._write_rejection = ""  # the reason for rejected writes that was printed last
+        self._lifeline, self._lifeline_writer = os.pipe()  # the read end for the nodes, and the write end
 
     # --- start ---------------------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
+        """Create the data directory and fork all nodes."""
         make_data_directory(self.data)
         if self.options.services:
-            import loggos.app.data_process  # noqa: F401 - once, for all that are forked
+            import loggos.app.data_process  # noqa: F401  # - imported once, for all forked nodes
 
             load_services(self.children[0].config.services)
         for child in self.children:
             self.fork(child)
 
     def fork(self, child: ChildNode) -> None:
+        """Start a process for the node, and reset its record."""
         read_end, write_end = os.pipe()
         sys.stdout.flush()
         sys.stderr.flush()
@@ -187,7 +202,7 @@ class ClusterSupervisor:
         child.served, child.error, child.is_config_error, child.refuses_writes = False, "", False, ""
 
     def _run_child(self, child: ChildNode, report_to: int) -> None:
-        """What the forked process does, to its end: whatever happens, it must not go on as a second parent."""
+        """Run the node in the forked process, and exit. This must never return, or the process would continue as a second parent."""
         code = EXIT_FAILED
         try:
             for number in stop_signals():
@@ -202,18 +217,19 @@ class ClusterSupervisor:
             os._exit(code)
 
     def _remove_if_orphan(self, child: ChildNode) -> None:
-        """A temporary directory whose parent was killed: each node takes its own part away, the last one the rest."""
+        """Clean up a temporary directory if the parent was killed. Each node removes its own data, and the last one the rest."""
         if self._temporary is not None and select.select([self._lifeline], [], [], 0)[0]:
             shutil.rmtree(child.config.data, ignore_errors=True)
             try:
                 os.rmdir(self.data)
             except OSError:
-                pass  # another node is not through yet
+                pass  # another node has not finished yet
 
     def wait_ready(self) -> None:
-        """Until every node serves; those that cannot, or do not in time, are reported and left out if a quorum serves.
+        """Wait until every node serves. Nodes that fail or time out are reported and left out, provided that a quorum serves.
 
-        ConfigError: something that the user must mend. NoQuorumError: too few are left."""
+        Raises ConfigError for an error that the user must fix, and NoQuorumError if too few nodes are left.
+        """
         began, patience = time.monotonic(), 1
         while any(child.is_starting for child in self.children) and not self.stopping:
             left = began + patience * self.options.start_timeout_ms / 1000 - time.monotonic()
@@ -227,7 +243,7 @@ class ClusterSupervisor:
             self.is_up, self.late = True, [child for child in self.children if not child.is_serving]
 
     def poll_children(self, timeout_s: float) -> None:
-        """What the children have to say, waiting for it at most `timeout_s`."""
+        """Handle the reports of the nodes, waiting for one at most `timeout_s`."""
         readable, _, _ = select.select([child.pipe for child in self.children if child.pipe >= 0], [], [], timeout_s)
         for child in self.children:
             if child.pipe in readable:
@@ -248,14 +264,14 @@ class ClusterSupervisor:
             self.notify(f"node {child.number} serves now")
 
     def _report_write_rejections(self) -> None:
-        """Each node says so; people hear it once."""
+        """Print once when writes start or stop being rejected, although every node reports it."""
         reason = next((child.refuses_writes for child in self.children if child.refuses_writes), "")
         if reason != self._write_rejection:
             self._write_rejection = reason
             self.notify(f"reads go on, writes are refused: {reason}" if reason else "writes are taken again")
 
     def _check_start_failure(self, child: ChildNode) -> None:
-        """Before all are up: does a node that cannot start stop the others?"""
+        """Handle a node's failure during the first start. Raises an error if that must stop the whole cluster."""
         if not child.error:
             return
         if child.is_config_error:
@@ -267,7 +283,7 @@ class ClusterSupervisor:
         self.notify(f"{what}; the others go on without it")
 
     def _should_stop_waiting(self, times: int) -> bool:
-        """After so many times the start's timeout: the others go on if they can; if not, slow disks may need more time."""
+        """Decide what to do after `times` start timeouts: continue with a quorum, wait longer for slow disks, or raise."""
         waiting = [child.number for child in self.children if child.is_starting]
         waited_s = times * self.options.start_timeout_ms / 1000
         what = f"nodes {waiting} do not serve after {waited_s:g} s: see node.log under {self.data}"
@@ -284,7 +300,7 @@ class ClusterSupervisor:
         return len(self.children) // 2 + 1
 
     def describe(self) -> dict[str, Any]:
-        """The line that `up --json` prints. A node that does not serve has an `error`, and no pid if it has ended."""
+        """Return the object that `up --json` prints. A node that does not serve has an `error`, and no pid if it has exited."""
         return {"nodes": [self._describe(child) for child in self.children]}
 
     def _describe(self, child: ChildNode) -> dict[str, Any]:
@@ -304,7 +320,10 @@ class ClusterSupervisor:
     # --- running -------------------------------------------------------------------------------------------------------------
 
     def watch(self) -> int:
-        """Stay until told to stop, or until no node is left. 0: stopped by a signal; 1: all nodes died, or one never served."""
+        """Supervise the nodes until a stop signal, or until none is left.
+
+        Return 0 after a signal, and 1 if all nodes died or one never served.
+        """
         while not self.stopping:
             self.poll_children(POLL_INTERVAL_S)
             for child in self.children:
@@ -316,9 +335,11 @@ class ClusterSupervisor:
         return EXIT_FAILED if any(not child.served for child in self.late) else EXIT_OK
 
     def _on_child_died(self, child: ChildNode, status: int) -> None:
-        """Tell, and start it again if that is asked for. One that ended by itself before it served would do so again."""
+        """Report a node's death, and restart it if requested. A node that exited before it served would do so again, and stays
+        down.
+        """
         if not child.served and not os.WIFSIGNALED(status):
-            return  # told already
+            return  # its failure to start was already reported
         detail = f": {child.error}" if child.served and child.error else ""
         self.notify(
             f"node {child.number} has died: {describe_wait_status(status)}{detail}; its log is {child.config.data}/node.log"
@@ -328,7 +349,7 @@ class ClusterSupervisor:
             self.fork(child)
 
     def reap(self, child: ChildNode) -> int | None:
-        """Its wait status, once and after its last word is heard; None while it runs."""
+        """Return the node's wait status if it has exited, after reading its last reports. Return None while it runs."""
         try:
             pid, status = os.waitpid(child.pid, os.WNOHANG)
         except ChildProcessError:
@@ -341,7 +362,7 @@ class ClusterSupervisor:
         return status
 
     def stop(self) -> None:
-        """SIGTERM to all, SIGKILL to those that do not go, and the temporary directory away."""
+        """Send SIGTERM to all nodes and SIGKILL to those that do not exit in time, then remove the temporary directory."""
         self.stopping = True
         for child in self.children:
             self._signal(child, signal.SIGTERM)
@@ -363,16 +384,17 @@ class ClusterSupervisor:
         if child.pid:
             try:
                 os.kill(child.pid, number)
-                os.kill(child.pid, signal.SIGCONT)  # a paused node must hear it
+                os.kill(child.pid, signal.SIGCONT)  # a paused node must resume to handle the signal
             except ProcessLookupError:
                 pass
 
     def interrupt(self, *_: object) -> None:
+        """Handle a stop signal."""
         self.stopping = True
 
 
 def make_temporary_directory(parent: Path | None) -> Path:
-    """Inside `parent`, which is made if need be; where the system has such directories if None."""
+    """Create a temporary directory inside `parent`, which is created if necessary, or in the system's default location."""
     try:
         if parent is not None:
             parent.mkdir(parents=True, exist_ok=True)
@@ -383,14 +405,17 @@ def make_temporary_directory(parent: Path | None) -> Path:
 
 
 def describe_wait_status(status: int) -> str:
-    """A wait status in words."""
+    """Describe a wait status, such as "killed by SIGKILL"."""
     if os.WIFSIGNALED(status):
         return f"killed by {signal.Signals(os.WTERMSIG(status)).name}"
     return f"exit code {os.waitstatus_to_exitcode(status)}"
 
 
 def up(options: UpOptions, announce: Callable[[dict[str, Any]], None], notify: Notify, node: RunNode = run_quietly) -> int:
-    """Run a cluster until told to stop. `announce` gets the description once every node serves that can."""
+    """Run a cluster until it is stopped, and return the exit code.
+
+    `announce` receives the description of the cluster once every node that can start is serving.
+    """
     cluster = ClusterSupervisor(options, notify, node)
     handlers = {number: signal.signal(number, cluster.interrupt) for number in stop_signals()}
     try:

@@ -1,4 +1,4 @@
-"""What all verbs share: their table, their options, paths and globs, and how they complain."""
+"""What all file commands share: the connection, path resolution, glob patterns, and error reports in the style of `hdfs dfs`."""
 
 from __future__ import annotations
 
@@ -57,23 +57,25 @@ def verb(names: str, usage: str = "") -> Callable[[Callable[[FsShell, Any], obje
 
 
 def format_size(size: int, human_readable: bool = True) -> str:
+    """Format a number of bytes as Hadoop does: "2.4 M", or exactly if not `human_readable`."""
     power = min(max(size.bit_length() - 1, 0) // 10, 6) if human_readable else 0
     return f"{size / 1024**power:.1f} {' KMGTPE'[power]}" if power else str(size)
 
 
 def parse_number(text: str) -> int:
-    """With k, m, g or t behind it, if need be."""
+    """Parse a whole number with an optional binary suffix k, m, g or t. Raises ConfigError."""
     if (match := re.fullmatch(r"(\d+)([kmgt]?)(?:i?b)?", text.lower())) is None:
         raise ConfigError(f"{text!r} is no whole number: write it as 3, 4096 or 10g")
     return int(match[1]) << 10 * " kmgt".index(match[2] or " ")
 
 
 def is_directory(status: FileStatus | None) -> bool:
+    """Return whether the status is that of a directory. None stands for a missing path."""
     return status is not None and bool(status["type"] == "DIRECTORY")
 
 
 class FsShell:
-    """One command. It goes on with the next path when one fails, and then ends with `code` 1."""
+    """The state of one file command. After a path fails, the command continues with the next one and ends with exit code 1."""
 
     def __init__(self, name: str, cluster: str, as_json: bool) -> None:
         self.name, self.exit_code, self._as_json = name, 0, as_json
@@ -81,7 +83,7 @@ class FsShell:
         self.api = self.fs.api
 
     def path(self, text: str) -> str:
-        """One that is relative lies in the user's home."""
+        """Return the absolute path for a path or URL. A relative path starts at the user's home directory."""
         if url := _URL.fullmatch(text):
             if url[1] not in ("loggos", "hdfs") or url[2] not in ("", self.fs.cluster):
                 raise ConfigError(f"{text} is not in the cluster at {self.fs.cluster}: use put, get or mirror between the two")
@@ -91,12 +93,14 @@ class FsShell:
         return "/" + posixpath.normpath(posixpath.join(f"/user/{self.api.user}", text)).lstrip("/")
 
     def report_error(self, error: OSError, path: str = "") -> None:
+        """Print an error about a path on standard error, and make the command fail."""
         self.exit_code, path = 1, error.filename or path
         why = os.strerror(errno.EEXIST) if isinstance(error, FileExistsError) else str(error.strerror or error)
         print(printable(f"{self.name}: " + (f"`{path}': " if path else "") + why), file=sys.stderr)
 
     @contextmanager
     def reporting_errors(self, path: str) -> Iterator[None]:
+        """Report an OSError raised in the block, instead of ending the command."""
         try:
             yield
         except BrokenPipeError:
@@ -105,7 +109,11 @@ class FsShell:
             self.report_error(error, path)
 
     def glob(self, text: str) -> list[PathStatus]:
-        """A name that exists is itself, even if it could be a pattern. A pattern that ends in a slash matches only folders."""
+        """Return the paths that match a pattern, sorted, with their status.
+
+        A name that exists matches only itself, even if it looks like a pattern. A pattern that ends in a slash matches only
+        directories.
+        """
         if text.endswith("/") and has_magic(text):
             return [(path, status) for path, status in self.glob(text.rstrip("/")) if is_directory(status)]
         if (status := self.api.look(path := self.path(text))) is not None:
@@ -121,7 +129,7 @@ class FsShell:
         return [(expand, self.api.status(expand)) for expand in sorted(found - {top})]
 
     def _first_choice(self, path: str) -> re.Match[str] | None:
-        """Returns the first `{a,b}` that is not part of the name of an existing folder."""
+        """Return the first `{a,b}` that is not part of the name of an existing directory."""
         for choice in _CHOICE.finditer(path):
             end = path.find("/", choice.end())
             if end < 0 or self.api.look(path[:end]) is None:
@@ -129,6 +137,10 @@ class FsShell:
         return None
 
     def expand(self, texts: list[str], *, deep: bool = False) -> Iterator[PathStatus]:
+        """Yield the matches of each pattern, with `deep` also all paths below them. A pattern without a match is reported.
+
+        Without patterns, yield the user's home directory, or the root if there is no home.
+        """
         for text in texts or ["." if self.api.look(self.path(".")) else "/"]:
             with self.reporting_errors(text):
                 if not (found := self.glob(text)):
@@ -138,17 +150,19 @@ class FsShell:
                     yield from self.walk(path, deep=True) if deep and is_directory(status) else ()
 
     def walk(self, directory: str, *, deep: bool = False) -> Iterator[PathStatus]:
+        """Yield the entries of a directory, with `deep` recursively. A directory that cannot be listed is reported."""
         with self.reporting_errors(directory):
             for path, status in self.api.listing(directory):
                 yield path, status
                 yield from self.walk(path, deep=True) if deep and is_directory(status) else ()
 
     def for_each(self, texts: list[str], do: Callable[[str, FileStatus], object], *, deep: bool = False) -> None:
+        """Call `do` for each path that `expand` yields, and report its errors."""
         for path, status in self.expand(texts, deep=deep):
             with self.reporting_errors(path):
                 do(path, status)
 
     def emit(self, text: str, value: object = None) -> None:
-        """With --json, the value on a line of its own."""
+        """Print `text`, or with --json print `value` on one line. Text without a value is left out of JSON output."""
         if not self._as_json or value is not None:
             print(json.dumps(value) if self._as_json else text)

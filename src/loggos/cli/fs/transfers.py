@@ -1,7 +1,7 @@
-"""The files that one command copies, behind one progress bar.
+"""Runs the file copies of one command, with one progress bar.
 
-A small file's time goes into waiting for the cluster, which syncs many as quickly as one: so those go several at a time. A large
-one is copied by the command's own thread, where Ctrl-C reaches it.
+Copying a small file is mostly waiting for the cluster, which syncs many files as quickly as one, so small files are copied
+concurrently. A large file is copied in the main thread, where Ctrl-C can interrupt it.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from loggos.client.files.errors import printable
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
 
 _THREADS_MAX: Final = 256
-CopyFile = Callable[[Any], object]  # is given a callback of fsspec's
-ShowProgress = Callable[[str, int, int], None]  # a name, bytes that are done, and all that are known of
+CopyFile = Callable[[Any], object]  # takes an fsspec progress callback
+ShowProgress = Callable[[str, int, int], None]  # takes a file name, the bytes copied, and the total bytes known so far
 
 
 class _ProgressCallback(Callback):  # type: ignore[misc]
@@ -34,15 +34,15 @@ class _ProgressCallback(Callback):  # type: ignore[misc]
 
 
 class TransferQueue:
-    """`total`: the bytes that are expected, if the caller knows them ahead."""
+    """A bounded queue of file copies. A caller that knows the total number of bytes in advance can set `total`."""
 
     def __init__(self, shell: FsShell, pool: ThreadPoolExecutor, pending_max: int, show: ShowProgress) -> None:
         self._shell, self._pool, self._pending_max, self._show = shell, pool, pending_max, show
-        self._pending: dict[str, tuple[str, int, Future[object]]] = {}  # by target
+        self._pending: dict[str, tuple[str, int, Future[object]]] = {}  # by target path
         self.total = self._added = self._done = 0
 
     def add(self, source: str, target: str, size: int, copy: CopyFile) -> None:
-        """An OSError of it is a complaint about the source. Of two with one target, the first is done first."""
+        """Start a copy. Its OSError is reported against the source. Copies with the same target run in the order of the calls."""
         self._added += size
         while target in self._pending or len(self._pending) >= self._pending_max:
             self._finish_oldest()
@@ -54,6 +54,7 @@ class TransferQueue:
         self._done += size
 
     def finish(self) -> None:
+        """Wait for all pending copies."""
         while self._pending:
             self._finish_oldest()
 
@@ -85,7 +86,7 @@ def _progress_bar() -> Iterator[ShowProgress]:
 
 @contextmanager
 def open_transfers(shell: FsShell, threads: str | None) -> Iterator[TransferQueue]:
-    """`threads`: as the user wrote it. At its end all that was added is done."""
+    """Yield a queue of copies, and wait for them all at the end of the block. `threads` is the value of -t as typed."""
     count = parse_number(threads) if threads else IDLE_CONNECTIONS_MAX
     if not 1 <= count <= _THREADS_MAX:
         raise ConfigError(f"-t {threads} is no number of threads: give 1 to {_THREADS_MAX}")

@@ -1,6 +1,6 @@
-"""`loggos hadoop`: as much of the command `hadoop` as streaming scripts and mrjob use, with the lines that they parse.
+"""`loggos hadoop`: the subset of the `hadoop` command that streaming scripts and mrjob use, with the log lines that they parse.
 
-pip installs no `hadoop`, which would hide a real one: `install FOLDER` makes a HADOOP_HOME.
+The package installs no `hadoop` script, which could hide a real one. `loggos hadoop install DIR` creates a HADOOP_HOME instead.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from loggos.base.errors import ConfigError
 if TYPE_CHECKING:
     from loggos.jobs.ledger.entries import JobState, LedgerEntry
 
-VERSION: Final = "3.5.0"  # whose behaviour it has
+VERSION: Final = "3.5.0"  # the Hadoop release whose behaviour is imitated
 USAGE: Final = "usage: loggos hadoop version | fs … | jar hadoop-streaming.jar … | install FOLDER"
 _MARK: Final = "# Loggos in the place of Hadoop"
 
@@ -66,7 +66,7 @@ def _run_streaming(words: list[str]) -> int:
 
 
 def _install(home: Path) -> int:
-    """The jars are empty: tools look for them by name."""
+    """Create a HADOOP_HOME whose scripts call Loggos. Its jar is empty, because tools only look for its name."""
     scripts, jars = [home / "bin" / name for name in ("hadoop", "hdfs", "mapred")], home / "share/hadoop/tools/lib"
     try:
         if any(script.exists() and _MARK.encode() not in script.read_bytes() for script in scripts):

@@ -1,4 +1,4 @@
-"""`loggos job`: the commands and their options. A job that has not succeeded ends its command with 1."""
+"""The commands of `loggos job` and their options. A job that does not succeed ends its command with exit code 1."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ Encoding = Annotated[str | None, Option(help="Of text that is not UTF-8, -16 or 
 
 
 def _job_settings(**settings: Any) -> dict[str, Any]:
+    """Return the settings that were given, with megabytes converted to bytes."""
     given = {name: value for name, value in settings.items() if value not in (None, {})}
     return {name.replace("_mb", "_bytes"): value << 20 if name.endswith("_mb") else value for name, value in given.items()}
 
@@ -54,7 +55,10 @@ def run(
     cluster: Cluster = "",
     as_json: Json = False,
 ) -> None:
-    """Run a job to its end."""
+    """Run a job, and wait until it ends.
+
+    Example: loggos job run words.py:words --input 'in/*' --output counts
+    """
     from loggos.jobs.engines.factory import create_engine
 
     side = {name or os.path.basename(url): url for url, _, name in (each.partition("#") for each in side_file or ())}
@@ -68,7 +72,7 @@ def run(
         from loggos.cli.job.progress import run_with_progress
         from loggos.jobs.loader import load_job
 
-        gc.freeze()  # or all that is imported is searched for garbage at the exit
+        gc.freeze()  # spares the exit a garbage collection over all imported objects
         raise typer.Exit(run_with_progress(load_job([job]), input, output, {**settings, "engine": started}, as_json))
 
 
@@ -76,7 +80,12 @@ def run(
 def stream(
     context: typer.Context, engine: Engine = "local", workers: Workers = 0, cluster: Cluster = "", as_json: Json = False
 ) -> None:
-    """Commands as a job: -input PATH -output FOLDER -mapper CMD -combiner CMD -reducer CMD, and more of Hadoop Streaming's."""
+    """Run shell commands as a job, with the options of Hadoop Streaming.
+
+    These include -input PATH, -output DIR, -mapper COMMAND, -combiner COMMAND and -reducer COMMAND.
+
+    Example: loggos job stream -input in -output out -mapper cat -reducer uniq
+    """
     from loggos.cli.job.progress import run_with_progress
     from loggos.jobs.hadoop_streaming import parse_streaming_args
 
@@ -99,7 +108,10 @@ def retry(
     cluster: Cluster = "",
     as_json: Json = False,
 ) -> None:
-    """Go on with a job that failed or was interrupted, with its code as it is by now."""
+    """Resume a failed or interrupted job, with the current version of its code.
+
+    Example: loggos job retry nightly --skip 10
+    """
     from loggos.cli.job.management import enter_directory, open_ledger
     from loggos.cli.job.progress import run_with_progress
     from loggos.jobs.loader import load_job
@@ -116,7 +128,10 @@ def retry(
 def replay(
     id: Id, task: str, pdb: Annotated[bool, Option("--pdb", help="Debug where it raises")] = False, cluster: Cluster = ""
 ) -> None:
-    """Run one task in this process, and keep nothing of it."""
+    """Run one task in this process for debugging, and discard its output.
+
+    Example: loggos job replay nightly 1-m-00003 --pdb
+    """
     from loggos.cli.job import management
 
     raise typer.Exit(management.replay(id, cluster, task, pdb))
@@ -124,7 +139,10 @@ def replay(
 
 @job_app.command()
 def ls(cluster: Cluster = "", as_json: Json = False) -> None:
-    """The jobs of this machine, and of the cluster that is named or was used last."""
+    """List the jobs of this machine, and of the given or last used cluster.
+
+    Example: loggos job ls --cluster 127.0.0.1:2181
+    """
     from loggos.cli.job import management
 
     management.list_jobs(cluster, as_json)
@@ -132,7 +150,10 @@ def ls(cluster: Cluster = "", as_json: Json = False) -> None:
 
 @job_app.command()
 def show(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
-    """Steps, failures, skipped records, warnings and the stderr of commands."""
+    """Show a job's steps, failures, skipped records and task logs.
+
+    Example: loggos job show nightly
+    """
     from loggos.cli.job import management
 
     management.show_job(id, cluster, as_json)
@@ -140,7 +161,10 @@ def show(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
 
 @job_app.command()
 def counters(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
-    """Of the tasks that are committed."""
+    """Show the counters of a job's committed tasks.
+
+    Example: loggos job counters nightly --json
+    """
     from loggos.cli.job import management
 
     management.show_counters(id, cluster, as_json)
@@ -148,7 +172,10 @@ def counters(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
 
 @job_app.command()
 def kill(id: Id, cluster: Cluster = "") -> None:
-    """End a job for good: it will have no output."""
+    """Stop a job permanently, without output.
+
+    Example: loggos job kill nightly
+    """
     from loggos.cli.job import management
 
     management.kill_job(id, cluster)
@@ -156,7 +183,10 @@ def kill(id: Id, cluster: Cluster = "") -> None:
 
 @job_app.command()
 def rm(id: Id, cluster: Cluster = "") -> None:
-    """Forget a job that does not run, and remove its own folder. Its output stays."""
+    """Delete the state and work directory of a job that is not running. Its output stays.
+
+    Example: loggos job rm nightly
+    """
     from loggos.cli.job import management
 
     management.remove_job(id, cluster)

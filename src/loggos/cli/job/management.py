@@ -1,4 +1,4 @@
-"""Looking at jobs by their ledgers, and ending them."""
+"""Implements the job commands that inspect, kill and remove jobs, using their ledgers."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ from loggos.jobs.replay import replay_task
 from loggos.jobs.runner import backend_for
 from loggos.jobs.shipping import enter_job_environment
 
-_FAILURES_SHOWN = 10  # failures, and as many skipped records
+_FAILURES_SHOWN = 10  # the limit applies separately to failures and to skipped records
 
 
 @contextmanager
 def open_ledger(job: str, cluster: str, *, is_trusted: bool = False) -> Iterator[Ledger]:
+    """Yield the ledger of a job. Raises CommandError if there is no such job, or its cluster cannot be reached."""
     with closing(backend_for(job, cluster)) as book:
         if not (ledger := Ledger(book, job, is_trusted=is_trusted)).length:
             where = f"in the cluster at {book.cluster}" if book.cluster else "on this machine"
@@ -40,8 +41,8 @@ def open_ledger(job: str, cluster: str, *, is_trusted: bool = False) -> Iterator
 
 
 def enter_directory(spec: JobSpec) -> None:
-    """Continue where the job was started, so that its imports and relative paths mean the same."""
-    os.environ["LOGGOS_JOBS"] = str(jobs_directory())  # it may be relative
+    """Change to the directory where the job was started, so that its imports and relative paths keep their meaning."""
+    os.environ["LOGGOS_JOBS"] = str(jobs_directory())  # made absolute before the working directory changes
     enter_job_environment(spec.directory, spec.import_paths)
 
 
@@ -64,6 +65,7 @@ def _summaries(book: LedgerBackend) -> list[dict[str, Any]]:
 
 
 def list_jobs(cluster: str, as_json: bool) -> None:
+    """Print the jobs of this machine, and those of the given cluster or else of the one used last."""
     local = LocalBackend()
     used, jobs = list(local.cluster_jobs().values()), _summaries(local)
     try:
@@ -82,6 +84,7 @@ def list_jobs(cluster: str, as_json: bool) -> None:
 
 
 def show_job(job: str, cluster: str, as_json: bool) -> None:
+    """Print a job's state, its latest failures and skipped records, and the logs of its tasks."""
     with open_ledger(job, cluster) as ledger:
         summary, state = _summary(ledger), ledger.state
     failures = {"failed": state.failures, "skipped": [failure for done in state.all_commits() for failure in done.skipped]}
@@ -107,12 +110,13 @@ def show_job(job: str, cluster: str, as_json: bool) -> None:
 
 
 def show_counters(job: str, cluster: str, as_json: bool) -> None:
+    """Print the counters of a job's committed tasks."""
     with open_ledger(job, cluster) as ledger:
         print(json.dumps(ledger.state.counters())) if as_json else print_counters(ledger.state.counters())
 
 
 def kill_job(job: str, cluster: str) -> None:
-    """Only what its own user wrote may say which folder is removed."""
+    """Kill a job. Its work directory is removed only if this user wrote the ledger, since the ledger names that directory."""
     with open_ledger(job, cluster) as ledger:
         kill(ledger)
         try:
@@ -123,10 +127,11 @@ def kill_job(job: str, cluster: str) -> None:
 
 
 def remove_job(job: str, cluster: str) -> None:
+    """Delete the ledger and the work directory of a job. Raises JobError if the job is running."""
     with open_ledger(job, cluster, is_trusted=True) as ledger, closing(LocalBackend()) as local:
         if ledger.backend.has_coordinator(job):
             raise JobError(f"the job {job} runs: kill it first")
-        if ledger.state.status is JobStatus.RUNNING:  # a coordinator that only hangs must not go on
+        if ledger.state.status is JobStatus.RUNNING:  # fence a coordinator that only hangs
             kill(ledger)
         clean_up(ledger.state.spec)
         ledger.backend.delete(job)
@@ -134,6 +139,7 @@ def remove_job(job: str, cluster: str) -> None:
 
 
 def replay(job: str, cluster: str, task: str, use_pdb: bool) -> int:
+    """Run one task in this process. Return 1 if it fails, and otherwise 0."""
     with open_ledger(job, cluster, is_trusted=True) as ledger:
         enter_directory(ledger.state.spec)
         failure = replay_task(ledger, task, use_pdb)

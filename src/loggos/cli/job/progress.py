@@ -1,4 +1,4 @@
-"""What a person sees while a job runs: how far it is and what fails on stderr, its result on stdout."""
+"""Displays a running job: progress and failures on standard error, the result on standard output."""
 
 from __future__ import annotations
 
@@ -17,24 +17,29 @@ _BAR_WIDTH = 30
 
 
 def escape_controls(text: str) -> str:
-    """Records are in it: none may steer the terminal."""
+    """Escape control characters. The text can contain records, which must not be able to control the terminal."""
     return "".join([letter if letter.isprintable() or letter in "\n\t" else repr(letter)[1:-1] for letter in text])
 
 
 def print_counters(counters: Counters) -> None:
+    """Print one counter per line, with aligned numbers."""
     width = max([len(f"{count:,}") for count in counters.values()], default=0)
     for name, count in counters.items():
         print(f"  {count:>{width},}  {escape_controls(name)}")
 
 
 class _ProgressDisplay:
+    """Shows a progress bar on a terminal, and elsewhere one line for each quarter of a step."""
+
     def __init__(self) -> None:
         self.job, self._clear, self._last = "", "\r\x1b[K" if sys.stderr.isatty() else "", (0, 0)
 
     def write(self, text: str, end: str = "\n") -> None:
+        """Print a message on standard error, in place of the progress bar."""
         print(self._clear + escape_controls(text), end=end, file=sys.stderr, flush=True)
 
     def on_entry(self, entry: LedgerEntry, state: JobState) -> None:
+        """Update the display after an entry was added to the job's ledger."""
         if isinstance(entry, Claimed):
             self.job = state.spec.id
             self.write(
@@ -53,6 +58,7 @@ class _ProgressDisplay:
 
 
 def run_with_progress(job: Job, inputs: list[str], output: str, options: dict[str, Any], as_json: bool) -> int:
+    """Run a job while showing its progress, print its result, and return the exit code."""
     display, began_s = _ProgressDisplay(), time.monotonic()
     try:
         result = job.run(inputs, output, told=display.on_entry, **options)
