@@ -1,4 +1,7 @@
-"""What people ask of topics and groups, on Loggos and on Apache Kafka alike. Gives plain data; the command line shows it."""
+"""Administers topics and groups over Kafka's protocol, on Loggos and on Apache Kafka alike.
+
+The functions return plain data, which the command line formats. They raise KafkaFailure when a request fails.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +19,9 @@ from loggos.protocols.kafka.topic_config import NO_EFFECT
 Rows = list[dict[str, Any]]
 LATEST: Final = -1
 EARLIEST: Final = -2
-_TOPIC: Final = 2  # the kind of resource that a topic is
+_TOPIC: Final = 2  # the resource type of topics
 _SET, _DELETE = 0, 1
-_SET_BY_TOPIC: Final = 1  # where a setting comes from
+_SET_BY_TOPIC: Final = 1  # the config source of a topic's own settings
 _TIMEOUT_MS: Final = 30_000
 # Apache Kafka creates __consumer_offsets at the first request about a group, and loads it after each restart.
 _COORDINATOR_NOT_READY: Final = (Code.COORDINATOR_NOT_AVAILABLE, Code.COORDINATOR_LOAD_IN_PROGRESS, Code.NOT_COORDINATOR)
@@ -41,7 +44,7 @@ def _describe_topics(kafka: Kafka, names: Sequence[str] | None) -> list[Any]:
 
 
 def topics(kafka: Kafka) -> Rows:
-    """All topics: partitions, replicas, and how many partitions lack a leader or replicas in sync."""
+    """List all topics, with their partition count, replication factor, and numbers of offline and under-replicated partitions."""
     return [
         {
             "topic": topic.name,
@@ -55,8 +58,7 @@ def topics(kafka: Kafka) -> Rows:
 
 
 def topic(kafka: Kafka, name: str) -> dict[str, Any]:
-    """One topic: its partitions with their first offset and the one after their last, the settings that are its own, and why some
-    of them have no effect."""
+    """Describe a topic: its partitions with their start and end offsets, its own settings, and those that have no effect."""
     (found,) = _describe_topics(kafka, [name])
     keys = [(name, one.partition_index) for one in found.partitions]
     first, last = offsets(kafka, keys, EARLIEST), offsets(kafka, keys, LATEST)
@@ -80,7 +82,7 @@ def topic(kafka: Kafka, name: str) -> dict[str, Any]:
 
 
 def create(kafka: Kafka, name: str, partitions: int, copies: int, settings: Mapping[str, str]) -> None:
-    """Numbers below 1: as many as the brokers' configuration says."""
+    """Create a topic. `copies` is the replication factor. Numbers below 1 select the brokers' defaults."""
     configs = [{"name": key, "value": value} for key, value in settings.items()]
     wanted = {"name": name, "num_partitions": max(partitions, 0) or -1, "replication_factor": max(copies, 0) or -1}
     message = {"topics": [{**wanted, "configs": configs}], "timeout_ms": _TIMEOUT_MS}
@@ -97,17 +99,18 @@ def _await_partitions(kafka: Kafka, name: str, count: int) -> None:
         if len(found.partitions) < count or len(offsets(kafka, led, EARLIEST)) < len(led):
             raise KafkaFailure(f"topic {name} is not served yet", Code.LEADER_NOT_AVAILABLE)
 
-    with suppress(KafkaFailure):  # the change is made, however long the brokers take
+    with suppress(KafkaFailure):  # the change has been made, however long the brokers take
         kafka.retry(check, _LEADER_NOT_READY)
 
 
 def drop(kafka: Kafka, name: str) -> None:
+    """Delete a topic."""
     message = {"topics": [{"name": name}], "topic_names": [name], "timeout_ms": _TIMEOUT_MS}
     _on_controller(kafka, "DeleteTopics", message, "responses", f"topic {name} was not removed")
 
 
 def alter(kafka: Kafka, name: str, partitions: int, settings: Mapping[str, str], defaults: Iterable[str]) -> None:
-    """More partitions (0: as many as there are), other settings; those in `defaults` are the topic's own no more."""
+    """Extend a topic to `partitions` (0 for no change), apply `settings`, and reset the settings named in `defaults`."""
     if partitions:
         message = {"topics": [{"name": name, "count": partitions, "assignments": None}], "timeout_ms": _TIMEOUT_MS}
         _on_controller(kafka, "CreatePartitions", message, "results", f"topic {name} keeps its partitions")
@@ -127,8 +130,10 @@ def _on_controller(kafka: Kafka, api: str, message: Mapping[str, Any], answers: 
 
 
 def offsets(kafka: Kafka, places: Iterable[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
-    """Of these partitions: LATEST, EARLIEST, or the first record of that time or later. Those without a leader, and those
-    of a deleted topic, are missing."""
+    """Return each partition's offset for LATEST, EARLIEST or a timestamp in milliseconds.
+
+    Partitions without a leader, and those of deleted topics, are omitted.
+    """
     wanted = set(places)
     by_leader: dict[int, list[tuple[str, int]]] = {}
     for topic in _metadata(kafka, sorted({name for name, _ in wanted})) if wanted else ():
@@ -167,7 +172,7 @@ def explain_partition(kafka: Kafka, name: str, number: str) -> list[str]:
 
 
 def groups(kafka: Kafka) -> Rows:
-    """All groups, by the brokers that look after them."""
+    """List all groups, with their state and coordinator."""
     return kafka.retry(lambda: _groups(kafka), _COORDINATOR_NOT_READY)
 
 
@@ -181,7 +186,7 @@ def _groups(kafka: Kafka) -> Rows:
 
 
 def group(kafka: Kafka, name: str) -> dict[str, Any]:
-    """One group: its members, and how far it is in each partition. `lag`: records that it has not committed yet."""
+    """Describe a group: its members, and its committed offset and lag in each partition."""
     return kafka.retry(lambda: _group(kafka, name), _COORDINATOR_NOT_READY)
 
 
@@ -212,16 +217,16 @@ def _group(kafka: Kafka, name: str) -> dict[str, Any]:
 
 
 def _consumer_group(coordinator: Any, name: str) -> Any:
-    """Groups with group.protocol=consumer are described by a request of their own; None: it is none."""
+    """Describe a group with group.protocol=consumer, which has a request of its own. Return None for any other group."""
     try:
         (response,) = coordinator.ask("ConsumerGroupDescribe", {"group_ids": [name]}).groups
-    except KafkaFailure:  # a broker that has no such groups
+    except KafkaFailure:  # the broker does not support this protocol
         return None
     return None if response.error_code else response
 
 
 def positions(kafka: Kafka, name: str) -> dict[tuple[str, int], int]:
-    """What a group has committed."""
+    """Return a group's committed offsets, by topic and partition."""
     return kafka.retry(lambda: _committed(kafka.coordinator(name), name), _COORDINATOR_NOT_READY)
 
 
@@ -242,7 +247,7 @@ def _committed(coordinator: Any, name: str) -> dict[tuple[str, int], int]:
 
 
 def reset(kafka: Kafka, name: str, topic_name: str, to: str) -> Rows:
-    """Put a group that has no members elsewhere in a topic: earliest, latest, an offset, or a time. Gives the positions."""
+    """Reset an empty group's offsets in a topic to "earliest", "latest", an offset or a time. Return the offsets."""
     (found,) = _describe_topics(kafka, [topic_name])
     keys = [(topic_name, one.partition_index) for one in found.partitions]
     first = _all_offsets(kafka, keys, EARLIEST)
@@ -259,7 +264,7 @@ def reset(kafka: Kafka, name: str, topic_name: str, to: str) -> Rows:
 
 
 def _all_offsets(kafka: Kafka, keys: Sequence[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
-    """As `offsets`, but raises KafkaFailure unless every partition answers, so that no group is reset in part."""
+    """Like `offsets`, but raise KafkaFailure unless every partition responds, so that no group is reset in part."""
 
     def ask() -> dict[tuple[str, int], int]:
         found = offsets(kafka, keys, timestamp)
@@ -274,7 +279,7 @@ def _all_offsets(kafka: Kafka, keys: Sequence[tuple[str, int]], timestamp: int) 
 
 
 def place(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -> None:
-    """Put a group without members there, in each of these partitions."""
+    """Commit these offsets for a group that has no members."""
     kafka.retry(lambda: _commit(kafka, name, positions), _COORDINATOR_NOT_READY)
 
 

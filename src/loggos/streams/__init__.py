@@ -1,1 +1,1 @@
-"""Streams: topics that every Kafka client can use, replicated between the nodes of a cell."""
+"""The streams service: replicated topics that any Kafka client can use."""

@@ -1,7 +1,7 @@
-"""A broker: what one data process does for streams, whatever its clients speak. It keeps the partitions that it has a replica of,
-follows what the log says of them, and is linked to the other brokers.
+"""The broker: the streams service of one data process.
 
-Must not know: Kafka's messages.
+It hosts the partition replicas that are assigned to its node, keeps them in line with the cluster log, and holds the replication
+links to the other brokers. It does not depend on Kafka's messages; those are handled in kafka/.
 """
 
 from __future__ import annotations
@@ -37,39 +37,60 @@ from loggos.streams.topics.rules import DATA, CreateTopic
 from loggos.streams.topics.settings import settings_of
 from loggos.streams.transactions.coordinator import TransactionCoordinator
 
-REPLICAS = "replicas"  # the protocol between brokers, among the addresses of a part
+REPLICAS = "replicas"  # the name of the replication protocol among a registration's addresses
 
 
 class LockBinder(Protocol):
-    """Of coordination (app/lock_binding.py)."""
+    """The interface to the locks of the coordination service (app/locks.py)."""
 
-    def bind(self, path: bytes, token: int, holder: bytes, answer: Callable[[bool | None], None]) -> None: ...
+    def bind(self, path: bytes, token: int, holder: bytes, answer: Callable[[bool | None], None]) -> None:
+        """Bind a lock to `holder`, so that the state machine is notified when the lock is lost.
+
+        `answer` receives whether the lock is held with this token, or None if the outcome is unknown.
+        """
 
 
 class BrokerContext(Protocol):
-    """The data process, as a broker finds it (app/services/base.py has one)."""
+    """What a broker needs from its data process. app/services/base.py implements it."""
 
     @property
-    def config(self) -> NodeConfig: ...
+    def config(self) -> NodeConfig:
+        """The node's configuration."""
+
     @property
-    def section(self) -> Any: ...
+    def section(self) -> Any:
+        """The `[streams]` section of the configuration."""
+
     @property
-    def env(self) -> Environment: ...
+    def env(self) -> Environment:
+        """The clock, disk, network and event loop."""
+
     @property
-    def log(self) -> RemoteLog: ...
+    def log(self) -> RemoteLog:
+        """The connection to the cluster log."""
+
     @property
-    def machine(self) -> Any: ...
+    def machine(self) -> Any:
+        """This process's copy of the streams state machine."""
+
     @property
-    def members(self) -> MembersStateMachine: ...
+    def members(self) -> MembersStateMachine:
+        """This process's copy of the membership state machine."""
+
     @property
-    def registration(self) -> RegistrationManager: ...
+    def registration(self) -> RegistrationManager:
+        """This process's registration on the cluster log. Its epoch is the broker epoch."""
+
     @property
-    def locks(self) -> LockBinder: ...
-    async def propose(self, command: Command) -> Outcome | None: ...
+    def locks(self) -> LockBinder:
+        """The locks of the coordination service."""
+
+    async def propose(self, command: Command) -> Outcome | None:
+        """Propose a command and return its outcome, or None if the outcome is unknown."""
 
 
 class ReplicaLinks(dict[int, ReplicaLink]):
-    """By node, made when they are asked for."""
+    """The replication links by node id. A link is created on first access."""
 
     def __init__(self, make: Callable[[int], ReplicaLink]) -> None:
         self._make = make
@@ -80,7 +101,10 @@ class ReplicaLinks(dict[int, ReplicaLink]):
 
 
 class Broker(BaseLogListener):
-    """`await open()` first. Implements the homes of partitions and followings."""
+    """One broker. Call `await open()` before anything else.
+
+    It implements `PartitionContext`, `FollowerContext` and `MarkerContext`.
+    """
 
     PARTITION: ClassVar[type[LocalReplica]] = LocalReplica
 
@@ -102,10 +126,13 @@ class Broker(BaseLogListener):
         self._to_feed: dict[LocalReplica, None] = {}
         self._throttle = ReplicationThrottle()
         self._is_sweep_wanted = self._is_sweeping = False
-        self.full_nodes: dict[int, None] = {}  # nodes whose disks have no room, as far as this one has heard
+        self.full_nodes: dict[int, None] = {}  # nodes whose disks are known to be full
 
     async def open(self) -> None:
-        """OSError, StorageError: what lies here cannot be used."""
+        """Open the partition store and start following the cluster log.
+
+        Raises OSError or StorageError if the stored data cannot be used.
+        """
         await self.store.open()
         for key in self.store.partitions():
             # Without a quorum this node may not know the topic yet, and retention must not apply default settings to it.
@@ -116,7 +143,7 @@ class Broker(BaseLogListener):
         self._sweep_soon()
         self.context.env.loop.call_later(PARTITION_REVIEW_MS / 1000, self._tick)
 
-    # --- the cell's log ------------------------------------------------------------------------------------------------------
+    # --- following the cluster log ----------------------------------------------------------------------------------------------
 
     def has_waiters(self) -> bool:
         return True
@@ -152,6 +179,7 @@ class Broker(BaseLogListener):
         self._reconcile(list(dict.fromkeys([*self.partitions, *self.topics.partitions.keys()])))
 
     def _reconcile(self, keys: list[PartitionKey]) -> None:
+        """Open, update or close the local replicas of these partitions to match the cluster log."""
         defaults = topic_defaults(self.topics.broker_settings, self.node)
         for key in keys:
             row, partition = self.topics.partitions.get(key), self.partitions.get(key)
@@ -175,8 +203,10 @@ class Broker(BaseLogListener):
             connection.on_partitions_changed()
 
     def _sweep_soon(self) -> None:
-        """Remove the files of partitions that this node has no replica of. What this copy of the log says may be old, so the cell
-        is asked first."""
+        """Schedule the removal of the files of partitions that are not assigned to this node.
+
+        The local state may be stale, so the sweep waits for a read barrier first.
+        """
         self._is_sweep_wanted = True
         if not self._is_sweeping:
             self._is_sweeping = True
@@ -202,14 +232,14 @@ class Broker(BaseLogListener):
         keys = [key for key in self.store.partitions() if not self._is_assigned(key)]
         for first in range(0, len(keys), STREAMS_REMOVE_PARTITIONS):
             some = keys[first : first + STREAMS_REMOVE_PARTITIONS]
-            await self.store.remove_all([key for key in some if not self._is_assigned(key)])  # one may have come back
+            await self.store.remove_all([key for key in some if not self._is_assigned(key)])  # a partition may be assigned again
 
     def _is_assigned(self, key: PartitionKey) -> bool:
         row = self.topics.partitions.get(key)
         return key in self.partitions or (row is not None and self.node in row.replicas)
 
     def _tick(self) -> None:
-        """What was proposed and came to nothing is proposed again."""
+        """Run the periodic checks, and retry the proposals that failed."""
         self.context.env.loop.call_later(PARTITION_REVIEW_MS / 1000, self._tick)
         self.store.tick()
         self._check_own_disk()
@@ -222,25 +252,29 @@ class Broker(BaseLogListener):
 
     @property
     def level(self) -> int:
+        """The cluster's active feature level."""
         return self.context.log.level
 
     def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None:
+        """Propose a command. `answer` receives its outcome, or None if it was not accepted or the outcome is unknown."""
         try:
             self.context.log.propose(STREAMS, command.encoded(), answer)
         except (NotReadyError, OverloadedError):
             answer(None)
 
     def read_barrier(self, then: Callable[[bool], None]) -> None:
+        """Call `then(True)` once all committed entries are applied locally, or `then(False)` if that cannot be confirmed."""
         self.context.log.read_barrier(lambda index: then(index is not None))
 
-    # --- other brokers -------------------------------------------------------------------------------------------------------
+    # --- replication ------------------------------------------------------------------------------------------------------------
 
     def hello(self) -> BrokerHello:
+        """Return the greeting that identifies this broker to another one."""
         cell, own = self.context.config.cell, self.context.registration
         return BrokerHello(PROTOCOL, cell, self.node, own.directory, self.store.is_full, own.epoch, starts_inside_batches=True)
 
     def accept_leader(self) -> FollowerConnection:
-        """For a connection from another broker."""
+        """Return the protocol object for an incoming replication connection."""
         accept_leader = FollowerConnection(self, lambda gone: self._follower_connections.pop(gone, None) and None)
         self._follower_connections[accept_leader] = None
         return accept_leader
@@ -258,6 +292,7 @@ class Broker(BaseLogListener):
         )
 
     def address_of(self, node: int, protocol: str) -> tuple[str, int] | None:
+        """Return the host and port at which a node serves `protocol`, or None if its broker is not live."""
         part = self.context.members.registrations.get((node, DATA))
         for address in part.addresses if part is not None and not part.is_fenced else ():
             if address.protocol == protocol:
@@ -266,7 +301,7 @@ class Broker(BaseLogListener):
         return None
 
     def has_just_lost(self, node: int) -> bool:
-        """Did that broker hang up a moment ago? Its partitions are about to get other leaders."""
+        """Return whether that broker disconnected a moment ago, so that its partitions are about to get other leaders."""
         lost_s = self.links[node].lost_s if node in self.links else None
         return lost_s is not None and self.clock.monotonic() - lost_s < LEADER_CHANGE_MS / 1000
 
@@ -280,7 +315,7 @@ class Broker(BaseLogListener):
             partition.reached(replica, end)
 
     def _throttle_delay_s(self, node: int, remote: RemoteReplica, size: int) -> float:
-        """How many seconds replicas there that catch up have to wait, now that one has got so much."""
+        """Charge `size` bytes to the replication throttle, and return how many seconds to wait before sending more."""
         partition = self.partitions.get(remote.partition_id.key)
         if partition is None or node in partition.row.in_sync:
             return 0.0
@@ -292,7 +327,7 @@ class Broker(BaseLogListener):
         self._set_disk_full(link.node, is_full=link.is_full)
 
     def _set_disk_full(self, node: int, *, is_full: bool) -> None:
-        """A disk has got full, or has room again: it may hold up others no more, or take part again."""
+        """Record whether a node's disk is full. A change may remove its replicas from ISRs, or let them rejoin."""
         if is_full != (node in self.full_nodes):
             if is_full:
                 self.full_nodes[node] = None
@@ -313,6 +348,7 @@ class Broker(BaseLogListener):
         self._check_own_disk()
 
     def feed_soon(self, partition: LocalReplica) -> None:
+        """Send a partition's appended batches to its followers at the end of this loop iteration."""
         if not self._to_feed:
             self.context.env.loop.call_soon(self._feed)
         self._to_feed[partition] = None
@@ -322,7 +358,7 @@ class Broker(BaseLogListener):
         for partition in fed:
             partition.feed()
 
-    # --- what changes the log ------------------------------------------------------------------------------------------------
+    # --- changing topics --------------------------------------------------------------------------------------------------------
 
     def racks(self) -> dict[int, str]:
         """Return the rack of every broker of the cluster, including those that are down or shutting down."""
@@ -335,7 +371,10 @@ class Broker(BaseLogListener):
         return racks
 
     async def create_topic(self, spec: TopicSpec, *, validate_only: bool = False) -> CreateTopic:
-        """Gives how it was made. Wrong: it was not, or nobody knows."""
+        """Create a topic and return the command that created it.
+
+        Raises KafkaError if the request is invalid, was rejected, or has an unknown outcome.
+        """
         section, racks = self.context.section, self.racks()
         partitions = section.partitions if spec.partitions is None else spec.partitions
         copies = min(section.copies, len(racks)) if spec.replication_factor is None else spec.replication_factor
@@ -347,7 +386,10 @@ class Broker(BaseLogListener):
         return commands[0]
 
     async def execute(self, commands: Sequence[Command], rejection_code: Code) -> None:
-        """Propose them, one after another. Wrong: one was `refused`, or nobody knows what became of it."""
+        """Propose the commands one after another.
+
+        Raises KafkaError with `rejection_code` if one is rejected, or with REQUEST_TIMED_OUT if its outcome is unknown.
+        """
         for command in commands:
             outcome = await self.context.propose(command)
             if outcome is None:
@@ -355,8 +397,8 @@ class Broker(BaseLogListener):
             if not outcome.is_done:
                 raise KafkaError(rejection_code, outcome.reason)
 
-    # --- for clients ---------------------------------------------------------------------------------------------------------
+    # --- lookups for request handlers -------------------------------------------------------------------------------------------
 
     def partition(self, topic: Topic | None, number: int) -> LocalReplica | None:
-        """This node's replica; None: it has none."""
+        """Return this node's replica of a partition, or None if it has none."""
         return self.partitions.get((topic.id, number)) if topic is not None else None

@@ -1,6 +1,7 @@
-"""Which broker speaks for a group or a transactional id. It follows from who is live, so nothing has to be agreed on.
+"""Chooses the coordinator of a group or a transactional id.
 
-While two copies of the log differ, two brokers may take themselves for it; the rules on the log take the word of one.
+The choice depends only on which brokers are live, so it needs no agreement. While their views of the cluster log differ, two
+brokers may both act as coordinator. That is safe, because the state machine accepts the commands of only one of them.
 """
 
 from __future__ import annotations
@@ -12,8 +13,11 @@ from loggos.streams.topics.records import BrokerRow
 
 
 def coordinator_for(name: str, brokers: Table[int, BrokerRow]) -> int | None:
-    """The node; None: no broker is live. A broker that comes or goes moves only its own share of the names (rendezvous hashing,
-    Thaler and Ravishankar 1998)."""
+    """Return the coordinator's node id, or None if no broker is live.
+
+    Rendezvous hashing (Thaler and Ravishankar 1998) ensures that a broker that joins or leaves moves only its own share of the
+    names.
+    """
     staying = [broker.node for broker in brokers if not broker.is_draining] or list(brokers.keys())
     data = name.encode()
     return max(staying, key=lambda node: (blake2b(data, digest_size=8, salt=b"%d" % node).digest(), node), default=None)

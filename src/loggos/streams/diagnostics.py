@@ -1,5 +1,7 @@
-"""Why a group was rebalanced, and why a partition lacks a leader or replicas, in words. Pure: what the log says, and nothing
-else."""
+"""Explains why a group was rebalanced, and why a partition lacks a leader or in-sync replicas.
+
+The explanations are derived from the state machine alone.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ from loggos.streams.topics.rules import IN_MEMORY
 
 
 def explain_group(machine: StreamsMachine, name: str) -> list[str]:
-    """Its latest rebalances; empty: there is no such group."""
+    """Return one line for each of a group's recent rebalances, or an empty list if there is no such group."""
     group = machine.groups.groups.get(name)
     if group is None:
         return []
@@ -20,7 +22,7 @@ def explain_group(machine: StreamsMachine, name: str) -> list[str]:
 
 
 def explain_partition(machine: StreamsMachine, topic_name: str, number: int) -> list[str]:
-    """Who leads, who is behind, and what that waits for; empty: there is no such partition."""
+    """Return lines that describe a partition's leader and lagging replicas, or an empty list if there is no such partition."""
     topics = machine.topics
     topic = topics.named(topic_name)
     row = topics.partitions.get((topic.id, number)) if topic is not None else None

@@ -1,7 +1,8 @@
-"""What the log knows of streams: one machine, made of parts that each bring their tables and rules.
+"""The streams state machine, which combines the tables and commands of topics, groups, transactions and quotas.
 
-One, not one for each part: a topic that is dropped hides its offsets and leaves its transactions at the same index, and
-an offset is committed only if its group and its transaction allow it (docs/decisions/0014-one-machine-for-streams.md).
+They share one state machine so that they change atomically. Deleting a topic hides its offsets and removes it from transactions
+at the same index, and an offset is committed only if both its group and its transaction allow it
+(docs/decisions/0014-one-machine-for-streams.md).
 """
 
 from __future__ import annotations
@@ -17,11 +18,13 @@ from loggos.streams.topics.changes import TopicChanges
 from loggos.streams.topics.rules import DropTopic, Topics
 from loggos.streams.transactions.rules import Transactions
 
-STREAMS = 3  # the machine's id
+STREAMS = 3  # the id of the state machine
 LEVEL = 4
 
 
 class StreamsMachine(TableStateMachine):
+    """The replicated metadata of the streams service."""
+
     ID = STREAMS
     LEVEL = LEVEL
     HEARS = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)

@@ -36,7 +36,7 @@ class TopicAudit:
     differs: DifferenceHandler
 
     def resume_point(self, number: int, history: Sequence[Pair], is_added: bool) -> Pair:
-        """Returns the checkpoint from which to copy. `is_added`: the partition did not exist when the mirror last ran."""
+        """Return the checkpoint from which to copy. `is_added` means that the partition did not exist when the mirror last ran."""
         name = self.source.name
         start = self.source.starts[number]
         fresh = Pair(name, number, start, self.target.ends[number], self.source.id, self.target.id, is_first=True)
@@ -66,7 +66,7 @@ class TopicAudit:
         return self.target.ends[last.partition] == 0 < last.target
 
     def _target_has_record(self, number: int, offset: int) -> bool:
-        """Whether the target has a committed record at or after this offset."""
+        """Return whether the target has a committed record at or after this offset."""
         start = max(offset, self.target.starts[number])
         return self.target_cluster.first_record(self.target.name, number, start, self.target.ends[number]) is not None
 
@@ -86,7 +86,7 @@ class TopicAudit:
         return point
 
     def _matches_without_ids(self, history: Sequence[Pair]) -> bool:
-        """Checks by content what checkpoints without topic ids say. Returns whether the copy can resume from the last one."""
+        """Verify checkpoints that lack topic ids by comparing records. Return whether the copy can resume from the last one."""
         last = history[-1]
         name = last.topic
         number = last.partition
@@ -111,7 +111,7 @@ class TopicAudit:
         return True
 
     def _check_target_start(self, history: Sequence[Pair]) -> None:
-        """Finds records that the target has deleted, although the source's retention still covers them."""
+        """Find records that the target has deleted, although the source's retention still covers them."""
         last = history[-1]
         topic_partition = (last.topic, last.partition)
         target_start = self.target.starts[last.partition]
@@ -128,7 +128,7 @@ class TopicAudit:
                 start = kafka_admin.offsets(self.source_cluster.admin, [topic_partition], self.now_ms - retention_ms).get(
                     topic_partition, start
                 )
-        if start < 0:  # everything is due
+        if start < 0:  # everything has expired
             return
         kept = self.source_cluster.first_record(*topic_partition, start, last.source)
         if kept is not None and self._was_copied_before(history, kept.offset(), target_start):
@@ -137,7 +137,7 @@ class TopicAudit:
             )
 
     def _was_copied_before(self, history: Sequence[Pair], offset: int, target_offset: int) -> bool:
-        """Whether the copy of the source's record at `offset` was written before `target_offset`."""
+        """Return whether the copy of the source's record at `offset` was written before `target_offset`."""
         after = next(pair for pair in history if pair.source > offset)
         if counterpart(history, after.topic, after.partition, offset) >= target_offset:
             return False
@@ -146,7 +146,7 @@ class TopicAudit:
         return after.target - sum(1 for _ in copied) < target_offset
 
     def check_size(self, target: TopicSnapshot, number: int) -> None:
-        """Finds a copy that retention.bytes will cut shorter than its source, usually because only the source is compressed."""
+        """Find a copy that retention.bytes will cut shorter than its source, usually because only the source is compressed."""
         limit_bytes = int(target.settings["retention.bytes"])
         if DELETE not in target.policies or limit_bytes < 0:
             return
@@ -163,7 +163,7 @@ class TopicAudit:
             self.differs(what, "Raise retention.bytes at the target at once, or continue with --accept-differences")
 
     def _check_tombstones(self, history: Sequence[Pair]) -> None:
-        """Finds keys whose tombstone was written and compacted away at the source since the last complete copy."""
+        """Find keys whose tombstone was written and compacted away at the source since the last complete copy."""
         last = history[-1]
         topic_partition = (last.topic, last.partition)
         start = self.source.starts[last.partition]

@@ -44,7 +44,7 @@ class Checkpoints:
         self._position = {0: 0}
 
     def create_topic(self, replication_factor: int) -> Collection[str]:
-        """Creates the checkpoint topic, or corrects its retention. Returns the names of the target's topic settings."""
+        """Create the checkpoint topic, or correct its retention. Return the names of the target's topic settings."""
         try:
             kafka_admin.create(self._target.admin, PAIRS, 1, replication_factor, _KEEP_FOREVER)
         except KafkaFailure as failure:
@@ -57,7 +57,7 @@ class Checkpoints:
         return topic.settings.keys()
 
     def catch_up(self, patience_s: float) -> bool:
-        """Reads to the high watermark. Returns False if an open transaction is in the way: it may hide committed checkpoints."""
+        """Read to the high watermark. Return False if an open transaction is in the way, since it may hide committed checkpoints."""
         end = self._target.topic(PAIRS).ends[0]
         for record in chain.from_iterable(self._target.read(PAIRS, self._position, {0: end}, patience_s)):
             try:
@@ -76,18 +76,18 @@ class Checkpoints:
         history.append(pair)
 
     def history(self, topic: str, partition: int) -> Sequence[Pair]:
-        """Returns a partition's checkpoints, oldest first."""
+        """Return a partition's checkpoints, oldest first."""
         return self._histories.get((topic, partition), ())
 
     def links(self, source: TopicSnapshot, target: TopicSnapshot) -> bool:
-        """Whether a checkpoint may describe a copy between these two topics."""
+        """Return whether a checkpoint may describe a copy between these two topics."""
         histories = [self.history(source.name, number) for number in range(len(target.ends))]
         lasts = [history[-1] for history in histories if history]
         return any(last.source_id in ("", source.id) and last.target_id in ("", target.id) for last in lasts)
 
 
 def counterpart(pairs: Sequence[Pair], topic: str, partition: int, offset: int) -> int:
-    """Translates a source offset to the target offset of the same record, or of an earlier one where the source has gaps."""
+    """Translate a source offset to the target offset of the same record, or of an earlier one where the source has gaps."""
     mine = [pair for pair in pairs if (pair.topic, pair.partition) == (topic, partition)]
     position = next((index for index, pair in enumerate(mine) if pair.source >= offset), None)
     if position is None:

@@ -34,7 +34,7 @@ _CONTROL: Final = 0x20
 _NOT_YET: Final = (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.LEADER_NOT_AVAILABLE)
 _CONSUMER: Final = {
     "enable.auto.commit": False,
-    "auto.offset.reset": "error",  # a reset would skip deleted records in silence
+    "auto.offset.reset": "error",  # a reset would silently skip deleted records
     "isolation.level": "read_committed",
     "enable.partition.eof": True,
     "allow.auto.create.topics": False,
@@ -59,6 +59,7 @@ class TopicSnapshot:
 
     @property
     def policies(self) -> set[str]:
+        """The values of the topic's cleanup.policy."""
         return {word.strip() for word in self.settings["cleanup.policy"].split(",")} - {""}
 
 
@@ -89,14 +90,15 @@ class MirrorCluster:
         return self._admin
 
     def reconnect(self) -> None:
+        """Replace the administrative connections."""
         self._admin.__exit__(None, None, None)
         self._admin = Kafka(",".join([self.servers, *self._known_brokers]))
         self._connected_s = self._clock()
 
     def _retry(self, request: Callable[[], R]) -> R:
-        """Repeats a request that got no answer, so that a copy survives a broker's restart as librdkafka does.
+        """Repeat a request that got no response, so that a copy survives a broker's restart as librdkafka does.
 
-        All requests share one time-out, or a cluster that stays down would cost it again for every topic.
+        All requests share one timeout. Otherwise a cluster that stays down would cost it again for every topic.
         """
         while True:
             try:
@@ -116,6 +118,7 @@ class MirrorCluster:
                 return result
 
     def commit_offsets(self, group: str, offsets: Mapping[tuple[str, int], int]) -> None:
+        """Commit offsets for a group without members."""
         self._retry(lambda: kafka_admin.place(self.admin, group, offsets))
 
     def _metadata(self, name: str) -> Any:
@@ -128,7 +131,7 @@ class MirrorCluster:
         return self.admin.broker(leaders.get(partition, -1))
 
     def size_bytes(self, name: str, partition: int) -> int:
-        """Returns the size of a partition's log on its leader, which is what retention.bytes limits."""
+        """Return the size of a partition's log on its leader, which is what retention.bytes limits."""
         request = {"topics": [{"topic": name, "partitions": [partition]}]}
         response = self._retry(lambda: self._leader(self._metadata(name), partition).ask("DescribeLogDirs", request))
         raise_for_error(response.error_code, f"size of {name}/{partition} at {self.servers}")
@@ -136,10 +139,11 @@ class MirrorCluster:
         return int(max(sizes, default=0))
 
     def topic_id(self, name: str) -> str:
+        """Return a topic's id in hexadecimal, or "" if the cluster has no topic ids."""
         return _id_text(self._retry(lambda: self._metadata(name)).topic_id)
 
     def topic(self, name: str) -> TopicSnapshot:
-        """Describes a topic. Raises KafkaFailure if it does not exist or a partition has no leader."""
+        """Describe a topic. Raises KafkaFailure if it does not exist or a partition has no leader."""
         return self._retry(lambda: self._describe(name))
 
     def _describe(self, name: str) -> TopicSnapshot:
@@ -166,7 +170,7 @@ class MirrorCluster:
         )
 
     def await_topic(self, name: str, is_ready: Callable[[TopicSnapshot], bool] = lambda topic: True) -> TopicSnapshot:
-        """Describes a topic once it is ready. Brokers learn of a change after the controller, and elect leaders in seconds."""
+        """Describe a topic once it is ready. Brokers learn of a change after the controller, and elect leaders in seconds."""
         deadline = monotonic() + TIMEOUT_S
         while monotonic() < deadline:
             try:
@@ -180,9 +184,11 @@ class MirrorCluster:
         raise KafkaFailure(f"{name} at {self.servers} lacks a leader or its new settings after {TIMEOUT_S:.0f} s: try again")
 
     def read(self, name: str, positions: dict[int, int], ends: Mapping[int, int], patience_s: float = 0) -> Chunks:
-        """Yields chunks of the committed records from `positions` to `ends`, by partition, and advances `positions`. An empty
-        chunk stands for a pause. A position stays short of its end if an open transaction blocks it for `patience_s`. One read
-        runs at a time."""
+        """Yield chunks of the committed records from `positions` to `ends`, by partition, and advance `positions`.
+
+        An empty chunk stands for a pause. A position stays short of its end if an open transaction blocks it for `patience_s`.
+        Only one read may run at a time.
+        """
         left = {number: ends[number] for number in positions if positions[number] < ends[number]}
         if not left:
             return
@@ -213,21 +219,24 @@ class MirrorCluster:
             self._consumer.unassign()
 
     def records(self, name: str, partition: int, start: int, end: int) -> Iterator[Any]:
-        """Yields the committed records of one partition in this range, up to the first open transaction."""
+        """Yield the committed records of one partition in this range, up to the first open transaction."""
         return chain.from_iterable(self.read(name, {partition: start}, {partition: end}))
 
     def first_record(self, name: str, partition: int, start: int, end: int) -> Any:
-        """Returns the first committed record in this range, or None."""
+        """Return the first committed record in this range, or None."""
         with closing(self.read(name, {partition: start}, {partition: end})) as chunks:
             return next(chain.from_iterable(chunks), None)
 
     def has_records(self, topic: TopicSnapshot) -> bool:
+        """Return whether any partition of the topic has a committed record."""
         spans = enumerate(zip(topic.starts, topic.ends, strict=True))
         return any(self.first_record(topic.name, number, start, end) is not None for number, (start, end) in spans)
 
     def is_all_uncommitted(self, name: str, partition: int, start: int, end: int) -> bool:
-        """Whether this range has only records of transactions that do not end in it. librdkafka does not show that, so this
-        reads the batch headers."""
+        """Return whether this range has only records of transactions that do not end in it.
+
+        librdkafka does not expose that, so this reads the batch headers.
+        """
         metadata = self._metadata(name)
         leader = self._leader(metadata, partition)
         while start < end:

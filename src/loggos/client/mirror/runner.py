@@ -67,7 +67,8 @@ class Mirror:
         self.topics = list(dict.fromkeys(topics)) or [name for name in known if not name.startswith("__") and name != PAIRS]
 
     def run(self, copies: int = 0) -> Done:
-        """Copies what the source has now. `copies` is the replication factor of new topics; 0 is the target's default.
+        """Copy the records that the source has at this moment. `copies` is the replication factor of new topics; 0 is the
+        target's default.
 
         Raises KafkaFailure, after copying the other topics and moving their groups, if a topic could not be copied faithfully.
         """
@@ -121,7 +122,7 @@ class Mirror:
         raise KafkaFailure(f"cannot read the checkpoints in {PAIRS} at {self._target}: {reason}. Run the mirror again")
 
     def _create(self, source: TopicSnapshot, cluster: MirrorCluster, copies: int, supported: Collection[str]) -> None:
-        """Creates the target topic if it is missing."""
+        """Create the target topic if it is missing."""
         name = source.name
         try:
             cluster.topic_id(name)
@@ -134,7 +135,7 @@ class Mirror:
                 self._report(f"{name}: the setting {key}={source.overrides[key]} is not copied")
 
     def _adjust(self, source: TopicSnapshot, cluster: MirrorCluster, checkpoints: Checkpoints) -> TopicSnapshot:
-        """Adds missing partitions to the target topic, and overrides the defaults that would lose or change records."""
+        """Add missing partitions to the target topic, and override the defaults that would lose or change records."""
         name = source.name
         count = len(source.ends)
         target = cluster.await_topic(name)
@@ -158,7 +159,7 @@ class Mirror:
     def _copy(
         self, source: MirrorCluster, target: MirrorCluster, prepared: TopicSnapshot, checkpoints: Checkpoints
     ) -> TopicAudit:
-        """Copies one topic, and returns its state before the copy."""
+        """Copy one topic, and return its state before the copy."""
         name = prepared.name
 
         def on_commit(records: int) -> None:
@@ -186,7 +187,7 @@ class Mirror:
     def _move_groups(
         self, source: MirrorCluster, target: MirrorCluster, audits: Mapping[str, TopicAudit], checkpoints: Checkpoints
     ) -> tuple[int, list[KafkaFailure]]:
-        """Commits each group's translated offsets, unless it has read further at the target. Returns a count and the failures."""
+        """Commit each group's translated offsets, unless it has read further at the target. Return a count and the failures."""
         moved = 0
         failures = []
         for row in kafka_admin.groups(source.admin):
@@ -216,6 +217,6 @@ class Mirror:
 
 
 def _translated(audit: TopicAudit, checkpoints: Checkpoints, partition: int, offset: int) -> int:
-    """Translates a group's offset. One before the target's start would make a consumer reset, by default to the end."""
+    """Translate a group's offset. One before the target's start would make a consumer reset, by default to the end."""
     name = audit.target.name
     return max(counterpart(checkpoints.history(name, partition), name, partition, offset), audit.target.starts[partition])

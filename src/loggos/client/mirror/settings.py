@@ -29,12 +29,12 @@ ESSENTIAL: Final = {_TIMESTAMP_TYPE, "cleanup.policy", *_RETENTION}
 
 
 def copied_overrides(source: TopicSnapshot, supported: Collection[str]) -> dict[str, str]:
-    """Returns the overrides with which the copy is created."""
+    """Return the overrides with which the copy is created."""
     return {name: value for name, value in source.overrides.items() if name in supported and name not in _NOT_COPIED}
 
 
 def required_changes(source: TopicSnapshot, target: TopicSnapshot) -> dict[str, str]:
-    """Returns the settings that the target must change so that it accepts and keeps whatever the source does."""
+    """Return the settings that the target must change so that it accepts and keeps whatever the source does."""
     changes = {}
     if target.settings[_TIMESTAMP_TYPE] != CREATE_TIME:
         changes[_TIMESTAMP_TYPE] = CREATE_TIME

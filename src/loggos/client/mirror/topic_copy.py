@@ -21,7 +21,7 @@ TRANSACTION_BYTES: Final = 32 << 20  # bounds the memory, and the duration of a 
 
 
 class TopicCopy:
-    """`checkpoints` must have been read after `writer` fenced its predecessors."""
+    """The copy of one topic. `checkpoints` must have been read after `writer` fenced its predecessors."""
 
     def __init__(self, audit: TopicAudit, writer: MirrorWriter, checkpoints: Checkpoints) -> None:
         self._audit = audit
@@ -42,7 +42,7 @@ class TopicCopy:
         self.overdue = 0  # copied records that the target's retention may delete at once
 
     def run(self, patience_s: float, on_commit: Callable[[int], None]) -> None:
-        """Copies the records, and reports the size of each transaction. Waits `patience_s` for open source transactions."""
+        """Copy the records, and report the size of each transaction. Wait up to `patience_s` for open source transactions."""
         audit = self._audit
         if self._unsaved:
             self._writer.begin((), ())
@@ -89,7 +89,7 @@ class TopicCopy:
         self._commit(pairs)
 
     def _timestamps(self, records: Sequence[Any]) -> list[int]:
-        """Returns the timestamps with which to write these records, and counts the overdue ones."""
+        """Return the timestamps with which to write these records, and count the overdue ones."""
         timestamps = [timestamp for _, timestamp in map(Message.timestamp, records)]
         if 0 in timestamps:  # librdkafka would replace it with the current time
             record = records[timestamps.index(0)]
@@ -101,7 +101,7 @@ class TopicCopy:
         return timestamps
 
     def _check_gap(self, number: int, end: int) -> None:
-        """Looks for foreign records between the mirror's last write and this offset."""
+        """Look for foreign records between the mirror's last write and this offset."""
         if end <= self._next_offsets[number]:
             return
         start = max(self._points[number].target, self._audit.target.ends[number])
@@ -115,7 +115,7 @@ class TopicCopy:
             self._points[pair.partition] = pair
 
     def _check_ids(self) -> None:
-        """Clients follow a topic's name, so they would continue in a re-created topic without an error."""
+        """Check that neither topic was re-created. Clients follow a topic's name, so they would continue without an error."""
         audit = self._audit
         for cluster, topic in ((audit.source_cluster, audit.source), (audit.target_cluster, audit.target)):
             if cluster.topic_id(self._name) != topic.id:
@@ -133,7 +133,7 @@ class TopicCopy:
 
 
 def _batches(chunks: Iterable[list[Any]]) -> Iterator[list[Any]]:
-    """Joins chunks of records into transactions. An empty chunk stands for a pause of the source, and ends one."""
+    """Join chunks of records into transactions. An empty chunk stands for a pause of the source, and ends one."""
     batch: list[Any] = []
     size = 0
     for chunk in chunks:

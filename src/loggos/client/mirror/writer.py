@@ -17,7 +17,9 @@ BATCH_BYTES: Final = 1_000_000  # librdkafka's default
 
 
 class MirrorWriter:
-    """Creating one fences every earlier mirror of this topic, and ends its open transaction."""
+    """A transactional producer for one target topic. Creating it fences every earlier mirror of the topic, and ends its open
+    transaction.
+    """
 
     def __init__(self, target: MirrorCluster, name: str, batch_bytes: int = BATCH_BYTES, codec: str = "none") -> None:
         self._target = target
@@ -37,13 +39,13 @@ class MirrorWriter:
         self._is_open = False
 
     def close(self) -> None:
-        """Aborts an unfinished transaction, which would block the target's consumers until it timed out."""
+        """Abort an unfinished transaction, which would block the target's consumers until it timed out."""
         if self._is_open:
             with suppress(KafkaException):  # the error that interrupted the transaction is the one to report
                 self._producer.abort_transaction(TIMEOUT_S)
 
     def begin(self, records: Sequence[Any], timestamps: Sequence[int]) -> dict[int, list[int]]:
-        """Begins a transaction with these records. Returns their target offsets by partition."""
+        """Begin a transaction with these records, and return their target offsets by partition."""
         offsets: dict[int, list[int]] = defaultdict(list)
         errors: list[Any] = []
 
@@ -76,7 +78,7 @@ class MirrorWriter:
         return offsets
 
     def commit(self, pairs: Sequence[Pair]) -> None:
-        """Commits the transaction with these checkpoints."""
+        """Commit the transaction with these checkpoints."""
         for pair in pairs:
             self._producer.produce(PAIRS, msgspec.json.encode(pair), partition=0)
         self._producer.commit_transaction(TIMEOUT_S)

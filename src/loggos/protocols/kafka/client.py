@@ -1,9 +1,9 @@
-"""Asks a Kafka, of whatever make, by its protocol: what commands and checks need to know and change, one question at a time.
+"""A small blocking client for Kafka's protocol, for administrative requests to Loggos or any compatible cluster.
 
     with Kafka("127.0.0.1:9092") as kafka:
         kafka.any().ask("Metadata", {"topics": None}).topics
 
-Each broker is asked in the newest version that both sides know. It reads and writes no records: clients made for that do.
+It sends one request at a time, in the newest version that both sides support. It is not a producer or a consumer.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ RETRY_S: Final = 0.1
 _HEAD: Final = struct.Struct(">hhih")
 _SIZE: Final = struct.Struct(">i")
 _NEWEST: Final = {"OffsetCommit": 9, "OffsetFetch": 9}  # later versions identify topics by id, not by name
-_GROUP: Final = 0  # the kind of a coordinator
+_GROUP: Final = 0  # FindCoordinator's key type for groups
 
 
 class KafkaFailure(ClientError):
-    """What was asked for cannot be had. `code`: as the protocol names it; None: no answer."""
+    """A request failed. `code` is the protocol's error code, or None if there was no response."""
 
     def __init__(self, reason: str, code: Code | None = None) -> None:
         super().__init__(reason)
@@ -40,14 +40,14 @@ class KafkaFailure(ClientError):
 
 
 def raise_for_error(error: int, what: str, reason: str | None = None) -> None:
-    """KafkaFailure, if there is an error."""
+    """Raise KafkaFailure if `error` is not 0. The message is `what`, followed by `reason` or the code's name."""
     if error:
         code = Code(error) if error in Code._value2member_map_ else Code.UNKNOWN_SERVER_ERROR
         raise KafkaFailure(f"{what}: {reason or code.name.lower().replace('_', ' ')}", code)
 
 
 class BrokerConnection:
-    """A connection to one broker. KafkaFailure: it is not there, or does not answer in time."""
+    """A connection to one broker. Raises KafkaFailure if the broker is unreachable or does not respond in time."""
 
     def __init__(self, address: tuple[str, int], timeout_s: float) -> None:
         self._address, self._correlation_id = address, 0
@@ -60,7 +60,7 @@ class BrokerConnection:
             self._versions[api.api_key] = range(api.min_version, api.max_version + 1)
 
     def ask(self, name: str, message: Mapping[str, Any]) -> Any:
-        """The answer's record, with the fields of all versions."""
+        """Send a request and return the decoded response, which has the fields of all versions."""
         request = messages()[name, "request"]
         theirs = self._versions.get(request.key, range(0))
         known = range(max(theirs.start, request.versions.start), min(theirs.stop, request.versions.stop))
@@ -99,11 +99,12 @@ class BrokerConnection:
         return b"".join(pieces)
 
     def close(self) -> None:
+        """Close the connection."""
         self._socket.close()
 
 
 class Kafka:
-    """All brokers of a cluster, found by `servers`: "host:port,…"."""
+    """Connections to the brokers of a cluster. `servers` lists the bootstrap servers as "host:port,…"."""
 
     def __init__(self, servers: str, timeout_s: float = 10.0) -> None:
         self._servers = [_address(server) for server in servers.split(",") if server.strip()]
@@ -131,7 +132,10 @@ class Kafka:
             time.sleep(RETRY_S)
 
     def any(self) -> BrokerConnection:
-        """The first broker that answers. One that is connected comes first, so that a hung one costs its time-out only once."""
+        """Return a connection to the first reachable bootstrap server.
+
+        Open connections are tried first, so that a hung server costs its timeout only once.
+        """
         failure: KafkaFailure | None = None
         for address in sorted(self._servers, key=lambda address: address not in self._connections):
             try:
@@ -146,19 +150,20 @@ class Kafka:
         return self._connections[address]
 
     def brokers(self) -> dict[int, tuple[str, int]]:
-        """Where each is."""
+        """Return the host and port of each broker, by node id."""
         if not self._brokers:
             response = self.any().ask("Metadata", {"topics": []})
             self._brokers = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
         return self._brokers
 
     def broker(self, node: int) -> BrokerConnection:
+        """Return a connection to this broker. Raises KafkaFailure if it is not live."""
         if node not in self.brokers():
             raise KafkaFailure(f"broker {node} is not there")
         return self._connect(self.brokers()[node])
 
     def coordinator(self, group: str) -> BrokerConnection:
-        """Who looks after this group."""
+        """Return a connection to the coordinator of this group."""
         response = self.any().ask("FindCoordinator", {"key": group, "key_type": _GROUP, "coordinator_keys": [group]})
         found = response.coordinators[0] if response.coordinators else response
         raise_for_error(found.error_code, f"group {group} has no coordinator", found.error_message)

@@ -1,17 +1,17 @@
-"""Kafka's messages as bytes: a reader or a writer for each message and version, made of the schema when it is first asked for.
+"""Encodes and decodes Kafka's messages. A reader or writer is built from the schema on first use of each message and version.
 
-    ask = reader("Metadata", "request", 12)(body)      → a record: ask.topics[0].name
+    message = reader("Metadata", "request", 12)(body)      → a record: message.topics[0].name
     writer("Metadata", "response", 12)(out, {"topics": [...]})
 
-Rules:
-- A record that is read has the fields of all versions: those that its version lacks hold their defaults. A writer takes mappings;
-  what they leave out is written as its default, and what the version lacks is left out. So nobody but this module asks for
-  versions where only the shape differs.
-- Every length is checked against what is there before anything is made of it, and the items of all arrays are counted: small ones
-  take many times their bytes once they are read. FrameError: the bytes are no such message, or too many items.
-- Records of a topic stay views of the buffer that they came in.
+- A decoded record has the fields of all versions, with defaults for those that its version lacks. A writer takes mappings: it
+  writes defaults for missing keys, and ignores fields that the version lacks. Other modules therefore need no version checks
+  where only the shape differs.
+- Every length is checked against the remaining bytes before anything is allocated. The total number of array items is limited
+  too, because small items take far more memory once decoded. A violation raises FrameError.
+- Record batches stay views of the input buffer.
 
-Produce and Fetch, where every microsecond counts, have codecs of their own (produce.py, fetch.py); tests hold those to this one.
+Produce and Fetch are the hot path and have hand-written codecs (produce_codec.py and fetch_codec.py in streams/kafka), which
+tests compare with this one.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _INT16, _INT32 = _LAYOUTS["int16"], _LAYOUTS["int32"]
 
 
 class Cursor:
-    """Bytes that are read, and how far. `room`: how many items its arrays may still have."""
+    """A buffer with a read position. `items_left` is how many more array items the message may have."""
 
     __slots__ = ("at", "data", "items_left")
 
@@ -49,6 +49,7 @@ class Cursor:
         self.data, self.at, self.items_left = data, at, items_left
 
     def take(self, size: int) -> Buffer:
+        """Read the next `size` bytes. Raises FrameError if there are fewer."""
         start = self.at
         self.at = end = start + size
         if size < 0 or end > len(self.data):
@@ -56,7 +57,7 @@ class Cursor:
         return self.data[start:end]
 
     def varint(self) -> int:
-        """Unsigned, of at most five bytes."""
+        """Read an unsigned varint of at most 5 bytes."""
         value = shift = 0
         while True:
             try:
@@ -77,6 +78,7 @@ Write = Callable[[bytearray, Any], None]
 
 
 def put_varint(out: bytearray, value: int) -> None:
+    """Append an unsigned varint."""
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)
         value >>= 7
@@ -84,7 +86,7 @@ def put_varint(out: bytearray, value: int) -> None:
 
 
 def after_tags(data: Buffer) -> Buffer:
-    """What follows the tagged fields of a request's header: none of them is known."""
+    """Skip the tagged fields of a message header, and return the rest."""
     source = Cursor(data)
     for _ in range(source.varint()):
         source.varint()
@@ -94,7 +96,7 @@ def after_tags(data: Buffer) -> Buffer:
 
 @cache
 def reader(name: str, kind: str, version: int) -> Callable[[Buffer], Any]:
-    """Of a whole body. Bytes after its last field are ignored."""
+    """Return the function that decodes a whole message body. It ignores trailing bytes, and raises FrameError on bad input."""
     message = messages()[name, kind]
     assert version in message.versions, (name, kind, version)
     read = _record_reader(message.fields, version, version >= message.flexible_from)
@@ -112,7 +114,7 @@ def reader(name: str, kind: str, version: int) -> Callable[[Buffer], Any]:
 
 @cache
 def writer(name: str, kind: str, version: int) -> Write:
-    """Appends a body."""
+    """Return the function that appends a message body to a bytearray."""
     message = messages()[name, kind]
     assert version in message.versions, (name, kind, version)
     return _record_writer(message.fields, version, version >= message.flexible_from)
@@ -195,7 +197,7 @@ def _plain_reader(kind: str, is_flexible: bool, may_be_null: bool) -> Read:
 
 
 def _length_reader(layout: struct.Struct, is_flexible: bool) -> Callable[[Cursor], int]:
-    """-1 for null."""
+    """Return the function that reads a length, which is -1 for null."""
     if is_flexible:
         return lambda source: source.varint() - 1
     size, unpack = layout.size, layout.unpack_from
@@ -217,7 +219,7 @@ def _array_reader(item: Read, is_flexible: bool, may_be_null: bool) -> Read:
         if count == -1 and may_be_null:
             return None
         source.items_left -= count
-        if not 0 <= count <= len(source.data) - source.at or source.items_left < 0:  # each takes a byte at least
+        if not 0 <= count <= len(source.data) - source.at or source.items_left < 0:  # an item takes at least 1 byte
             raise FrameError(f"an array of {count} items in {len(source.data) - source.at} bytes")
         return [item(source) for _ in range(count)]
 
@@ -258,7 +260,7 @@ def _record_writer(fields: Sequence[Field], version: int, is_flexible: bool) -> 
 
 
 def _differs_from_default(value: Any, default: Any) -> bool:
-    """Has it to be written, where what is left out has its default?"""
+    """Return whether a tagged field must be written. An omitted one has its default value."""
     return value != default and not (default == () and value is not None and not value)
 
 

@@ -1,4 +1,4 @@
-"""How Kafka's protocol names what went wrong. Facts of Apache Kafka 4."""
+"""The error codes of Kafka's protocol, as defined by Apache Kafka 4."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import IntEnum
 
 
 class Code(IntEnum):
-    """What a broker answers; NONE: nothing went wrong."""
+    """The error code in a response. NONE means success."""
 
     UNKNOWN_SERVER_ERROR = -1
     NONE = 0
@@ -146,7 +146,7 @@ class Code(IntEnum):
 
 
 class KafkaError(Exception):
-    """What somebody asked for cannot be done: `code` says why for programs, `why` for people."""
+    """A request failed. `code` is the protocol's error code, and `reason` is the message for people."""
 
     def __init__(self, code: Code, reason: str) -> None:
         super().__init__(reason)

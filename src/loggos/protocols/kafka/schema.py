@@ -1,12 +1,12 @@
-"""What Kafka's messages hold: `messages/*.txt`, one paragraph for each request and each response.
+"""Parses the schemas of Kafka's messages from `messages/*.txt`, which have one paragraph for each request and response.
 
-    Fetch 1 response 4-18 flexible 12      name, API key, kind, versions; the first version with compact lengths and tags
-      session_id int32 @7-                 a field, its type, the versions that have it (all, if not told)
-      rack string?1 =null                  `?`: may be null (`?1`: from version 1); `=`: what it is where it is absent
+    Fetch 1 response 4-18 flexible 12      name, API key, kind, versions, first flexible version
+      session_id int32 @7-                 a field: name, type, and the versions that have it (all by default)
+      rack string?1 =null                  `?`: nullable (`?1`: from version 1); `=`: the default value
       responses []                         an array of records, whose fields are indented; `[]int32`: of numbers
-      diverging_epoch {} #0                one record; `#`: its tag, in the part of a record that older readers skip
+      diverging_epoch {} #0                one record; `#`: the tag of a tagged field
 
-Facts from the message definitions of Apache Kafka 4.
+The facts are taken from the message definitions of Apache Kafka 4.
 """
 
 from __future__ import annotations
@@ -16,15 +16,18 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-NEVER_FLEXIBLE: Final = 1 << 15  # a first flexible version that never comes
+NEVER_FLEXIBLE: Final = 1 << 15  # the first flexible version of a message that has none
 UUID_BYTES: Final = 16
 _EMPTY: Final = {"string": "", "bytes": b"", "records": b"", "uuid": bytes(UUID_BYTES), "bool": False, "float64": 0.0}
 _DIRECTORY: Final = Path(__file__).with_name("messages")
 
 
 class Field(NamedTuple):
-    """`kind`: the name of a plain type; "{}" for a record, which has `fields`. `null_from`: the first version in which it may be
-    null; None: never. `tag`: None for one that has its fixed place."""
+    """The schema of one field.
+
+    `kind` is the name of a primitive type, or "{}" for a record with `fields`. `null_from` is the first version in which the
+    field is nullable, or None. `tag` is None unless it is a tagged field.
+    """
 
     name: str
     kind: str
@@ -37,7 +40,7 @@ class Field(NamedTuple):
 
 
 class Message(NamedTuple):
-    """`key`: of its API; -1 for what is carried inside other messages."""
+    """The schema of one message. `key` is the API key, or -1 for data that is embedded in other messages."""
 
     name: str
     key: int
@@ -49,7 +52,7 @@ class Message(NamedTuple):
 
 @cache
 def messages() -> dict[tuple[str, str], Message]:
-    """All of them, by name and kind ("request", "response", "data")."""
+    """Return all message schemas, by name and kind ("request", "response" or "data")."""
     found = {}
     for path in sorted(_DIRECTORY.glob("*.txt")):
         for paragraph in path.read_text("utf-8").strip().split("\n\n"):
@@ -60,7 +63,7 @@ def messages() -> dict[tuple[str, str], Message]:
 
 @cache
 def requests() -> dict[int, Message]:
-    """The requests, by API key."""
+    """Return the request schemas, by API key."""
     return {message.key: message for message in messages().values() if message.kind == "request"}
 
 
@@ -73,7 +76,7 @@ def _message(lines: list[str]) -> Message:
 
 
 def _fields(lines: list[tuple[int, list[str]]], indent: int, whole: range) -> Iterator[Field]:
-    """The fields that begin at this indent; `lines` loses them and what belongs to them."""
+    """Yield the fields at this indentation, and remove their lines from `lines`."""
     while lines and lines[0][0] == indent:
         name, kind, *options = lines.pop(0)[1]
         versions, tag, default = whole, None, None
@@ -101,7 +104,7 @@ def _default(kind: str, is_array: bool, text: str | None) -> Any:
     if text == "null":
         return None
     if is_array or kind == "{}":
-        return ()  # of a record: one with the defaults of its fields
+        return ()  # for a record, this stands for the defaults of its fields
     if text is None:
         return _EMPTY.get(kind, 0)
     return text == "true" if kind == "bool" else text if kind == "string" else int(text, 0)

@@ -1,1 +1,1 @@
-"""Consumer groups: who shares the partitions of which topics, and how far each group has read."""
+"""Consumer groups: their members, partition assignments and committed offsets."""

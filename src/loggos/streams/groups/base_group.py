@@ -1,8 +1,11 @@
-"""What coordinators of both kinds of group have in common: one event after another, and one command at a time on its way to the
-log. What is asked while that is out waits for `settled`.
+"""The base class of classic and consumer-protocol groups.
 
-- Pure: handed the time (ms of a clock that only rises), answers by the functions that come with an event.
-- The log has the last word (rules.py): where it shows what was not made here, all is taken from there anew.
+A group processes one event at a time, and has at most one command in flight. Events that arrive meanwhile wait for
+`on_proposal_done`.
+
+- A group does no I/O. It is given the monotonic time in milliseconds, and responds through each event's callback.
+- The state machine is authoritative (rules.py). If it shows a change that this coordinator did not make, the group is reloaded
+  from it.
 """
 
 from __future__ import annotations
@@ -21,23 +24,27 @@ NEVER_MS: Final = 1 << 62
 
 
 class BaseGroup(ABC):
-    """`propose(command)`: to the log; `settled` must follow. `due_ms`: when to call `tick` at the latest."""
+    """The event queue of one group.
+
+    `propose(command)` sends a command to the cluster log, and the caller must follow it with `on_proposal_done`. `due_ms` is the
+    latest time at which `tick` must be called.
+    """
 
     def __init__(self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int) -> None:
         self.name, self._log, self._propose, self._now_ms = name, log, propose, now_ms
         self._waiting: deque[tuple[Callable[[], None], Callable[[Code], None]]] = deque()
-        self._on_applied: Callable[[], None] | None = None  # what follows once the log has taken the command that is out
+        self._on_applied: Callable[[], None] | None = None  # runs once the command in flight has been applied
         self.due_ms = NEVER_MS
-        self.is_unloaded = False  # another broker coordinates it
+        self.is_unloaded = False  # set when another broker has become the coordinator
         self._stored = self._read_row()
 
     def tick(self, now_ms: int) -> None:
-        """Time has passed."""
+        """Process the deadlines that have passed."""
         if self._on_applied is None:
             self._enqueue(now_ms, self._expire_deadlines, lambda error: None)
 
     def on_proposal_done(self, now_ms: int, is_done: bool) -> None:
-        """What became of the command that was proposed."""
+        """Continue after a proposal. If it did not succeed, the group is reloaded."""
         then, self._on_applied = self._on_applied, None
         if self.is_unloaded or then is None:
             return
@@ -50,7 +57,7 @@ class BaseGroup(ABC):
         self._drain()
 
     def on_row_changed(self, now_ms: int) -> None:
-        """The log says something of this group."""
+        """Reload the group if its row was changed by another coordinator."""
         row, known = self._read_row(), self._stored
         is_known = (row.generation, row.is_assigned, row.leader) == (known.generation, known.is_assigned, known.leader)
         if self._on_applied is None and not is_known:
@@ -58,44 +65,45 @@ class BaseGroup(ABC):
             self._reload()
 
     def unload(self) -> None:
-        """Another broker coordinates it from now on: its members look for that."""
+        """Stop coordinating the group. Waiting members get NOT_COORDINATOR, and look for the next coordinator."""
         self.is_unloaded, self.due_ms, self._on_applied = True, NEVER_MS, None
         self._reject_waiters()
         self._drain()
 
     @property
     def is_idle(self) -> bool:
-        """Nothing is lost if it is forgotten here."""
+        """Whether the group can be dropped from memory without losing anything."""
         return not (self.has_members or self._waiting or self._on_applied)
 
-    # --- what each kind does its own way -------------------------------------------------------------------------------------
+    # --- implemented by each protocol -------------------------------------------------------------------------------------------
 
     @property
     @abstractmethod
     def state(self) -> str:
-        """As Apache Kafka names it to its users."""
+        """The group's state, by the name that Apache Kafka reports."""
 
     @abstractmethod
     def record_activity(self, now_ms: int, member: str) -> None:
-        """It said something else, such as how far it has read."""
+        """Renew a member's session, because it sent another request such as an offset commit."""
 
     @property
     @abstractmethod
     def has_members(self) -> bool:
-        """Or somebody who is about to be one?"""
+        """Whether the group has members, or clients that are about to become members."""
 
     @abstractmethod
     def _load_members(self) -> None:
-        """Its members, each with a full fresh session."""
+        """Load the members from the state machine, and start a full session for each."""
 
     @abstractmethod
     def _reject_waiters(self) -> None:
-        """Whoever waits for an answer hears that this is not the coordinator."""
+        """Fail all pending requests with NOT_COORDINATOR."""
 
     @abstractmethod
-    def _expire_deadlines(self) -> None: ...
+    def _expire_deadlines(self) -> None:
+        """Act on the deadlines that have passed, and set `due_ms` to the next one."""
 
-    # --- one at a time -------------------------------------------------------------------------------------------------------
+    # --- the event queue --------------------------------------------------------------------------------------------------------
 
     def _reload(self) -> None:
         self._reject_waiters()

@@ -1,13 +1,16 @@
-"""The coordinator's side of the classic protocol, for one group: members join, one of them shares out the partitions, all hear
-what they got, and whoever falls silent is left out of the next generation.
+"""The coordinator's side of the classic group protocol, for one group.
 
-    EMPTY → JOINING → SHARING → STABLE → JOINING → …
+Members join, the group leader assigns the partitions, and every member receives its assignment. A member whose session expires is
+left out of the next generation.
 
-- One event after another, as base_group.py has it.
-- A join is answered when all members have joined, or when the slowest may take no longer; a sync once the leader has shared out.
+    EMPTY → PREPARING_REBALANCE → COMPLETING_REBALANCE → STABLE → PREPARING_REBALANCE → …
 
-After Apache Kafka's coordinator, whose clients expect its very answers: KIP-62 (time-outs), KIP-134 (first delay), KIP-345
-(static members), KIP-394 (an id before the first join), KIP-814 (a static leader is back).
+- Events are processed one at a time (base_group.py).
+- JoinGroup completes when all members have joined, or when the longest rebalance timeout has passed. SyncGroup completes once the
+  leader has sent the assignment.
+
+Clients depend on the exact responses of Apache Kafka's coordinator, so this follows it: KIP-62 (timeouts), KIP-134 (initial
+delay), KIP-345 (static members), KIP-394 (member id required) and KIP-814 (a static leader rejoins).
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from loggos.streams.groups.rules import AssignPartitions, Groups, ReplaceStaticM
 
 
 class ClassicGroupState(Enum):
-    """Named as Apache Kafka names them to its users."""
+    """The state of a classic group. The values are the names that Apache Kafka reports."""
 
     EMPTY = "Empty"
     PREPARING_REBALANCE = "PreparingRebalance"
@@ -38,33 +41,36 @@ class ClassicGroupState(Enum):
 
 
 class ClassicGroup(BaseGroup):
-    """`first_delay_ms`: how long a group that was empty waits for more members."""
+    """A group that uses the classic protocol. `first_delay_ms` is how long a previously empty group waits for more members."""
 
     def __init__(self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int, first_delay_ms: int = 0) -> None:
         super().__init__(name, log, propose, now_ms)
         self._first_delay_ms = first_delay_ms
         self.members: dict[str, ClassicMember] = {}
-        self._pending_ids: dict[str, int] = {}  # ids that were given out, and until when they may join
+        self._pending_ids: dict[str, int] = {}  # member ids that were issued, with their deadlines for joining
         self._rebalance_reason = ""
         self._load_members()
 
-    # --- what happens --------------------------------------------------------------------------------------------------------
+    # --- events -----------------------------------------------------------------------------------------------------------------
 
     def join(self, now_ms: int, join: JoinRequest, answer: Callable[[JoinResult], None]) -> None:
+        """Handle a JoinGroup request. `answer` is called once, possibly after a rebalance."""
         self._enqueue(now_ms, lambda: self._join(join, answer), lambda error: answer(JoinResult(error, join.member)))
 
     def sync(self, now_ms: int, sync: SyncRequest, answer: Callable[[SyncResult], None]) -> None:
+        """Handle a SyncGroup request. `answer` is called once, when the assignment is known or the request fails."""
         self._enqueue(now_ms, lambda: self._sync(sync, answer), lambda error: answer(SyncResult(error)))
 
     def heartbeat(self, now_ms: int, identity: MemberIdentity, answer: Callable[[Code], None]) -> None:
+        """Handle a Heartbeat request."""
         self._enqueue(now_ms, lambda: answer(self._heartbeat(identity)), answer)
 
     def leave(self, now_ms: int, identity: MemberIdentity, reason: str, answer: Callable[[Code], None]) -> None:
-        """A static member may be named by its instance alone."""
+        """Handle a LeaveGroup request. A static member may be identified by its instance id alone."""
         self._enqueue(now_ms, lambda: answer(self._leave(identity, reason)), answer)
 
     def record_activity(self, now_ms: int, member: str) -> None:
-        """It said something else, such as how far it has read."""
+        """Renew a member's session, because it sent another request such as an offset commit."""
         self._now_ms = max(self._now_ms, now_ms)
         if member in self.members:
             self._renew_session(self.members[member])
@@ -78,13 +84,13 @@ class ClassicGroup(BaseGroup):
         return bool(self.members or self._pending_ids) or self.phase is not ClassicGroupState.EMPTY
 
     def rows(self) -> list[Member]:
-        """Its members as the log would have them."""
+        """Return the members as rows of the state machine."""
         members = list(self.members.values())
         if self.phase is ClassicGroupState.STABLE:
             return [replace(member.row(self.name, self._stored.protocol), assignment=member.assignment) for member in members]
         return [member.row(self.name, _select_protocol(members)) for member in members]
 
-    # --- the log -------------------------------------------------------------------------------------------------------------
+    # --- stored state -----------------------------------------------------------------------------------------------------------
 
     def _load_members(self) -> None:
         row = self._stored
@@ -104,10 +110,10 @@ class ClassicGroup(BaseGroup):
         for member in self.members.values():
             member.reject(Code.NOT_COORDINATOR)
 
-    # --- time ----------------------------------------------------------------------------------------------------------------
+    # --- deadlines --------------------------------------------------------------------------------------------------------------
 
     def _enter_phase(self, phase: ClassicGroupState) -> None:
-        """It lasts no longer than the slowest member may take."""
+        """Enter a phase. Each phase of a rebalance is limited by the members' longest rebalance timeout."""
         self.phase, self._initial_delay_ends_ms = phase, 0
         is_bounded = phase in (ClassicGroupState.PREPARING_REBALANCE, ClassicGroupState.COMPLETING_REBALANCE)
         self._phase_ends_ms = self._now_ms + self._max_rebalance_ms() if is_bounded else NEVER_MS
@@ -121,13 +127,13 @@ class ClassicGroup(BaseGroup):
         self._schedule(member.until_ms)
 
     def _expire_deadlines(self) -> None:
-        if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was held up, not its members
+        if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was paused, which is not the members' fault
             for member in self.members.values():
                 self._renew_session(member)
         self._pending_ids = {name: until_ms for name, until_ms in self._pending_ids.items() if until_ms > self._now_ms}
         silent = [member for member in self.members.values() if member.until_ms <= self._now_ms and not member.is_waiting]
         for member in silent:
-            if member.id in self.members:  # a rebalance that ends with one of them leaves out the others
+            if member.id in self.members:  # removing one may complete a rebalance that drops the others
                 self._remove(member, f"{member} was not heard for {member.session_ms} ms")
         if self.phase is ClassicGroupState.COMPLETING_REBALANCE and self._phase_ends_ms <= self._now_ms:
             leader = self.members.get(self._stored.leader)
@@ -162,7 +168,7 @@ class ClassicGroup(BaseGroup):
             self._rebalance(f"{member} joined{_reason_suffix(join.reason)}")
 
     def _static_member(self, instance: str | None) -> ClassicMember | None:
-        """The static member of this name."""
+        """Return the static member with this instance id, or None."""
         found = [member for member in self.members.values() if member.instance == instance] if instance is not None else []
         return found[0] if found else None
 
@@ -181,8 +187,8 @@ class ClassicGroup(BaseGroup):
         return Code.NONE
 
     def _rejoin(self, member: ClassicMember, join: JoinRequest, answer: Callable[[JoinResult], None]) -> None:
-        """It missed the answer, or wants a rebalance."""
-        member.answer_join(JoinResult(Code.REBALANCE_IN_PROGRESS, member.id))  # asked before, on another connection
+        """Handle the JoinGroup of a known member, which either missed the response or wants a rebalance."""
+        member.answer_join(JoinResult(Code.REBALANCE_IN_PROGRESS, member.id))  # its earlier request, on another connection
         is_same = member.protocols == join.protocols
         is_settled = self.phase is ClassicGroupState.COMPLETING_REBALANCE or (
             self.phase is ClassicGroupState.STABLE and member.id != self._stored.leader
@@ -196,7 +202,7 @@ class ClassicGroup(BaseGroup):
             self._rebalance(f"{member} joined again{_reason_suffix(join.reason)}")
 
     def _replace_static_member(self, member: ClassicMember, join: JoinRequest, answer: Callable[[JoinResult], None]) -> None:
-        """A static member's process has started again. If it wants what it wanted before, the others need not hear of it."""
+        """Handle the JoinGroup of a restarted static member. No rebalance is needed if its subscription is unchanged."""
         member.reject(Code.FENCED_INSTANCE_ID)
         member.on_join = answer
         protocol, old, leader = self._stored.protocol, member.id, self._stored.leader
@@ -226,7 +232,7 @@ class ClassicGroup(BaseGroup):
             self._rebalance(f"{member} started again{_reason_suffix(join.reason)}")
 
     def _join_result(self, member: ClassicMember) -> JoinResult:
-        """What it hears of the present generation."""
+        """Return the JoinGroup result for a member of the current generation."""
         known = self._stored
         leads = member.id == known.leader
         members = tuple([(each.id, each.instance, each.metadata(known.protocol)) for each in self.members.values() if leads])
@@ -249,7 +255,7 @@ class ClassicGroup(BaseGroup):
         self._try_complete_join()
 
     def _try_complete_join(self) -> None:
-        """Is it time for the next generation?"""
+        """Start the next generation if all members have joined or the wait is over."""
         if self.phase is not ClassicGroupState.PREPARING_REBALANCE or self._on_applied is not None:
             return
         away = [member for member in self.members.values() if member.on_join is None]
@@ -262,7 +268,7 @@ class ClassicGroup(BaseGroup):
             if member.instance is None:
                 del self.members[member.id]
         joined = [member.id for member in self.members.values() if member.on_join is not None]
-        if self.members and not joined:  # static ones, who may come back until their sessions end
+        if self.members and not joined:  # only static members are left; they may return until their sessions end
             self._phase_ends_ms = self._now_ms + self._max_rebalance_ms()
             return
         members = list(self.members.values())
@@ -295,7 +301,7 @@ class ClassicGroup(BaseGroup):
             answer(SyncResult(error))
             return
         member = self.members[sync.identity.member]
-        member.answer_sync(SyncResult(Code.REBALANCE_IN_PROGRESS))  # asked before, on another connection
+        member.answer_sync(SyncResult(Code.REBALANCE_IN_PROGRESS))  # its earlier request, on another connection
         member.on_sync = answer
         if self.phase is ClassicGroupState.STABLE:
             self._send_assignment(member)
@@ -317,10 +323,10 @@ class ClassicGroup(BaseGroup):
         self._renew_session(member)
         member.answer_sync(SyncResult(Code.NONE, self._stored.protocol_type, self._stored.protocol, member.assignment))
 
-    # --- staying and leaving -------------------------------------------------------------------------------------------------
+    # --- heartbeats and leaving -------------------------------------------------------------------------------------------------
 
     def _member_error(self, identity: MemberIdentity) -> Code:
-        """Is this a member of the present generation?"""
+        """Return NONE for a member of the current generation, or else the error code."""
         member = self.members.get(identity.member)
         if identity.instance is not None and (member is None or member.instance != identity.instance):
             return Code.FENCED_INSTANCE_ID if self._static_member(identity.instance) is not None else Code.UNKNOWN_MEMBER_ID
@@ -358,13 +364,13 @@ def _reason_suffix(reason: str) -> str:
 
 
 def _common_protocols(members: list[ClassicMember]) -> list[str]:
-    """The assignors that all of them know."""
+    """Return the assignors that all members support."""
     known = Counter(name for member in members for name in dict(member.protocols))
     return [name for name, count in known.items() if count == len(members)]
 
 
 def _select_protocol(members: list[ClassicMember]) -> str:
-    """Each member is for the first that it names and all know; "" without members."""
+    """Choose the assignor by vote: each member votes for its first choice among the common ones. Return "" without members."""
     common = _common_protocols(members)
     votes = Counter(next(name for name, _ in member.protocols if name in common) for member in members)
     return max(votes, key=lambda name: votes[name], default="")

@@ -1,4 +1,4 @@
-"""What members of a classic group ask of its coordinator, and what they hear."""
+"""The requests and results of the classic group protocol, independent of their wire format."""
 
 from __future__ import annotations
 
@@ -8,9 +8,13 @@ from loggos.protocols.kafka.errors import Code
 
 
 class JoinRequest(NamedTuple):
-    """`member`: "" for one that has no id yet; it gets `new_id`, and must come again with it where `needs_id`. `protocols`: its
-    assignors, the one that it likes best first, each with what the leader must know. `may_skip`: it understands that it leads and
-    has nothing to assign."""
+    """A JoinGroup request.
+
+    - `member` is empty for a member without an id, which then gets `new_id`. If `needs_id` is set, it must join again with that
+      id.
+    - `protocols` lists the member's assignors in order of preference, each with its metadata for the group leader.
+    - `may_skip` means that the client understands `skip_assignment`.
+    """
 
     member: str
     new_id: str
@@ -27,7 +31,11 @@ class JoinRequest(NamedTuple):
 
 
 class JoinResult(NamedTuple):
-    """`members`: for the leader: id, instance, metadata. `skips`: it leads, and has nothing to assign."""
+    """The result of a JoinGroup request.
+
+    Only the leader receives `members`, as (member id, instance id, metadata). `skip_assignment` means that the leader must not
+    compute an assignment.
+    """
 
     error: Code
     member: str
@@ -40,7 +48,7 @@ class JoinResult(NamedTuple):
 
 
 class MemberIdentity(NamedTuple):
-    """A member as it calls itself."""
+    """The member id, generation and instance id that a request carries."""
 
     member: str
     generation: int = -1
@@ -48,7 +56,7 @@ class MemberIdentity(NamedTuple):
 
 
 class SyncRequest(NamedTuple):
-    """`protocol_type`, `protocol`: where the client tells them. `assignments`: the leader's."""
+    """A SyncGroup request. Older clients omit `protocol_type` and `protocol`. Only the leader sends `assignments`."""
 
     identity: MemberIdentity
     protocol_type: str | None
@@ -57,6 +65,8 @@ class SyncRequest(NamedTuple):
 
 
 class SyncResult(NamedTuple):
+    """The result of a SyncGroup request."""
+
     error: Code
     protocol_type: str | None = None
     protocol: str | None = None

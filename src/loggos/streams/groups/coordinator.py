@@ -1,7 +1,7 @@
-"""The groups that this broker coordinates: their clocks, and their way to the log.
+"""The group coordinator: runs the timers of this broker's groups and proposes their commands.
 
-When brokers come or go, each looks in its own copy of the log, behind a read barrier, for the groups that are its own. A broker
-that may have been fenced speaks for none: nobody would hear of a rebalance from it.
+When brokers join or leave, each broker waits for a read barrier and then loads the groups that are assigned to it. A broker that
+may have been fenced coordinates no group, because it would not learn of rebalances.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ G = TypeVar("G", bound=BaseGroup)
 
 
 class GroupCoordinator(BaseLogListener):
-    """Implements Follower of the machine of streams."""
+    """Coordinates the groups that are assigned to this broker. It is a `LogListener` of the streams state machine."""
 
     def __init__(self, context: BrokerContext) -> None:
         self._context, self._loop, self._clock = context, context.env.loop, context.env.clock
@@ -49,28 +49,30 @@ class GroupCoordinator(BaseLogListener):
         )
         self.groups: dict[str, BaseGroup] = {}
         self._patterns = PatternCache(self._topics)
-        self._to_match: dict[ConsumerGroup, None] = {}  # they hear of topics once their patterns know them
+        self._to_match: dict[ConsumerGroup, None] = {}  # notified of topic changes once their patterns are matched
         self._timers: dict[str, asyncio.TimerHandle] = {}
-        self._view = 0  # of who is live
-        self._ready: asyncio.Future[Code | None] = self._loop.create_future()  # None: another view has come since
+        self._view = 0  # incremented when the set of live brokers changes
+        self._ready: asyncio.Future[Code | None] = self._loop.create_future()  # resolves to None if the view has changed since
         self._commits = OffsetCommitBatcher(context, self.log)
         self._last_request: dict[
             str, asyncio.Event
-        ] = {}  # of each group for which some wait in `coordinator_error`; set when it is through
+        ] = {}  # the last request in `coordinator_error` of each group; set when it returns
         context.log.subscribe(context.machine.ID, self)
         self._on_brokers_changed()
         self._loop.call_later(GROUP_REVIEW_MS / 1000, self._clean_up)
 
     def now_ms(self) -> int:
+        """Return the monotonic time in milliseconds."""
         return int(self._clock.monotonic() * 1000)
 
-    # --- which are ours ------------------------------------------------------------------------------------------------------
+    # --- ownership of groups ----------------------------------------------------------------------------------------------------
 
     def is_ours(self, name: str) -> bool:
+        """Return whether this broker coordinates the group and its registration is confirmed."""
         return self._context.registration.is_confirmed() and self._is_assigned_here(name)
 
     def _is_assigned_here(self, name: str) -> bool:
-        """The log, as this broker knows it."""
+        """Return whether the local state assigns the group to this broker."""
         return coordinator_for(name, self._brokers) == self._context.config.id
 
     def has_waiters(self) -> bool:
@@ -94,7 +96,7 @@ class GroupCoordinator(BaseLogListener):
         self._on_brokers_changed()
 
     def _on_brokers_changed(self) -> None:
-        """Who is live has changed."""
+        """Unload the groups that have moved away, and load the others after a read barrier."""
         for watch in (self._changed_brokers, self._changed_groups, self._changed_topics):
             watch.clear()
         self._view += 1
@@ -105,7 +107,7 @@ class GroupCoordinator(BaseLogListener):
         self._request_barrier(self._view)
 
     def _answer_waiting(self, error: Code | None) -> None:
-        """Whoever asks from now on waits for the next look."""
+        """Complete the waiting `ready` calls. Later calls wait until the groups are loaded again."""
         before, self._ready = self._ready, self._loop.create_future()
         if not before.done():
             before.set_result(error)
@@ -131,7 +133,7 @@ class GroupCoordinator(BaseLogListener):
     # --- topics --------------------------------------------------------------------------------------------------------------
 
     def _topics_changed(self, groups: Iterable[ConsumerGroup]) -> None:
-        """These have to hear of it."""
+        """Notify these groups that topics have changed."""
         self._patterns.topics_changed()
         for group in groups:
             if not group.patterns:
@@ -145,14 +147,14 @@ class GroupCoordinator(BaseLogListener):
         while self._to_match:
             group = next(iter(self._to_match))
             for pattern in group.patterns:
-                with suppress(KafkaError):  # the group knows what to do then
+                with suppress(KafkaError):  # the group handles patterns that cannot be evaluated
                     await self._match_pattern(pattern)
             if self.groups.get(group.name) is group:
                 group.topics_changed(self.now_ms())
             del self._to_match[group]
 
     async def _match_pattern(self, pattern: str) -> None:
-        """Others run in between. Wrong: it cannot be matched."""
+        """Match a pattern against new topics, letting other tasks run. Raises KafkaError if it cannot be compiled."""
         for _ in self._patterns.match_new_topics(pattern):
             await asyncio.sleep(0)
 
@@ -161,7 +163,7 @@ class GroupCoordinator(BaseLogListener):
     async def call_classic(
         self, name: str, event: Callable[[ClassicGroup, int, Callable[[T], None]], None], on_rejected: Callable[[Code], T]
     ) -> T:
-        """What a group of the classic kind answers to an event."""
+        """Pass an event to a classic group and return its result, or `on_rejected(code)` if that is not possible."""
         error = await self.coordinator_error(name)
         group = self._classic_group(name) if error == Code.NONE else None
         if group is None:
@@ -172,8 +174,8 @@ class GroupCoordinator(BaseLogListener):
         return await answer
 
     async def heartbeat(self, name: str, heartbeat: ConsumerHeartbeat) -> HeartbeatResult:
-        """What a group whose partitions its coordinator shares out answers to a heartbeat."""
-        if heartbeat.epoch < 0 or heartbeat.owned is not None:  # it may give partitions away
+        """Pass a heartbeat to a consumer-protocol group and return its result."""
+        if heartbeat.epoch < 0 or heartbeat.owned is not None:  # the member may give up partitions
             await self.wait_for_commits(name)
         if heartbeat.pattern:
             try:
@@ -191,7 +193,7 @@ class GroupCoordinator(BaseLogListener):
         return await answer
 
     async def commit(self, commit: OffsetCommit) -> Code:
-        """Offsets of a member, who thereby says that it is there, or of anybody else."""
+        """Commit offsets and return the error code. A member's commit also renews its session."""
         error = await self.coordinator_error(commit.group)
         if error != Code.NONE:
             return error
@@ -200,14 +202,17 @@ class GroupCoordinator(BaseLogListener):
         return await self._commits.commit(commit)
 
     async def wait_for_commits(self, name: str) -> None:
-        """Wait for those of the group that have come by now."""
+        """Wait for the group's offset commits that have arrived so far."""
         if name in self._last_request:
             await self._last_request[name].wait()
         await self._commits.wait_for_group(name)
 
     async def coordinator_error(self, name: str) -> Code:
-        """Why this broker cannot speak for the group. Its requests hear that in the order in which they came: a commit that had
-        to wait would take the group back behind a later one."""
+        """Return NONE if this broker can coordinate the group, or else the error code.
+
+        Calls for one group return in the order in which they were made. Otherwise a commit that had to wait could overwrite a
+        later one.
+        """
         before = self._last_request.get(name)
         own = self._last_request[name] = asyncio.Event()
         try:
@@ -229,37 +234,38 @@ class GroupCoordinator(BaseLogListener):
             return error
         met: asyncio.Future[Index | None] = self._loop.create_future()
         self._context.log.read_barrier(lambda index: None if met.done() else met.set_result(index))
-        await met  # whoever named this broker to the client may know more than this copy of the log
+        await met  # the broker that sent the client here may be further ahead in the cluster log
         until_ms = self.now_ms() + GROUP_COORDINATOR_WAIT_MS
-        while self._is_assigned_here(name) and not self.is_ours(name) and self.now_ms() < until_ms:  # noqa: ASYNC110 (nobody tells of it)
+        # no event signals this
+        while self._is_assigned_here(name) and not self.is_ours(name) and self.now_ms() < until_ms:  # noqa: ASYNC110
             await asyncio.sleep(GROUP_TICK_MS / 1000)
         error = await self.ready()
         return Code.NOT_COORDINATOR if error == Code.NONE and not self.is_ours(name) else error
 
     async def ready(self) -> Code:
-        """When it knows which groups are its own; or why it does not."""
+        """Wait until this broker has loaded its groups. Return NONE, or the error code if it cannot."""
         error: Code | None = None
         while error is None:
             error = await asyncio.shield(self._ready)
         return error
 
     def state(self, name: str) -> str:
-        """Of a group of ours, as Apache Kafka names it to its users."""
+        """Return the state of one of this broker's groups, by the name that Apache Kafka reports."""
         return self.groups[name].state if name in self.groups else ClassicGroupState.EMPTY.value
 
     def members(self, name: str) -> list[Member]:
-        """Of a group of ours that is of the classic kind, with those that are on their way to the next generation."""
+        """Return the members of one of this broker's classic groups, including those that are still joining."""
         group = self.groups.get(name)
         return group.rows() if isinstance(group, ClassicGroup) else []
 
     def _classic_group(self, name: str) -> ClassicGroup | None:
-        """None: it has members of the other kind."""
+        """Return the classic group with this name, or None if it has consumer-protocol members."""
         propose = lambda command: self._propose(name, command)
         delay_ms = self._context.section.first_rebalance_ms
         return self._get_or_create(ClassicGroup, name, lambda: ClassicGroup(name, self.log, propose, self.now_ms(), delay_ms))
 
     def _consumer_group(self, name: str) -> ConsumerGroup | None:
-        """None: it has members of the other kind."""
+        """Return the consumer-protocol group with this name, or None if it has classic members."""
         propose = lambda command: self._propose(name, command)
         make = lambda: ConsumerGroup(name, self.log, propose, self.now_ms(), self._topics, self._patterns)
         return self._get_or_create(ConsumerGroup, name, make)
@@ -291,12 +297,14 @@ class GroupCoordinator(BaseLogListener):
         except (NotReadyError, OverloadedError):
             self._loop.call_later(GROUP_TICK_MS / 1000, answer, None)
 
-    # --- what nobody needs any more ------------------------------------------------------------------------------------------
+    # --- expiry -----------------------------------------------------------------------------------------------------------------
 
     def _clean_up(self) -> None:
-        """Offsets are kept as long as their group has members, and for a while after that."""
+        """Unload idle groups and expire offsets. Offsets are kept while their group has members, and for the retention time after
+        that.
+        """
         self._loop.call_later(GROUP_REVIEW_MS / 1000, self._clean_up)
-        for idle in [group for group in self.groups.values() if group.is_idle]:  # their clocks may never ring
+        for idle in [group for group in self.groups.values() if group.is_idle]:  # their timers may never fire
             self._drop(idle)
         consumers = [group for group in self.groups.values() if isinstance(group, ConsumerGroup)]
         self._patterns.retain({pattern for group in consumers for pattern in group.patterns})
@@ -306,12 +314,12 @@ class GroupCoordinator(BaseLogListener):
             try:
                 self._context.log.propose(self._context.machine.ID, command.encoded(), priority=Priority.OFFSETS)
             except (NotReadyError, OverloadedError):
-                return  # until the next time
+                return  # the next run tries again
 
-    # --- clocks --------------------------------------------------------------------------------------------------------------
+    # --- timers -----------------------------------------------------------------------------------------------------------------
 
     def _arm_timer(self, group: BaseGroup) -> None:
-        """See that its clock is looked at in time."""
+        """Make sure that a timer fires by the group's next deadline."""
         if self.groups.get(group.name) is not group:
             return
         timer = self._timers.get(group.name)

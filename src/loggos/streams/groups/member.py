@@ -1,4 +1,4 @@
-"""A member of a classic group as its coordinator knows it, from its requests or from the log."""
+"""The coordinator's in-memory state for a member of a classic group."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ from loggos.streams.groups.records import Member
 
 
 class ClassicMember:
-    """`joining`, `syncing`: who waits for an answer. `until_ms`: when its session ends, unless it waits."""
+    """A member of a classic group.
+
+    `on_join` and `on_sync` are the callbacks of its pending requests. `until_ms` is when its session expires, unless a request is
+    pending.
+    """
 
     def __init__(self, name: str, join: JoinRequest) -> None:
         self.id, self.assignment, self.until_ms = name, b"", 0
@@ -20,12 +24,13 @@ class ClassicMember:
         self.update(join)
 
     def update(self, join: JoinRequest) -> None:
+        """Take over the settings of a JoinGroup request."""
         self.instance, self.client, self.host, self.protocols = join.instance, join.client, join.host, join.protocols
         self.protocol_type, self.session_ms, self.rebalance_ms = join.protocol_type, join.session_ms, join.rebalance_ms
 
     @classmethod
     def from_row(cls, row: Member, protocol_type: str, protocol: str) -> ClassicMember:
-        """As the log has it."""
+        """Create a member from its row in the state machine."""
         protocols = ((protocol, row.metadata),)
         join = JoinRequest(
             row.id, "", protocol_type, protocols, row.session_ms, row.rebalance_ms, row.instance, row.client, row.host
@@ -35,40 +40,48 @@ class ClassicMember:
         return member
 
     def row(self, group: str, protocol: str) -> Member:
-        """For the log."""
+        """Return the member as a row of the state machine."""
         metadata = self.metadata(protocol)
         return Member(group, self.id, self.instance, self.client, self.host, self.session_ms, self.rebalance_ms, metadata)
 
     def metadata(self, protocol: str) -> bytes:
+        """Return the member's metadata for an assignor, or empty bytes."""
         return dict(self.protocols).get(protocol, b"")
 
     def has_same_subscription(self, join: JoinRequest, protocol: str) -> bool:
-        """Of a consumer the topics count. It also tells what it owns and since when, which a process forgets when it ends."""
+        """Return whether a JoinGroup request has this member's subscription.
+
+        For consumers only the topics are compared. Their metadata also lists owned partitions and a generation, which a restarted
+        process has forgotten.
+        """
         before, after = self.metadata(protocol), dict(join.protocols).get(protocol)
         topics = _subscribed_topics(before) if join.protocol_type == "consumer" else None
         return after == before or (after is not None and topics is not None and _subscribed_topics(after) == topics)
 
     @property
     def size_bytes(self) -> int:
-        """In a command, about."""
+        """The approximate size of this member in a command."""
         return max(len(metadata) for _, metadata in self.protocols) + 4 * (len(self.id) + len(self.client)) + 200
 
     @property
     def is_waiting(self) -> bool:
+        """Whether a JoinGroup or SyncGroup request is pending."""
         return self.on_join is not None or self.on_sync is not None
 
     def answer_join(self, joined: JoinResult) -> None:
+        """Complete the pending JoinGroup request, if there is one."""
         answer, self.on_join = self.on_join, None
         if answer is not None:
             answer(joined)
 
     def answer_sync(self, synced: SyncResult) -> None:
+        """Complete the pending SyncGroup request, if there is one."""
         answer, self.on_sync = self.on_sync, None
         if answer is not None:
             answer(synced)
 
     def reject(self, error: Code) -> None:
-        """Whatever it waits for."""
+        """Fail all pending requests with this error."""
         self.answer_join(JoinResult(error, self.id))
         self.answer_sync(SyncResult(error))
 
@@ -77,7 +90,9 @@ class ClassicMember:
 
 
 def _subscribed_topics(subscription: bytes) -> set[bytes] | None:
-    """They follow the version, in every version of ConsumerProtocolSubscription. None: this is something else."""
+    """Return the topics of a ConsumerProtocolSubscription, or None if it is malformed. They follow the version field in every
+    version.
+    """
     found, at = set(), 6
     try:
         for _ in range(struct.unpack_from(">I", subscription, 2)[0]):

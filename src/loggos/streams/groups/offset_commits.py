@@ -1,5 +1,8 @@
-"""Offsets on their way to the log. What comes from any consumer while a command is out goes with the next one: a busy broker has
-fewer and larger commands, and a quiet one waits for nobody."""
+"""Batches offset commits into commands for the cluster log.
+
+Commits that arrive while a command is in flight go into the next one. A busy broker therefore proposes fewer and larger commands,
+and an idle one adds no delay.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +27,19 @@ Waiting = tuple[OffsetCommit, "asyncio.Future[Code]"]
 
 
 class OffsetCommitBatcher:
+    """Proposes the offset commits of one broker, with one command in flight at a time."""
+
     def __init__(self, context: BrokerContext, log: Groups) -> None:
         self._context, self._log = context, log
         self._waiting: deque[Waiting] = deque()
         self._is_in_flight = False
-        self._last: dict[str, asyncio.Future[Code]] = {}  # of each group that has some on their way
+        self._last: dict[str, asyncio.Future[Code]] = {}  # the last commit of each group that has any in flight
 
     async def commit(self, commit: OffsetCommit) -> Code:
-        """What became of it. Of more positions than a command may have, the first piece that fails says it."""
+        """Commit the offsets and return the error code.
+
+        A commit that is too large for one command is split, and the first error among the parts is returned.
+        """
         if _names_size(commit) > OFFSET_COMMIT_BYTES_MAX:
             return Code.INVALID_COMMIT_OFFSET_SIZE
         codes = [self._enqueue(piece) for piece in _split(replace(commit, node=self._context.config.id))]
@@ -39,8 +47,11 @@ class OffsetCommitBatcher:
         return next((code for code in found if code != Code.NONE), Code.NONE)
 
     async def wait_for_group(self, group: str) -> None:
-        """Wait for those of the group that are on their way. Clients send what follows a commit without waiting for its answer,
-        and count on the order: one that is overtaken by the next generation is refused."""
+        """Wait for the group's commits that are in flight.
+
+        Clients send their next request without waiting for the commit's response, and rely on the order. A commit that is
+        overtaken by the next generation would be rejected.
+        """
         if group in self._last:
             await asyncio.shield(self._last[group])
 
@@ -54,7 +65,7 @@ class OffsetCommitBatcher:
         return code
 
     def _send(self) -> None:
-        """As many as one command may have."""
+        """Propose as many waiting commits as fit into one command."""
         taken: list[Waiting] = []
         bytes_left = OFFSET_COMMIT_BYTES_MAX
         while self._waiting and (not taken or _size(self._waiting[0][0]) <= bytes_left):
@@ -68,7 +79,7 @@ class OffsetCommitBatcher:
             for commit, code in taken:
                 if self._last.get(commit.group) is code:
                     del self._last[commit.group]
-                if not code.done():  # the copy of the log is just behind this command
+                if not code.done():  # the local state is exactly that after this command
                     code.set_result(Code.COORDINATOR_NOT_AVAILABLE if outcome is None else self._log.commit_error(commit))
             self._send()
 
@@ -80,7 +91,7 @@ class OffsetCommitBatcher:
 
 
 def _size(commit: OffsetCommit) -> int:
-    """In bytes, about."""
+    """Return the approximate encoded size in bytes."""
     return 200 + _names_size(commit) + sum([100 + len(position.metadata) for position in commit.positions])
 
 
@@ -89,7 +100,7 @@ def _names_size(commit: OffsetCommit) -> int:
 
 
 def _split(commit: OffsetCommit) -> Iterator[OffsetCommit]:
-    """Each fits into a command."""
+    """Split a commit into parts that each fit into one command."""
     size, first = 0, 0
     for at, position in enumerate(commit.positions):
         size += 100 + len(position.metadata)

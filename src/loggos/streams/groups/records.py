@@ -1,4 +1,4 @@
-"""What the log says of consumer groups, their members and their offsets."""
+"""The state machine's rows for consumer groups, their members and their offsets."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ OffsetKey = tuple[str, TopicId, int]  # group, topic, partition
 
 
 class GroupType(IntEnum):
-    """Who shares out the partitions: one of the members, or the coordinator."""
+    """A group's protocol. A member assigns the partitions in CLASSIC groups, and the coordinator does in CONSUMER groups."""
 
     CLASSIC = 0
     CONSUMER = 1
@@ -28,11 +28,13 @@ class Rebalance(Record, frozen=True):
 
 
 class Group(Record, frozen=True):
-    """A group, or just a name that offsets are kept under.
+    """A group, or just a name under which offsets are stored.
 
-    `protocol_type`: what its members are, "consumer" for most. `protocol`: the assignor. `leader`: the member that assigns.
-    `is_assigned`: it has, in this generation. `empty_ms`: the cell's time when the last member left. `rebalances`: the latest, in
-    their order."""
+    - `protocol_type` is "consumer" for most groups, and `protocol` is the assignor.
+    - `leader` is the member that assigns partitions. `is_assigned` means that it has done so in this generation.
+    - `empty_ms` is the cluster time at which the last member left.
+    - `rebalances` are the most recent ones, oldest first.
+    """
 
     name: str
     generation: int = 0
@@ -46,12 +48,15 @@ class Group(Record, frozen=True):
 
 
 def with_rebalance(group: Group, rebalance: Rebalance) -> tuple[Rebalance, ...]:
-    """Its rebalances with this one, as many as are kept."""
+    """Return the group's rebalance history with this one appended, limited to the most recent."""
     return (*group.rebalances, rebalance)[-GROUP_REBALANCES_KEPT:]
 
 
 class Member(Record, frozen=True):
-    """`instance`: the name that a static member keeps when its process starts again. `metadata`: what it told the leader."""
+    """A member of a classic group.
+
+    `instance` is the id that a static member keeps across restarts. `metadata` is what the member sent for the group leader.
+    """
 
     group: str
     id: str
@@ -65,12 +70,15 @@ class Member(Record, frozen=True):
 
     @property
     def key(self) -> MemberKey:
+        """The row's key: group and member id."""
         return self.group, self.id
 
 
 class Offset(Record, frozen=True):
-    """The next record that a group will read of a partition. `leader_epoch`: of the last one that it has read, -1 if unknown.
-    `committed_ms`: the cell's time."""
+    """A committed offset: the next record that a group will read from a partition.
+
+    `leader_epoch` is that of the last record read, or -1 if unknown. `committed_ms` is in cluster time.
+    """
 
     group: str
     topic: TopicId
@@ -82,4 +90,5 @@ class Offset(Record, frozen=True):
 
     @property
     def key(self) -> OffsetKey:
+        """The row's key: group, topic id and partition."""
         return self.group, self.topic, self.partition

@@ -1,10 +1,11 @@
-"""The rules of consumer groups, as a part of the machine on the log (streams/machine.py). Pure.
+"""The commands and tables of consumer groups in the streams state machine (streams/machine.py). This module does no I/O.
 
-- A generation follows the one that its coordinator knew, or is refused. So two brokers that both take themselves for a group's
-  coordinator do no harm: the log takes the word of one, and the other has to look again.
-- An offset is committed by a member of the present generation only; by anybody while the group has no members.
-- Heartbeats and sessions are none of the log's business: a coordinator judges them (classic.py), and the log hears who is left.
-- What takes many rows away comes in pieces (GROUP_OFFSETS_PER_COMMAND_MAX).
+- A command that starts a generation names the previous one, and is rejected if that is not current. Two brokers that both act as
+  a group's coordinator therefore do no harm: one succeeds, and the other must reload the group.
+- Only a member of the current generation may commit offsets. While a group has no members, any client may.
+- Heartbeats and sessions are not in the cluster log. The coordinator tracks them (classic.py) and proposes only the resulting
+  membership.
+- Large deletions are split into several commands (GROUP_OFFSETS_PER_COMMAND_MAX).
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from loggos.streams.topics.rules import Topics
 
 
 class StartGeneration(Command, frozen=True, tag=20):
-    """The next generation after `was`, with these members and no others. Without members the group is empty."""
+    """Start the generation after `was`, with exactly these members. Without members the group becomes empty."""
 
     group: str
     was: int
@@ -38,7 +39,7 @@ class StartGeneration(Command, frozen=True, tag=20):
 
 
 class AssignPartitions(Command, frozen=True, tag=21):
-    """What the leader of this generation gives to whom."""
+    """Store the assignment that the leader of this generation has computed."""
 
     group: str
     generation: int
@@ -46,7 +47,7 @@ class AssignPartitions(Command, frozen=True, tag=21):
 
 
 class ReplaceStaticMember(Command, frozen=True, tag=22):
-    """A static member is back under another id, and has what it had."""
+    """Give a restarted static member a new member id, with its previous assignment."""
 
     group: str
     generation: int
@@ -55,7 +56,7 @@ class ReplaceStaticMember(Command, frozen=True, tag=22):
 
 
 class PartitionOffset(Record, frozen=True):
-    """How far a group has read a partition."""
+    """The offset to commit for one partition."""
 
     topic: TopicId
     partition: int
@@ -65,8 +66,11 @@ class PartitionOffset(Record, frozen=True):
 
 
 class OffsetCommit(Record, frozen=True):
-    """Of one member; generation -1 and no member: of somebody who has no need of the group. `node`: the coordinator that took
-    it. One that it hands to the log late, when another has taken newer ones, is refused."""
+    """The offsets that one client commits. A client outside the group sends generation -1 and no member id.
+
+    `node` is the coordinator that received the commit. The commit is rejected if that node is not the coordinator when it is
+    applied, because its successor may have accepted later ones.
+    """
 
     group: str
     positions: tuple[PartitionOffset, ...]
@@ -77,15 +81,20 @@ class OffsetCommit(Record, frozen=True):
 
 
 class CommitOffsets(Command, frozen=True, tag=23):
-    """Of many members at once: those that may not commit are left out. `Groups.commit_error` says which, and says the same right
-    after this command. Gives how many were done."""
+    """Apply the commits of many clients, skip the invalid ones, and return how many were applied.
+
+    `Groups.commit_error` identifies the invalid ones. Its result is the same immediately after this command.
+    """
 
     commits: tuple[OffsetCommit, ...]
 
 
 class DeleteOffsets(Command, frozen=True, tag=24):
-    """Those of these that were not committed since: topic, partition, committed_ms. The group must still have this generation.
-    `and_group`: it goes too, if it has neither offsets nor members then."""
+    """Delete the offsets (topic, partition, committed_ms) that have not been committed again since.
+
+    The group must still be in this generation. With `and_group`, the group is deleted too if it then has neither offsets nor
+    members.
+    """
 
     group: str
     generation: int
@@ -94,13 +103,13 @@ class DeleteOffsets(Command, frozen=True, tag=24):
 
 
 class DropGroup(Command, frozen=True, tag=25):
-    """With its last few offsets."""
+    """Delete a group, with the few offsets that it has left."""
 
     group: str
 
 
 class Groups:
-    """Tables with their rules."""
+    """The tables and command handlers of consumer groups."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
@@ -111,7 +120,8 @@ class Groups:
         self.tables = (self.groups, self.members, self.offsets, *self.consumers.tables)
         self.members_of = self.members.group(lambda member: member.group)
         self.offsets_of = self.offsets.group(lambda offset: offset.group)
-        self.on_commit: Callable[[OffsetCommit, Stamps], None] = lambda commit, stamps: None  # of offsets outside a transaction
+        # called for non-transactional commits
+        self.on_commit: Callable[[OffsetCommit, Stamps], None] = lambda commit, stamps: None
         self.rules: Mapping[type[Command], CommandHandler] = {
             StartGeneration: self._start_generation,
             AssignPartitions: self._assign,
@@ -122,23 +132,23 @@ class Groups:
             **self.consumers.rules,
         }
 
-    # --- what the log says ---------------------------------------------------------------------------------------------------
+    # --- queries ----------------------------------------------------------------------------------------------------------------
 
     def has_members(self, group: str) -> bool:
-        """Of either kind."""
+        """Return whether the group has members of either protocol."""
         return bool(self.members_of.count(group) or self.consumers.members_of.count(group))
 
     def members_in(self, group: str) -> list[Member]:
-        """Of the classic kind, by their ids."""
+        """Return a group's classic members, sorted by id."""
         return [self.members[key] for key in self.members_of.of(group)]
 
     def offsets_in(self, group: str) -> list[Offset]:
-        """Of topics that exist."""
+        """Return a group's offsets for the topics that still exist."""
         found = [self.offsets[key] for key in self.offsets_of.of(group)]
         return [offset for offset in found if offset.topic in self._topics.topics]
 
     def member_error(self, group: str, member: str, instance: str | None) -> Code:
-        """Is this a member, and not one that another process has succeeded?"""
+        """Return NONE for a classic member that no other process has replaced, or else the error code."""
         if instance is not None:
             named = [each for each in self.members_in(group) if each.instance == instance]
             if named and named[0].id != member:
@@ -146,7 +156,7 @@ class Groups:
         return Code.NONE if (group, member) in self.members else Code.UNKNOWN_MEMBER_ID
 
     def commit_error(self, commit: OffsetCommit, is_transactional: bool = False) -> Code:
-        """Why its offsets cannot be committed; NONE: they can."""
+        """Return NONE if the offsets may be committed, or else the error code."""
         if commit.node and commit.node != coordinator_for(commit.group, self._topics.brokers):
             return Code.NOT_COORDINATOR
         group = self.groups.get(commit.group)
@@ -156,7 +166,7 @@ class Groups:
         if group is None:
             return Code.ILLEGAL_GENERATION
         if is_transactional and is_anonymous:
-            return Code.NONE  # producers that know nothing of generations
+            return Code.NONE  # older producers send no generation
         if group.kind is GroupType.CONSUMER:
             reads = [(position.topic, position.partition) for position in commit.positions]
             return self.consumers.member_error(commit.group, commit.member, commit.generation, reads)
@@ -168,8 +178,11 @@ class Groups:
         return error
 
     def expired_offsets(self, group: Group, before_ms: int) -> DeleteOffsets | None:
-        """Offsets of topics that are gone, and what an empty group has not needed since then, with the group if that is all.
-        None: there is nothing of that."""
+        """Return the command that deletes a group's expired offsets, or None if there is nothing to delete.
+
+        Offsets of deleted topics always expire. The others expire if the group has been empty, and they have not been committed,
+        since `before_ms`. Such a group is deleted with its last offset.
+        """
         is_unused = group.empty_ms <= before_ms and not self.has_members(group.name)
         rows = [self.offsets[key] for key in self.offsets_of.of(group.name)]
         old = [row for row in rows if row.topic not in self._topics.topics or (is_unused and row.committed_ms <= before_ms)]
@@ -179,7 +192,7 @@ class Groups:
     # --- offsets -------------------------------------------------------------------------------------------------------------
 
     def put_offsets(self, group: str, positions: tuple[PartitionOffset, ...], stamps: Stamps) -> None:
-        """Of a commit that was found right. What is said of a topic that is gone is left out."""
+        """Store the offsets of a validated commit. Offsets of deleted topics are skipped."""
         if group not in self.groups:
             self.groups.put(Group(group, empty_ms=stamps.cluster_ms))
         for each in positions:

@@ -1,1 +1,1 @@
-"""Kafka's wire protocol: its messages, its connections, and what is answered to each request."""
+"""The Kafka server: client connections, and the handler of each request."""

@@ -1,9 +1,9 @@
-"""Where Kafka's clients reach the brokers.
+"""Decides which broker addresses are advertised to Kafka clients. The first rule that applies is used:
 
-- What the node's configuration names (`advertised`), if it does.
-- Else, where all brokers share one machine and this one listens on all its addresses, the host at which this connection arrived,
-  with each broker's own port: so a cluster in a container is reached the way by which the client came.
-- Else where each broker says that its node is.
+- The `advertised` address in the node's configuration.
+- If all brokers share one host and this broker listens on a wildcard address: the local address of the client's connection, with
+  each broker's own port. A cluster in a container is then reached the same way as the client came in.
+- The address in each broker's registration.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from loggos.streams.broker import Broker
 from loggos.streams.kafka.connection import KafkaConnection
 
 PROTOCOL = "kafka"
-ADVERTISED = "kafka-advertised"  # the same door, as the configuration names it
-_MAPPED = "::ffff:"  # IPv4 in IPv6's form
+ADVERTISED = "kafka-advertised"  # the same listener, at its configured address
+_MAPPED = "::ffff:"  # the prefix of IPv4-mapped IPv6 addresses
 
 
 class BrokerEndpoint(NamedTuple):
-    """A broker's door. `rack`: None where the node has no place."""
+    """The address of a broker's Kafka listener. `rack` is None if the node has none."""
 
     node: int
     host: str
@@ -32,7 +32,7 @@ class BrokerEndpoint(NamedTuple):
 
 
 def broker_endpoints(broker: Broker, connection: KafkaConnection, *, fenced: bool = False) -> list[BrokerEndpoint]:
-    """Of the live brokers, for whoever came by this connection; `fenced`: of those that are gone, too."""
+    """Return the live brokers' endpoints as this connection should see them. `fenced` includes the fenced brokers."""
     registrations = [
         registration for registration in broker.context.members.registrations if _address_of(registration, PROTOCOL) is not None
     ]

@@ -1,12 +1,12 @@
-"""What is answered to which request. Each module of this folder that answers some says so in its `APIS`; server.py knows them all.
+"""The interface of request handlers. Each handler module lists its APIs in `APIS`, and server.py collects them.
 
-    async def delete_topics(broker: Broker, ask: Ask) -> Answer:
-        return {"responses": [await ... for topic in ask.message.topics]}
+    async def delete_topics(broker: Broker, request: Request) -> Response:
+        return {"responses": [await ... for topic in request.message.topics]}
 
     APIS = (Api("DeleteTopics", range(1, 7), delete_topics),)
 
-`ask.message` has the fields of all versions; what an answer holds and its version lacks is left out (codec.py). Where there is no
-need to wait, a plain function answers at once, which is cheaper.
+`request.message` has the fields of all versions, and response fields that the version lacks are omitted
+(protocols/kafka/codec.py). A handler that never waits should be a plain function, which is cheaper.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from loggos.streams.kafka.connection import KafkaConnection
 if TYPE_CHECKING:
     from loggos.streams.broker import Broker
 
-Response = Mapping[str, Any] | None  # None: the client wants none
+Response = Mapping[str, Any] | None  # None if the client expects no response
 
 
 class Request(NamedTuple):
-    """`client`: how it calls itself."""
+    """A decoded request. `client` is the client id."""
 
     message: Any
     version: int
@@ -33,7 +33,7 @@ class Request(NamedTuple):
 
 
 class DeferredResponse:
-    """An answer that is given when something has happened: cheaper than a coroutine that waits for it."""
+    """A response that is completed later by a callback. This is cheaper than a coroutine that waits for it."""
 
     __slots__ = ("_response", "_callback")
 
@@ -42,13 +42,14 @@ class DeferredResponse:
         self._callback: Callable[[Response], None] | None = None
 
     def complete(self, response: Response) -> None:
-        """Once."""
+        """Provide the response. Call this exactly once."""
         if self._callback is None:
             self._response, self._callback = response, _already_completed
         else:
             self._callback(response)
 
     def then(self, then: Callable[[Response], None]) -> None:
+        """Register the function that receives the response. It is called at once if the response is already there."""
         if self._callback is None:
             self._callback = then
         else:
@@ -63,9 +64,13 @@ Handler = Callable[["Broker", Request], Response | Awaitable[Response] | Deferre
 
 
 class Api(NamedTuple):
-    """`versions`: those that are answered. `told`: those that clients hear of, where that is more. `read`, `write`: codecs of its
-    own, where the general one is too slow. `is_pipelined`: the handler applies requests in the order in which it gets them,
-    so the next one of a connection may start before the previous one is answered."""
+    """One Kafka API and its handler.
+
+    - `versions` are the supported versions. `advertised` are those listed in ApiVersions, if they differ.
+    - `read` and `write` are specialised codecs, for APIs where the generic one is too slow.
+    - `is_pipelined` means that the handler applies requests in the order in which it receives them. A connection's next request
+      may then start before the previous one is complete.
+    """
 
     name: str
     versions: range

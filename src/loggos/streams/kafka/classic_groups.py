@@ -1,4 +1,4 @@
-"""Who is in which group: the classic protocol, by which members share out partitions among themselves."""
+"""Handles FindCoordinator and the requests of the classic group protocol, in which a member assigns the partitions."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from loggos.streams.kafka.metadata import broker_entries
 
 ID_BYTES = 16
 KEY_TYPES = (0, 1)  # of FindCoordinator: group, transactional id
-MANY_KEYS_FROM = 4  # the version of FindCoordinator from which it takes a list of keys
-MANY_MEMBERS_FROM = 3  # the version of LeaveGroup from which it takes a list of members
-MEMBER_ID_REQUIRED_FROM = 4  # the version of JoinGroup from which a member has an id before it joins
-SKIP_ASSIGNMENT_FROM = 9  # and from which a leader understands that there is nothing to assign
+MANY_KEYS_FROM = 4  # the first FindCoordinator version with a list of keys
+MANY_MEMBERS_FROM = 3  # the first LeaveGroup version with a list of members
+MEMBER_ID_REQUIRED_FROM = 4  # the first JoinGroup version in which a member needs an id before it joins
+SKIP_ASSIGNMENT_FROM = 9  # the first JoinGroup version with skip_assignment
 
 
 def find_coordinator(broker: Broker, request: Request) -> Response:
-    """Of groups and of transactional ids alike."""
+    """Handle FindCoordinator, for groups and transactional ids."""
     addresses = {each["node_id"]: each for each in broker_entries(broker_endpoints(broker, request.connection))}
     keys = request.message.coordinator_keys if request.version >= MANY_KEYS_FROM else [request.message.key]
     if request.message.key_type in KEY_TYPES:
@@ -40,6 +40,7 @@ def _coordinator(broker: Broker, addresses: dict[int, Any], key: str) -> dict[st
 
 
 async def join_group(broker: Broker, request: Request) -> Response:
+    """Handle JoinGroup."""
     message = request.message
     if not broker.context.section.session_ms_min <= message.session_timeout_ms < GROUP_SESSION_MS.stop:
         return {"error_code": Code.INVALID_SESSION_TIMEOUT, "member_id": message.member_id, "protocol_name": ""}
@@ -74,6 +75,7 @@ async def join_group(broker: Broker, request: Request) -> Response:
 
 
 async def sync_group(broker: Broker, request: Request) -> Response:
+    """Handle SyncGroup."""
     message = request.message
     identity = MemberIdentity(message.member_id, message.generation_id, message.group_instance_id)
     assignments = tuple([(one.member_id, one.assignment) for one in message.assignments])
@@ -89,12 +91,14 @@ async def sync_group(broker: Broker, request: Request) -> Response:
 
 
 async def heartbeat(broker: Broker, request: Request) -> Response:
+    """Handle Heartbeat."""
     identity = MemberIdentity(request.message.member_id, request.message.generation_id, request.message.group_instance_id)
     event = lambda group, now_ms, answer: group.heartbeat(now_ms, identity, answer)
     return {"error_code": await broker.groups.call_classic(request.message.group_id, event, _member_error)}
 
 
 async def leave_group(broker: Broker, request: Request) -> Response:
+    """Handle LeaveGroup."""
     message = request.message
     await broker.groups.wait_for_commits(message.group_id)
     leaving = [(MemberIdentity(each.member_id, -1, each.group_instance_id), each.reason) for each in message.members]

@@ -1,5 +1,4 @@
-"""Settings of topics and brokers as DescribeConfigs shows them: each with where its value is from, and what would count without
-that (its synonyms)."""
+"""Builds the entries of DescribeConfigs responses: each setting's value, its source, and the synonyms that it overrides."""
 
 from __future__ import annotations
 
@@ -15,17 +14,17 @@ from loggos.streams.topics.settings import INT_MAX, KNOWN, Range, SettingDefinit
 
 
 class ConfigSource(IntEnum):
-    """Where a value is from."""
+    """Where a setting's value comes from."""
 
     TOPIC = 1
-    BROKER = 2  # told while it ran
-    BROKERS = 3  # all of them were
-    NODE = 4  # its configuration
+    BROKER = 2  # set dynamically for this broker
+    BROKERS = 3  # set dynamically for all brokers
+    NODE = 4  # the node's configuration file
     DEFAULT = 5
 
 
 class ConfigSynonym(NamedTuple):
-    """`name`: as it was told there."""
+    """The value of a setting at one source, under the name that it has there."""
 
     name: str
     value: str
@@ -42,7 +41,7 @@ def _type(definition: SettingDefinition) -> int:
 
 
 def _entry(definition: SettingDefinition, values: Sequence[ConfigSynonym]) -> dict[str, Any]:
-    """`told`: the first one counts."""
+    """Return the entry for one setting. `values` are in order of precedence."""
     return {
         "name": definition.name,
         "value": values[0].value,
@@ -54,7 +53,7 @@ def _entry(definition: SettingDefinition, values: Sequence[ConfigSynonym]) -> di
 
 
 def topic_configs(broker: Broker, values: tuple[Setting, ...], wanted: Iterable[str] | None = None) -> list[dict[str, Any]]:
-    """Every setting of a topic that was told these, or the wanted ones."""
+    """Return the entries of a topic whose overrides are `values`: all entries, or only the `wanted` ones."""
     own = {setting.name: setting.value for setting in values}
     names = KNOWN if wanted is None else [name for name in KNOWN if name in set(wanted)]
     found = []
@@ -65,7 +64,7 @@ def topic_configs(broker: Broker, values: tuple[Setting, ...], wanted: Iterable[
 
 
 def _broker_synonyms(broker: Broker, definition: SettingDefinition, name: str) -> list[ConfigSynonym]:
-    """What this broker has by this name; the default last."""
+    """Return a setting's broker-level values in order of precedence, ending with the default."""
     found = []
     for node, origin in ((broker.node, ConfigSource.BROKER), (ALL_BROKERS, ConfigSource.BROKERS)):
         row = broker.topics.broker_settings.get(node)
@@ -79,7 +78,7 @@ def _broker_synonyms(broker: Broker, definition: SettingDefinition, name: str) -
 
 
 class StaticConfig(NamedTuple):
-    """What a broker is told when it starts, and cannot be told later."""
+    """A broker setting that is fixed at startup."""
 
     name: str
     value: str
@@ -89,7 +88,7 @@ class StaticConfig(NamedTuple):
 
 
 def static_configs(broker: Broker) -> list[StaticConfig]:
-    """By the names that Kafka's tools look for."""
+    """Return the broker's static settings, under the names that Kafka's tools look for."""
     section, node, own = broker.context.section, broker.context.config, ConfigSource.NODE
     advertised = section.advertised_at(section.port) if section.advertised else node.address_of(section.port)
     return [
@@ -112,7 +111,7 @@ def static_configs(broker: Broker) -> list[StaticConfig]:
 
 
 def broker_configs(broker: Broker, wanted: Iterable[str] | None = None) -> list[dict[str, Any]]:
-    """Of this broker: what it was told at its start, then what can be changed."""
+    """Return this broker's entries: the static settings, followed by the dynamic ones."""
     fixed = [
         {
             "name": config.name,
@@ -133,7 +132,7 @@ def broker_configs(broker: Broker, wanted: Iterable[str] | None = None) -> list[
 
 
 def cluster_default_configs(broker: Broker, wanted: Iterable[str] | None = None) -> list[dict[str, Any]]:
-    """What all brokers were told while they ran."""
+    """Return the entries of the dynamic settings that were set for all brokers."""
     row = broker.topics.broker_settings.get(ALL_BROKERS)
     values = [each for each in (row.settings if row is not None else ()) if wanted is None or each.name in set(wanted)]
     return [_entry(BROKER_SETTINGS[each.name], [ConfigSynonym(each.name, each.value, ConfigSource.BROKERS)]) for each in values]

@@ -1,6 +1,7 @@
-"""Settings of topics and brokers, as Kafka's tools read and change them.
+"""Handles the requests that read and change the settings of topics and brokers.
 
-Both are on the log. What a broker is told at its start is in its node's configuration: that is shown, and changed there.
+Topic settings and dynamic broker settings are stored in the state machine. Static broker settings come from the node's
+configuration file, and are read-only here.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ from loggos.streams.topics.records import Setting, Topic
 from loggos.streams.topics.rules import topic_name_error
 from loggos.streams.topics.settings import KNOWN, InvalidSettingError, SettingDefinition, check_topic_settings
 
-# what was told, what is asked, and what may be → what is told from now on
+# (current settings, requested changes, definitions) → the resulting settings
 Change = Callable[[tuple[Setting, ...], Iterable[Any], Mapping[str, SettingDefinition]], Iterable[tuple[str, str | None]]]
 
 
 class ConfigResource(IntEnum):
-    """What has settings."""
+    """The type of a resource that has settings."""
 
     TOPIC = 2
     BROKER = 4
@@ -36,6 +37,8 @@ class ConfigResource(IntEnum):
 
 
 class ConfigOperation(IntEnum):
+    """An operation of IncrementalAlterConfigs."""
+
     SET = 0
     DELETE = 1
     APPEND = 2
@@ -46,6 +49,7 @@ class ConfigOperation(IntEnum):
 
 
 def describe_configs(broker: Broker, request: Request) -> Response:
+    """Handle DescribeConfigs."""
     return {"results": [_describe(broker, request, entry) for entry in request.message.resources]}
 
 
@@ -77,7 +81,7 @@ def _topic(broker: Broker, name: str) -> Topic:
 
 
 def _node(broker: Broker, name: str) -> int:
-    """This broker, or all of them if it has no name. Wrong: another one."""
+    """Return this broker's id, or ALL_BROKERS for an empty name. Raises KafkaError for any other broker."""
     if name not in ("", str(broker.node)):
         raise KafkaError(Code.INVALID_REQUEST, f"this is broker {broker.node}: ask broker {name} itself")
     return int(name or ALL_BROKERS)
@@ -90,7 +94,7 @@ def _unsupported_resource(entry: Any) -> KafkaError:
 
 
 def list_resources(broker: Broker, request: Request) -> Response:
-    """Version 0 asks for client metrics alone, of which there are none."""
+    """Handle ListConfigResources. Version 0 lists only client metrics resources, of which there are none."""
     kinds = request.message.resource_types or (
         [ConfigResource.CLIENT_METRICS] if request.version == 0 else [ConfigResource.TOPIC, ConfigResource.BROKER]
     )
@@ -105,12 +109,12 @@ def list_resources(broker: Broker, request: Request) -> Response:
 
 
 async def alter_configs(broker: Broker, request: Request) -> Response:
-    """What is not named has its default again."""
+    """Handle AlterConfigs. Settings that the request omits return to their defaults."""
     return {"responses": await _alter(broker, request, lambda was, entry, known: [(each.name, each.value) for each in entry])}
 
 
 async def incremental_alter_configs(broker: Broker, request: Request) -> Response:
-    """What is not named stays as it is."""
+    """Handle IncrementalAlterConfigs. Settings that the request omits stay as they are."""
     return {"responses": await _alter(broker, request, _apply_operations)}
 
 
@@ -193,7 +197,7 @@ def _reject_null(configs: Iterable[Any], *, is_incremental: bool) -> None:
 
 
 async def _change(broker: Broker, propose: Callable[[], ChangeSettings | ChangeBrokerSettings], *, validate_only: bool) -> None:
-    """Somebody else may change them at the same time: then it is worked out anew."""
+    """Build the command and propose it. If another client has changed the settings meanwhile, build it again."""
     for left in reversed(range(SETTINGS_TRIES)):
         try:
             command = propose()

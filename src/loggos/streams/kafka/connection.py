@@ -1,15 +1,16 @@
-"""A client's connection: bytes → requests, answers → bytes, in the order in which the requests came.
+"""A Kafka client's connection: splits the input into requests, and sends the responses in request order.
 
-Rules:
-- A request has memory of its own, which is never used again: its records go from there to disk, followers and readers. One that
-  has not come whole has as much as came of it, not as much as it says; an idle connection has none.
-- Answers of one turn of the loop leave together. No request is taken from a client that has too many unanswered, does not read,
-  or holds too much memory (memory_budget.py); then nothing more is read from it.
-- Requests take effect in the order in which they were sent: each waits until the earlier ones are answered. Only consecutive
+- Each request has its own buffer, which is never reused, because its records go from there to the disk, followers and consumers
+  without a copy. The buffer of an incomplete request grows with the bytes received, not with the size that the request claims. An
+  idle connection has no buffer.
+- The responses of one loop iteration are sent together.
+- Backpressure: no request is taken from a client that has too many pending requests, does not read its responses, or holds too
+  much memory (memory_budget.py). Reading from its socket then stops.
+- Requests take effect in the order in which they were sent: each waits until the earlier ones are complete. Only consecutive
   requests of one `pipelined` API overlap, because their handler keeps the order itself.
-- Bytes that are no request end the connection, and that is all.
+- Malformed input closes the connection and has no other effect.
 
-Must not know: what requests mean (apis.py).
+This module does not interpret requests; see apis.py.
 """
 
 from __future__ import annotations
@@ -33,14 +34,17 @@ from loggos.base.limits import (
 from loggos.streams.kafka.memory_budget import MemoryBudget
 
 _SIZE: Final = struct.Struct(">i")
-_HEAD: Final = struct.Struct(">hhih")  # key, version, correlation id, length of the client's id
+_HEAD: Final = struct.Struct(">hhih")  # API key, version, correlation id, length of the client id
 _KEY: Final = struct.Struct(">h")
 _RESPONSE_HEADER: Final = struct.Struct(">ii")
 HEAD_BYTES: Final = _HEAD.size
 
 
 class RawRequest:
-    """One request. `body` begins after the client's id: where the request is flexible, with the tags of its header."""
+    """A request whose body is not decoded yet.
+
+    `body` starts after the client id. In flexible versions it therefore starts with the header's tagged fields.
+    """
 
     __slots__ = ("body", "chunks", "client", "connection", "correlation", "key", "size", "version")
 
@@ -56,7 +60,9 @@ class RawRequest:
         self.chunks: Sequence[Buffer] | None = None
 
     def respond(self, chunks: Sequence[Buffer]) -> None:
-        """Once. What follows the correlation id; nothing at all for a request that wants no answer."""
+        """Provide the bytes that follow the correlation id, or no chunks if the client expects no response. Call this exactly
+        once.
+        """
         assert self.chunks is None
         size = sum(map(len, chunks))
         self.chunks = [_RESPONSE_HEADER.pack(4 + size, self.correlation), *chunks] if chunks else ()
@@ -65,8 +71,13 @@ class RawRequest:
 
 
 class KafkaConnection(asyncio.BufferedProtocol):
-    """`take(request)` may answer at once or later. `gone(self)` is called when it is closed. `number`: a newer one of
-    the same broker has a higher one. `held`: bytes of memory, counted by `room`. `pipelined`: API keys."""
+    """One client connection.
+
+    - `on_request(request)` may respond at once or later. `on_closed(self)` is called when the connection has closed.
+    - `number` is higher for later connections to the same broker.
+    - `held` is the memory in bytes that `budget` has counted for this connection.
+    - `pipelined` has the API keys whose requests may overlap.
+    """
 
     def __init__(
         self,
@@ -77,17 +88,17 @@ class KafkaConnection(asyncio.BufferedProtocol):
         pipelined: Container[int] = (),
     ) -> None:
         self._on_request, self._on_closed, self.number, self._budget = on_request, on_closed, number, budget or MemoryBudget()
-        self._buffered: memoryview | None = None  # what came and was not taken, and place for more of the same request
-        self._end = 0  # of what came
+        self._buffered: memoryview | None = None  # unprocessed input, with space for more of the same request
+        self._end = 0  # how much of that buffer is filled
         self._waiting: deque[RawRequest] = deque()
         self._pipelined = pipelined
-        self._in_progress = 0  # requests without an answer; all have the same API key
+        self._in_progress = 0  # requests without a response; all have the same API key
         self._last_key = -1
         self._is_draining = False  # the next request waits until none is in progress
-        self._unread = 0  # answers that the system does not take
-        self._taken = 0  # requests, in this turn of the loop
+        self._unread = 0  # response bytes that the socket has not accepted
+        self._taken = 0  # requests taken in this loop iteration
         self._is_scheduled = self._is_paused = False
-        self._throttled_until = 0.0  # by the loop's clock; no request is taken before
+        self._throttled_until = 0.0  # in loop time; no request is taken before then
         self.held = 0
         self.host, self.local_address = "", ("", 0)
 
@@ -104,12 +115,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._on_closed(self)
 
     def close(self) -> None:
+        """Close the connection after sending the buffered output."""
         self._transport.close()
 
     def evict(self) -> None:
+        """Close the connection at once, discarding the buffered output."""
         self._transport.abort()
 
-    # --- in ------------------------------------------------------------------------------------------------------------------
+    # --- input ------------------------------------------------------------------------------------------------------------------
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._budget.read_buffer[: self._budget.read_max] if self._buffered is None else self._buffered[self._end :]
@@ -132,7 +145,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._process(buffered[: self._end], is_own=True)
 
     def _process(self, data: memoryview, *, is_own: bool = False) -> None:
-        """Take the requests in it, and keep the rest. `is_own`: nobody else uses this memory."""
+        """Dispatch the requests in `data` and buffer the rest. `is_own` means that the memory is not shared and needs no copy."""
         try:
             at = self._take_requests(data, is_own=is_own)
         except FrameError:
@@ -143,7 +156,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._pause_or_read()
 
     def _take_requests(self, data: memoryview, *, is_own: bool) -> int:
-        """Gives where the first one begins that was not taken."""
+        """Dispatch as many requests as allowed, and return the position of the first one that is left."""
         at = 0
         while len(data) - at >= _SIZE.size and not self._is_blocked():
             size = _SIZE.unpack_from(data, at)[0]
@@ -172,7 +185,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return key == self._last_key and key in self._pipelined
 
     def _buffer_rest(self, rest: memoryview) -> None:
-        """Keep it, with place for more of its first request: but for not much more than has come."""
+        """Buffer the unprocessed input with space for more of its first request, in proportion to what has arrived."""
         size = _SIZE.size + (_SIZE.unpack_from(rest)[0] if len(rest) >= _SIZE.size else 0)
         more = min(
             size - len(rest), max(3 * len(rest), KAFKA_INITIAL_BUFFER_BYTES), max(self._budget.free // 2, KAFKA_GUARANTEED_BYTES)
@@ -183,12 +196,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._count(len(buffer))
 
     def _next_turn(self) -> None:
-        """Others had theirs."""
+        """Continue after the other connections have had their turn."""
         self._taken = 0
         self.resume()
 
     def throttle(self, wait_ms: int) -> None:
-        """Take no request for so long; what is answered leaves."""
+        """Take no requests for this long. Responses are still sent."""
         loop = asyncio.get_running_loop()
         until = loop.time() + wait_ms / 1000
         if until > self._throttled_until:
@@ -200,9 +213,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._throttled_until = 0.0
             self.resume()
 
-    # --- out -----------------------------------------------------------------------------------------------------------------
+    # --- output -----------------------------------------------------------------------------------------------------------------
 
     def on_response(self, size: int) -> None:
+        """Account for a response of `size` bytes, and schedule sending it."""
         if self._transport.is_closing():
             return
         self._count(size)
@@ -239,23 +253,24 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._count(size - self._unread)
         self._unread = size
 
-    # --- memory, and whether to go on ----------------------------------------------------------------------------------------
+    # --- memory and backpressure ------------------------------------------------------------------------------------------------
 
     def _count(self, more: int) -> None:
-        if not self._transport.is_closing():  # what it holds then is forgotten when it is closed
+        if not self._transport.is_closing():  # a closing connection's memory is released all at once
             self._budget.count(self, more)
 
     def reserve(self, size: int) -> int:
-        """For an answer in the making: as much of that as there is room for. `give_back` it."""
+        """Reserve up to `size` bytes for building a response, and return the amount granted. Pass it to `release` afterwards."""
         size = max(min(size, max(self._budget.free // 2, KAFKA_GUARANTEED_BYTES)), 0)
         self._count(size)
         return size
 
     def release(self, size: int) -> None:
+        """Release memory that `reserve` granted."""
         self._count(-size)
 
     def _is_blocked(self) -> bool:
-        """Must its next request wait?"""
+        """Return whether the next request must wait."""
         return (
             self._unread > 0
             or self._is_draining
@@ -267,13 +282,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         )
 
     def resume(self) -> None:
-        """Take what waits, if it may be taken by now."""
+        """Process the buffered input if the connection is not blocked any more."""
         if self._is_paused and not self._is_blocked():
             self._process_buffered()
         self._pause_or_read()
 
     def _pause_or_read(self) -> None:
-        """Nothing more is read while what came has to wait, and there is no place left for more."""
+        """Pause reading while the connection is blocked and its buffer is full, and resume otherwise."""
         if self._transport.is_closing():
             return
         is_paused = self._buffered is not None and self._end == len(self._buffered) and self._is_blocked()

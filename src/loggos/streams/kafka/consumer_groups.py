@@ -1,4 +1,4 @@
-"""Groups whose coordinator shares out the partitions (KIP-848): a member's heartbeat is all that it asks."""
+"""Handles the requests of the consumer group protocol (KIP-848), in which members send only heartbeats."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.group_admin import OPERATIONS
 
 ID_BYTES: Final = 16
-MEMBER_TYPE: Final = 1  # one of this kind, and not of the classic one
+MEMBER_TYPE: Final = 1  # a consumer-protocol member, as opposed to a classic one
 
 
 async def consumer_group_heartbeat(broker: Broker, request: Request) -> Response:
+    """Handle ConsumerGroupHeartbeat."""
     message = request.message
     error, reason = _validate(request)
     if error != Code.NONE:
@@ -49,7 +50,7 @@ async def consumer_group_heartbeat(broker: Broker, request: Request) -> Response
 
 
 def _validate(request: Request) -> tuple[Code, str]:
-    """What a member cannot ask for."""
+    """Return the error code and message for an invalid heartbeat, or NONE and ""."""
     message = request.message
     epoch, assignor = message.member_epoch, message.server_assignor
     wants_none = message.subscribed_topic_names is None and message.subscribed_topic_regex is None
@@ -75,6 +76,7 @@ def _partitions_by_id(given: tuple[TopicPartitions, ...]) -> list[dict[str, Any]
 
 
 async def consumer_group_describe(broker: Broker, request: Request) -> Response:
+    """Handle ConsumerGroupDescribe."""
     return {"groups": [await _describe(broker, request, name) for name in request.message.group_ids]}
 
 
@@ -116,7 +118,7 @@ def _member(broker: Broker, member: ConsumerMember) -> dict[str, Any]:
 
 
 def _partitions_with_names(broker: Broker, given: tuple[TopicPartitions, ...]) -> list[dict[str, Any]]:
-    """Of topics that exist."""
+    """Return an assignment with topic names, omitting deleted topics."""
     topics = broker.topics.topics
     found = [(share, topics[share.topic]) for share in given if share.topic in topics]
     return [{"topic_id": share.topic, "topic_name": topic.name, "partitions": share.partitions} for share, topic in found]

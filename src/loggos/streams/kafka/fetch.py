@@ -1,4 +1,4 @@
-"""Fetch, and where to begin."""
+"""Handles Fetch and ListOffsets."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from loggos.streams.replicas.rules import LeaderEpoch, epoch_at
 
 logger = logging.getLogger(__name__)
 
-LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL = -1, -2, -3, -4  # instead of a time
+LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL = -1, -2, -3, -4  # special timestamps of ListOffsets
 LATEST_TIERED = -5  # there is no such offset without tiered storage
 READ_COMMITTED = 1  # isolation level
 FULL_FETCH_EPOCHS = (-1, 0)  # with these session epochs a request names all its partitions, whatever its session id (KIP-227)
@@ -44,7 +44,8 @@ class FetchSize:
             return ReadResult([], offset)
         found = await partition.read(offset, max(limit, 1), until)
         size = sum(map(len, found.chunks))
-        # Whole batches seldom fill the limit exactly, so a backlog counts as the limit: else the consumer would wait in vain.
+        # Whole batches seldom fill the limit exactly, so a backlog counts as the limit. Otherwise the consumer would wait
+        # needlessly.
         has_backlog = size > 0 and found.end < until
         self.available += max(size, partition_limit) if has_backlog else size
         if self.returned and size > limit:
@@ -55,6 +56,7 @@ class FetchSize:
 
 
 async def fetch(broker: Broker, request: Request) -> Response:
+    """Handle Fetch, waiting up to `max_wait_ms` for `min_bytes`. Fetch sessions are not supported."""
     message = request.message
     if message.session_epoch not in FULL_FETCH_EPOCHS:
         return {"error_code": Code.FETCH_SESSION_ID_NOT_FOUND}
@@ -106,7 +108,7 @@ async def _read(broker: Broker, request: Request, size: FetchSize) -> tuple[list
 
 
 def _leader_error(partition: LocalReplica | Code, client_epoch: int) -> Code:
-    """Why this node says nothing of the partition to a client that knows this leader epoch (-1: none)."""
+    """Return NONE if this broker leads the partition in the client's leader epoch (-1 for any), or else the error code."""
     if isinstance(partition, Code):
         return partition
     if partition.leader_state is None:
@@ -124,8 +126,11 @@ async def _catch_up(broker: Broker) -> bool:
 
 
 async def _confirm_leadership(broker: Broker, partition: LocalReplica) -> bool:
-    """A consumer that is told that its offset is out of range gives up its place, so the cell is asked first. A lease does not
-    tell: a partition may go to another while this broker lives and its copy of the log stands still, as on a full disk."""
+    """Confirm with a read barrier that this broker still leads the partition.
+
+    A consumer that receives OFFSET_OUT_OF_RANGE discards its position, so that error must not come from a former leader. A lease
+    is not enough: leadership may move while this broker is live but its view of the cluster log is stalled, as on a full disk.
+    """
     leading = partition.leader_state
     return await _catch_up(broker) and partition.leader_state is leading
 
@@ -141,7 +146,7 @@ async def _read_partition(
     answer |= {"high_watermark": watermark, "last_stable_offset": stable, "log_start_offset": log.start}
     answer["aborted_transactions"] = [] if is_committed else None
     if one.fetch_offset > log.end and not await _confirm_leadership(broker, partition):
-        return answer | {"error_code": Code.NOT_LEADER_OR_FOLLOWER}  # others may lead, and have it
+        return answer | {"error_code": Code.NOT_LEADER_OR_FOLLOWER}  # another broker may lead and have that offset
     if not log.start <= one.fetch_offset <= log.end:
         return answer | {"error_code": Code.OFFSET_OUT_OF_RANGE}
     try:
@@ -157,6 +162,7 @@ async def _read_partition(
 
 
 async def list_offsets(broker: Broker, request: Request) -> Response:
+    """Handle ListOffsets."""
     named = Counter([(entry.name, one.partition_index) for entry in request.message.topics for one in entry.partitions])
     if any(find_replica(broker, *key) in MISSING for key in named):
         await _catch_up(broker)  # the client may have learnt of a new topic before this broker did

@@ -1,5 +1,6 @@
-"""Fetch's answer as bytes, by hand: its records are not copied, but sent from where they lie. A test holds it to the general
-codec. Pure.
+"""A hand-written encoder for Fetch responses, which sends record batches without copying them.
+
+A test compares it with the generic codec.
 """
 
 from __future__ import annotations
@@ -15,14 +16,14 @@ FLEXIBLE_FROM: Final = 12
 IDS_FROM: Final = 13
 _INT: Final = struct.Struct(">i")
 _SHORT: Final = struct.Struct(">h")
-_BEGIN: Final = struct.Struct(">ihi")  # time to wait, error, session
-_PARTITION: Final = struct.Struct(">ihqqq")  # number, error, watermark, last stable offset, start of the log
+_BEGIN: Final = struct.Struct(">ihi")  # throttle time, error, session id
+_PARTITION: Final = struct.Struct(">ihqqq")  # partition, error, high watermark, last stable offset, log start offset
 _OLD_PARTITION: Final = struct.Struct(">ihqq")
 _ABORTED: Final = struct.Struct(">qq")  # producer, first offset
 
 
 def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
-    """`responses`, each with its `partitions`, whose `records` are lists of buffers."""
+    """Encode a Fetch response as a list of buffers. Each partition's `records` must be a list of buffers."""
     chunks: list[Buffer] = []
     out = bytearray()
     is_flexible = version >= FLEXIBLE_FROM
@@ -52,7 +53,7 @@ def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
 
 
 def _put_partition(chunks: list[Buffer], out: bytearray, partition: Mapping[str, Any], version: int) -> bytearray:
-    """Gives where to go on: in a new piece, where records came between."""
+    """Encode one partition. Return the buffer to continue in, which is a fresh one if records were added to `chunks`."""
     is_flexible = version >= FLEXIBLE_FROM
     numbers = (
         partition["partition_index"],
@@ -68,7 +69,7 @@ def _put_partition(chunks: list[Buffer], out: bytearray, partition: Mapping[str,
         if is_flexible:
             out.append(0)
     if version >= 11:
-        out += _INT.pack(-1)  # read from the leader
+        out += _INT.pack(-1)  # no preferred read replica
     records = partition["records"]
     _put_count(out, sum(map(len, records)), is_flexible)
     if records:

@@ -1,4 +1,4 @@
-"""Groups as who looks after them sees them: which there are, who is in them, and how to be rid of them."""
+"""Handles the requests that list, describe and delete groups and their offsets."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from loggos.streams.groups.records import GroupType, Member, Offset
 from loggos.streams.groups.rules import DeleteOffsets, DropGroup
 from loggos.streams.kafka.apis import Api, Request, Response
 
-CONSUMER_PROTOCOL: Final = "consumer"  # the type of protocol whose metadata say which topics are read
+CONSUMER_PROTOCOL: Final = "consumer"  # the protocol type whose metadata lists the subscribed topics
 EMPTY: Final = ClassicGroupState.EMPTY.value
 STABLE: Final = ClassicGroupState.STABLE.value
-NOT_FOUND_FROM: Final = 6  # the version of DescribeGroups that says so; before it such a group is "Dead"
-OPERATIONS: Final = 1 << 3 | 1 << 6 | 1 << 8  # where nobody is refused anything: read, delete, describe
+NOT_FOUND_FROM: Final = 6  # the first DescribeGroups version with GROUP_ID_NOT_FOUND; earlier ones report "Dead"
+OPERATIONS: Final = 1 << 3 | 1 << 6 | 1 << 8  # the authorized operations: read, delete, describe
 
 
 async def list_groups(broker: Broker, request: Request) -> Response:
-    """Each broker names those that it coordinates; clients ask all of them."""
+    """Handle ListGroups. A broker lists only the groups that it coordinates, and clients query every broker."""
     groups, message = broker.groups, request.message
     states = {state.lower() for state in message.states_filter}
     types = {kind.lower() for kind in message.types_filter}
@@ -39,6 +39,7 @@ async def list_groups(broker: Broker, request: Request) -> Response:
 
 
 async def describe_groups(broker: Broker, request: Request) -> Response:
+    """Handle DescribeGroups, which covers classic groups."""
     return {"groups": [await _describe(broker, request, name) for name in request.message.groups]}
 
 
@@ -74,6 +75,7 @@ def _member(member: Member, state: str) -> dict[str, Any]:
 
 
 async def delete_groups(broker: Broker, request: Request) -> Response:
+    """Handle DeleteGroups. Only empty groups can be deleted."""
     names = dict.fromkeys(request.message.groups_names)
     return {"results": [{"group_id": name, "error_code": await _delete(broker, name)} for name in names]}
 
@@ -97,7 +99,7 @@ async def _delete(broker: Broker, name: str) -> Code:
 
 
 async def _delete_offsets(broker: Broker, group: str, offsets: list[Offset]) -> Code:
-    """As many as one command takes."""
+    """Delete as many of these offsets as fit into one command."""
     named = tuple([(each.topic, each.partition, each.committed_ms) for each in offsets[:GROUP_OFFSETS_PER_COMMAND_MAX]])
     row = broker.groups.log.groups.get(group)
     outcome = await broker.context.propose(DeleteOffsets(group, row.generation if row is not None else 0, named))
@@ -107,7 +109,7 @@ async def _delete_offsets(broker: Broker, group: str, offsets: list[Offset]) -> 
 
 
 async def delete_offsets(broker: Broker, request: Request) -> Response:
-    """Of topics that none of the group's members reads."""
+    """Handle OffsetDelete. Offsets of topics that a member subscribes to are kept."""
     name, log = request.message.group_id, broker.groups.log
     error = await broker.groups.coordinator_error(name)
     group = log.groups.get(name)
@@ -142,7 +144,7 @@ async def delete_offsets(broker: Broker, request: Request) -> Response:
 
 
 def subscribed_topics(metadata: bytes) -> list[str]:
-    """The topics that a consumer wants, as it told the leader of its group; none, if nobody can read that."""
+    """Return the topics in a classic consumer's metadata, or an empty list if it cannot be decoded."""
     known = messages()["ConsumerProtocolSubscription", "data"].versions
     version = min(int.from_bytes(metadata[:2], "big"), known[-1])
     try:

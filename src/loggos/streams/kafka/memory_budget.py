@@ -1,10 +1,8 @@
-"""What Kafka's clients hold of this process's memory, all together: requests that come in or have no answer yet, and answers that
-they do not read.
+"""Limits the memory that all Kafka clients together hold in incomplete requests, pending requests and unread responses.
 
-Rules:
-- A client may hold as much as is still free. So one that floods gets half of all, two get a third each, and something is always
-  left for who comes next. Who has more is not read from: TCP holds back the rest.
-- When somebody has waited for long, and those who hold the memory do not move, the one that holds most is disconnected.
+- A client may hold as much as is still free. One flooding client therefore gets half of the budget, two get a third each, and
+  some is always left for the next client. A client above its share is not read from, so TCP applies backpressure.
+- If a client has waited for long and memory use has not fallen, the client that holds the most is disconnected.
 
 Source: dynamic queue length thresholds for shared-memory switches, Choudhury and Hahne 1998.
 """
@@ -21,21 +19,21 @@ logger = logging.getLogger(__name__)
 
 
 class BudgetHolder(Protocol):
-    """A client's connection."""
+    """A connection whose memory is counted. `held` is in bytes."""
 
     held: int
 
     def resume(self) -> None:
-        """There may be room again."""
+        """Continue processing, because memory may be free again."""
         ...
 
     def evict(self) -> None:
-        """Disconnect it."""
+        """Close the connection at once."""
         ...
 
 
 class MemoryBudget:
-    """Of one door. `landing`: where all connections read to; what is to stay is copied from there."""
+    """The memory budget of one server. All connections read into `read_buffer`, and copy out what they keep."""
 
     def __init__(self, size: int = KAFKA_HELD_BYTES_MAX, wait_ms: int = KAFKA_MEMORY_WAIT_MS) -> None:
         self._size, self._wait_s = size, wait_ms / 1000
@@ -49,19 +47,20 @@ class MemoryBudget:
 
     @property
     def free(self) -> int:
+        """The unused part of the budget, in bytes."""
         return max(self._size - self.held, 0)
 
     @property
     def read_max(self) -> int:
-        """So much may come from one connection at a time."""
+        """The most bytes to read from one connection at a time."""
         return min(max(self.free, KAFKA_GUARANTEED_BYTES), KAFKA_INPUT_BYTES)
 
     def allows(self, holder: BudgetHolder) -> bool:
-        """May it hold more? A little always, so that nobody is shut out."""
+        """Return whether a connection may take more memory. A small amount is always allowed, so that no client starves."""
         return holder.held <= max(self.free, KAFKA_GUARANTEED_BYTES)
 
     def count(self, holder: BudgetHolder, more: int) -> None:
-        """It holds so much more, or less."""
+        """Add `more` bytes to what a connection holds. A negative number releases memory."""
         holder.held += more
         self.held += more
         if holder.held:
@@ -73,12 +72,12 @@ class MemoryBudget:
             asyncio.get_running_loop().call_soon(self._resume_waiters)
 
     def forget(self, holder: BudgetHolder) -> None:
-        """The client is gone, with all that it held."""
+        """Release everything that a closed connection held."""
         self._waiting.pop(holder, None)
         self.count(holder, -holder.held)
 
     def wait(self, holder: BudgetHolder) -> None:
-        """It has more than it may: `resume` is called when something is free."""
+        """Register a connection that is above its share. Its `resume` is called when memory is free."""
         self._waiting[holder] = None
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._wait_s, self._evict_if_stuck, holder, self.held)
@@ -90,7 +89,7 @@ class MemoryBudget:
             holder.resume()
 
     def _evict_if_stuck(self, first: BudgetHolder, held: int) -> None:
-        """`first` waits since then, when so much was held."""
+        """Evict the largest holder if `first` is still waiting, and memory use has not fallen below `held`."""
         self._timer = None
         if first in self._waiting and self.held >= held:
             heaviest = max(self._holders, key=lambda each: each.held)

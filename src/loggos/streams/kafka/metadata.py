@@ -1,4 +1,4 @@
-"""Who is there, and who leads what: Metadata and its kin."""
+"""Handles Metadata, DescribeCluster, DescribeTopicPartitions and DescribeQuorum."""
 
 from __future__ import annotations
 
@@ -19,28 +19,30 @@ from loggos.streams.topics.rules import topic_name_error
 
 _NO_ID: Final = bytes(UUID_BYTES)
 _NOT_REQUESTED: Final = -(1 << 31)
-_NULL_NAMES_FROM: Final = 12  # the version of Metadata from which a topic may have no name
-_BROKERS: Final = 1  # end points that DescribeCluster may be asked for
-METADATA_TOPIC: Final = "__cluster_metadata"  # the log of a Kafka cluster itself, as its tools call it
+_NULL_NAMES_FROM: Final = 12  # the first Metadata version in which a topic's name may be null
+_BROKERS: Final = 1  # DescribeCluster's endpoint type for brokers
+METADATA_TOPIC: Final = "__cluster_metadata"  # the name by which Kafka's tools ask for the cluster log
 
 
 def _bits(*operations: int) -> int:
     return sum([1 << operation for operation in operations])
 
 
-TOPIC_OPERATIONS: Final = _bits(3, 4, 5, 6, 7, 8, 10, 11)  # read, write, create, delete, alter, describe, settings
-CLUSTER_OPERATIONS: Final = _bits(5, 7, 8, 9, 10, 11, 12)  # create, alter, describe, cluster action, settings, idempotent write
+TOPIC_OPERATIONS: Final = _bits(3, 4, 5, 6, 7, 8, 10, 11)  # read, write, create, delete, alter, describe, configs
+CLUSTER_OPERATIONS: Final = _bits(5, 7, 8, 9, 10, 11, 12)  # create, alter, describe, cluster action, configs, idempotent write
 
 
 # --- Metadata ----------------------------------------------------------------------------------------------------------------
 
 
 async def metadata(broker: Broker, request: Request) -> Response:
+    """Handle Metadata. Missing topics are created if the request and the configuration allow it."""
     message = request.message
     await _await_first_broker(broker)
     await _await_new_leaders(broker, request)
     known = broker_endpoints(broker, request.connection, fenced=True)
-    # librdkafka gives up a broker that is not named, and for a second whatever it led, though the successor is named beside it
+    # A broker that was just lost stays listed. Otherwise librdkafka abandons its partitions for a second, even though the
+    # response names their next leader.
     live = [endpoint for endpoint in known if not endpoint.is_fenced or broker.has_just_lost(endpoint.node)]
     controller = controller_id(broker, live)
     wanted = message.topics
@@ -71,8 +73,11 @@ async def _await_first_broker(broker: Broker) -> None:
 
 
 async def _await_new_leaders(broker: Broker, request: Request) -> None:
-    """Clients ask at once when they lose a leader. If they are told of the same one, they ask again after a second or two: so
-    they wait for its successor. They may be a moment ahead of this broker, which loses it, too."""
+    """Delay the response while a requested partition's leader has just been lost and has no successor yet.
+
+    Clients refresh their metadata as soon as they lose a leader. If they get the same leader again, they back off for a second or
+    two. A client may notice the loss a moment before this broker does, hence the initial sleep.
+    """
     others = {row.leader: None for row in _requested_partitions(broker, request) if row.leader != broker.node}
     if others:
         await asyncio.sleep(LEADER_POLL_MS / 1000)
@@ -135,22 +140,27 @@ def _address_fields(endpoint: BrokerEndpoint) -> dict[str, Any]:
 
 
 def broker_entries(found: Iterable[BrokerEndpoint]) -> list[dict[str, Any]]:
+    """Return the `brokers` field of a response."""
     return [{"node_id": endpoint.node, **_address_fields(endpoint)} for endpoint in found]
 
 
 def controller_id(broker: Broker, found: Iterable[BrokerEndpoint]) -> int:
-    """Any broker will do: what changes something goes to the log. NotReadyError: none is known yet, as when the first one starts.
-    A client that heard so might ask again only after a minute; one that is sent away comes back at once."""
+    """Return the node id to report as the controller. Any live broker will do, because all changes go through the cluster log.
+
+    Raises NotReadyError, which closes the connection, if no broker has registered yet. A client that is disconnected retries at
+    once, whereas one that receives no controller may wait a minute.
+    """
     live = [endpoint.node for endpoint in found if not endpoint.is_fenced and endpoint.node in broker.topics.brokers]
     if not live:
         raise NotReadyError("no broker is known yet")
     return min(live)
 
 
-# --- its kin -----------------------------------------------------------------------------------------------------------------
+# --- related requests -----------------------------------------------------------------------------------------------------------
 
 
 async def describe_cluster(broker: Broker, request: Request) -> Response:
+    """Handle DescribeCluster."""
     message = request.message
     if message.endpoint_type != _BROKERS:
         what = "clients reach brokers here, and no controllers"
@@ -168,7 +178,7 @@ async def describe_cluster(broker: Broker, request: Request) -> Response:
 
 
 def describe_topic_partitions(broker: Broker, request: Request) -> Response:
-    """Topics by their names, so many partitions at a time; the answer's cursor says where the next page begins."""
+    """Handle DescribeTopicPartitions. Topics are sorted by name, and the response's cursor marks the start of the next page."""
     message = request.message
     left = max(1, min(message.response_partition_limit, KAFKA_PARTITIONS_PER_PAGE_MAX))
     topics: list[dict[str, Any]] = []
@@ -190,7 +200,7 @@ def describe_topic_partitions(broker: Broker, request: Request) -> Response:
 
 
 def _from_cursor(broker: Broker, message: Any) -> Iterator[tuple[str, Topic | None, int]]:
-    """The wanted topics from the cursor on, each with the partition to begin with."""
+    """Yield the requested topics from the cursor on, each with its first partition number."""
     cursor = message.cursor
     names = {topic.name for topic in message.topics} or {topic.name for topic in broker.topics.topics}
     for name in sorted(names):
@@ -200,8 +210,10 @@ def _from_cursor(broker: Broker, message: Any) -> Iterator[tuple[str, Topic | No
 
 
 def describe_quorum(broker: Broker, request: Request) -> Response:
-    """Of the cell's log: its voters, and how far this node's copy is. How far the others are is not known here, nor under
-    which ballot the leader leads."""
+    """Handle DescribeQuorum with the voters of the cluster log and this node's position in it.
+
+    The other nodes' positions and the leader's ballot are not known in this process.
+    """
     topics = []
     for entry in request.message.topics:
         found = [_quorum(broker, entry.topic_name, one.partition_index) for one in entry.partitions]

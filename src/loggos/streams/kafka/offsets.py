@@ -1,4 +1,4 @@
-"""How far groups have read: committed, asked for, forgotten."""
+"""Handles OffsetCommit and OffsetFetch."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ _UNSTABLE = {**_NONE, "error_code": Code.UNSTABLE_OFFSET_COMMIT}
 
 
 async def offset_commit(broker: Broker, request: Request) -> Response:
+    """Handle OffsetCommit."""
     message = request.message
     positions, errors = [], {}
     for entry in message.topics:
@@ -47,6 +48,7 @@ async def offset_commit(broker: Broker, request: Request) -> Response:
 
 
 async def offset_fetch(broker: Broker, request: Request) -> Response:
+    """Handle OffsetFetch. It waits for the group's pending commits and for a read barrier, so the offsets are never stale."""
     message = request.message
     for name in [group.group_id for group in message.groups] if request.version >= 8 else [message.group_id]:
         await broker.groups.wait_for_commits(name)
@@ -60,8 +62,11 @@ async def offset_fetch(broker: Broker, request: Request) -> Response:
 
 
 def _member_offsets(broker: Broker, entry: Any, error: Code, is_stable: bool) -> dict[str, Any]:
-    """Where the coordinator shares out partitions, a member says in which epoch it asks: it may have lost them since.
-    Classic groups ignore both fields, which franz-go fills in for them too."""
+    """Return one group's offsets after checking the member's epoch.
+
+    A consumer-protocol member sends its epoch, because it may have lost its partitions since. Classic groups ignore both fields,
+    which franz-go fills in for them too.
+    """
     log = broker.groups.log
     group = log.groups.get(entry.group_id)
     is_anonymous = not entry.member_id and entry.member_epoch < 0
@@ -71,7 +76,7 @@ def _member_offsets(broker: Broker, entry: Any, error: Code, is_stable: bool) ->
 
 
 def _group_offsets(broker: Broker, name: str, wanted: Any, error: Code, is_stable: bool) -> dict[str, Any]:
-    """`is_stable`: who asks wants to wait for transactions that may still commit other offsets."""
+    """Return one group's offsets. With `is_stable`, offsets that an open transaction may change are reported as unstable."""
     if error != Code.NONE:
         return {"group_id": name, "error_code": error, "topics": [_topic_error(entry, error) for entry in wanted or ()]}
     if wanted is None:
@@ -80,8 +85,10 @@ def _group_offsets(broker: Broker, name: str, wanted: Any, error: Code, is_stabl
 
 
 def _topic_error(entry: Any, error: Code) -> dict[str, Any]:
-    """Each partition says it, too: older clients look nowhere else, and would take an empty answer for a group that has read
-    nothing."""
+    """Return a topic's response with the error in every partition.
+
+    Older clients look nowhere else, and would take an empty response to mean that the group has no offsets.
+    """
     partitions = [{"partition_index": number, **_NONE, "error_code": error} for number in entry.partition_indexes]
     return {"name": entry.name, "partitions": partitions}
 
@@ -99,7 +106,7 @@ def _topic_offsets(broker: Broker, group: str, entry: Any, is_stable: bool) -> d
 
 
 def _is_unstable(broker: Broker, key: OffsetKey) -> bool:
-    """May a transaction still commit another offset?"""
+    """Return whether an open transaction may still commit this offset."""
     return bool(broker.transactions.log.offsets_for.count(key))
 
 

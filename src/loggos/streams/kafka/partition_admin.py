@@ -1,4 +1,6 @@
-"""Where partitions lie, who leads them and how much they hold: elections, moves, sizes, epochs, and old records that go."""
+"""Handles the administrative requests about partitions: leader elections, reassignments, log sizes, leader epochs and
+DeleteRecords.
+"""
 
 from __future__ import annotations
 
@@ -18,17 +20,19 @@ from loggos.streams.replicas.rules import LeaderEpoch
 from loggos.streams.topics.changes import DeleteBefore, ElectPreferred, ElectUnclean, ReassignPartition
 from loggos.streams.topics.records import PartitionRow
 
-HIGH_WATERMARK: Final = -1  # in the place of an offset
+HIGH_WATERMARK: Final = -1  # in place of an offset in DeleteRecords
 DONE: Final = {"error_code": Code.NONE, "error_message": None}
 
 
 class ElectionType(IntEnum):
+    """The election type of an ElectLeaders request."""
+
     PREFERRED = 0
     UNCLEAN = 1
 
 
 def _row(broker: Broker, name: str, number: int) -> PartitionRow:
-    """Wrong: there is no such partition."""
+    """Return a partition's row. Raises KafkaError if there is no such partition."""
     topic = broker.topics.named(name)
     row: PartitionRow | None = broker.topics.partitions.get((topic.id, number)) if topic is not None else None
     if row is None:
@@ -40,7 +44,7 @@ def _row(broker: Broker, name: str, number: int) -> PartitionRow:
 
 
 async def elect_leaders(broker: Broker, request: Request) -> Response:
-    """None named: every partition, of which those are answered that got another leader."""
+    """Handle ElectLeaders. A request without partitions covers all of them, and omits those that needed no election."""
     message, names = request.message, {topic.id: topic.name for topic in broker.topics.topics}
     if message.election_type not in list(ElectionType):
         return {"error_code": Code.INVALID_REQUEST, "replica_election_results": []}
@@ -68,7 +72,7 @@ async def elect_leaders(broker: Broker, request: Request) -> Response:
 
 
 def _check_electable(broker: Broker, row: PartitionRow, election: ElectionType) -> PartitionRow:
-    """Wrong: nobody else is to lead it."""
+    """Return the row if the election is needed and possible. Raises KafkaError otherwise."""
     topics = broker.topics
     if election is ElectionType.UNCLEAN:
         if topics.has_leader(row):
@@ -92,10 +96,11 @@ def _elections(rows: Iterable[PartitionRow], election: ElectionType) -> Iterable
     return [ElectPreferred(tuple(named[first : first + step])) for first in range(0, len(named), step)]
 
 
-# --- moves -------------------------------------------------------------------------------------------------------------------
+# --- reassignments --------------------------------------------------------------------------------------------------------------
 
 
 async def alter_reassignments(broker: Broker, request: Request) -> Response:
+    """Handle AlterPartitionReassignments."""
     may_change = request.message.allow_replication_factor_change
     moves = [(topic.name, one) for topic in request.message.topics for one in topic.partitions]
     answers = await asyncio.gather(*[_reassign(broker, name, one, may_change) for name, one in moves])
@@ -110,7 +115,7 @@ async def alter_reassignments(broker: Broker, request: Request) -> Response:
 
 
 async def _reassign(broker: Broker, name: str, asked: Any, may_change: bool) -> dict[str, Any]:
-    """No nodes: call off the move that is under way."""
+    """Start one reassignment, or cancel the one in progress if `replicas` is null."""
     try:
         row = _row(broker, name, asked.partition_index)
         nodes = tuple(asked.replicas or ())
@@ -145,6 +150,7 @@ def _check_assignment(broker: Broker, row: PartitionRow, nodes: tuple[int, ...],
 
 
 def list_reassignments(broker: Broker, request: Request) -> Response:
+    """Handle ListPartitionReassignments."""
     asked = request.message.topics
     wanted = None if asked is None else {(each.name, number) for each in asked for number in each.partition_indexes}
     names = {topic.id: topic.name for topic in broker.topics.topics}
@@ -157,11 +163,11 @@ def list_reassignments(broker: Broker, request: Request) -> Response:
     return {"error_message": None, "topics": [{"name": name, "partitions": found} for name, found in topics.items()]}
 
 
-# --- what this node has ------------------------------------------------------------------------------------------------------
+# --- local replicas -------------------------------------------------------------------------------------------------------------
 
 
 async def describe_log_dirs(broker: Broker, request: Request) -> Response:
-    """One directory, with the replicas that lie in it."""
+    """Handle DescribeLogDirs. A node has one directory, which holds all its replicas."""
     asked = request.message.topics
     wanted = None if asked is None else {(each.topic, number) for each in asked for number in each.partitions}
     topics: dict[str, list[dict[str, Any]]] = {}
@@ -181,7 +187,7 @@ async def describe_log_dirs(broker: Broker, request: Request) -> Response:
 
 
 def _leader_replica(broker: Broker, name: str, number: int, epoch: int = -1) -> Replica:
-    """`epoch`: of its leader, as the client knows it; -1: it does not say. Wrong: another broker leads it, or in another one."""
+    """Return the local replica if it is the leader in `epoch` (-1 for any). Raises KafkaError otherwise."""
     row = _row(broker, name, number)
     replica = broker.partitions.get(row.key)
     if replica is None or replica.leader_state is None:
@@ -193,7 +199,7 @@ def _leader_replica(broker: Broker, name: str, number: int, epoch: int = -1) -> 
 
 
 async def delete_records(broker: Broker, request: Request) -> Response:
-    """Up to an offset, or all that is safe (-1)."""
+    """Handle DeleteRecords. The offset -1 stands for the high watermark."""
     topics = []
     for asked in request.message.topics:
         found = [await _delete_before(broker, asked.name, one.partition_index, one.offset) for one in asked.partitions]
@@ -217,7 +223,7 @@ async def _delete_before(broker: Broker, name: str, number: int, offset: int) ->
 
 
 def offset_for_leader_epoch(broker: Broker, request: Request) -> Response:
-    """How far a leader epoch came: a client that read beyond that has read what is no more."""
+    """Handle OffsetForLeaderEpoch. A client that has read past the end of an epoch has read records that were truncated."""
     topics = []
     for asked in request.message.topics:
         found = []
@@ -237,8 +243,10 @@ def offset_for_leader_epoch(broker: Broker, request: Request) -> Response:
 
 
 def epoch_end(written: Iterable[LeaderEpoch], present: LeaderEpoch, end: int, wanted: int) -> tuple[int, int]:
-    """The newest epoch that is not after the wanted one, and where the next one begins; -1 and -1: nothing is known of it.
-    `written`: those that have records; the present one may have none yet."""
+    """Return the latest epoch that is not after `wanted` and its end offset, or (-1, -1) if `wanted` is unknown.
+
+    `written` are the epochs that have records. The `present` one may have none yet.
+    """
     if not 0 <= wanted <= present.number:
         return -1, -1
     known = [*[epoch for epoch in written if epoch.number < present.number], present]

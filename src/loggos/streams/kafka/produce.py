@@ -1,4 +1,4 @@
-"""Produce: each batch goes to its partition, and the request is answered when all of them are."""
+"""Handles Produce: passes each batch to its partition, and responds when all of them have a result."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from loggos.streams.replicas.partition import AppendCallback, AppendResult, Loca
 from loggos.streams.transactions.admission import is_transactional
 
 ACKS = (-1, 0, 1)
-ABORTABLE_FROM = 11  # the version from which clients know TRANSACTION_ABORTABLE
-JOINS_FROM = 12  # the version from which a transaction's first batch for a partition lets that join it (KIP-890)
-ZSTD, ZSTD_FROM = CODECS.index("zstd"), 7  # the version from which batches may be compressed with it (KIP-110)
-FIRST_LEADER_EPOCH = 1  # of a new partition
+ABORTABLE_FROM = 11  # the first version whose clients know TRANSACTION_ABORTABLE
+JOINS_FROM = 12  # the first version in which a batch implicitly adds its partition to the transaction (KIP-890)
+ZSTD, ZSTD_FROM = CODECS.index("zstd"), 7  # the first version that allows zstd (KIP-110)
+FIRST_LEADER_EPOCH = 1  # the leader epoch of a new partition
 
 
 class ProduceState:
@@ -44,7 +44,7 @@ def _header(records: memoryview | None) -> BatchHeader | None:
 
 
 class PendingProduce(DeferredResponse):
-    """One request. `left`: batches whose fate is not known yet."""
+    """One Produce request in progress. `_left` counts the batches that have no result yet."""
 
     __slots__ = ("_request", "_left", "_state", "_topics", "_wants_answer")
 
@@ -152,11 +152,12 @@ class PendingProduce(DeferredResponse):
 
 
 def produce(broker: Broker, request: Request) -> DeferredResponse:
+    """Handle Produce."""
     state = _STATES.get(broker)
     if state is None:
         state = _STATES[broker] = ProduceState(broker)
     return PendingProduce(broker, request, state)
 
 
-# librdkafka before 2.11.1 compresses nothing unless it is told of version 0 (its issue 4956); Apache Kafka tells of it, too
+# Before 2.11.1, librdkafka compresses nothing unless version 0 is advertised (its issue 4956). Apache Kafka advertises it too.
 APIS = (Api("Produce", range(3, 14), produce, read_request, write_response, advertised=range(14), is_pipelined=True),)

@@ -1,6 +1,6 @@
-"""Produce's messages as bytes, by hand: the general codec takes five times as long, and this is once for each batch.
+"""A hand-written codec for Produce. It runs for every batch, and the generic codec takes five times as long.
 
-They read and write what the general one does, and a test holds them to that. Pure.
+A test checks that both codecs read and write the same bytes.
 """
 
 from __future__ import annotations
@@ -17,29 +17,35 @@ from loggos.protocols.kafka.codec import Cursor, put_varint, writer
 from loggos.protocols.kafka.schema import UUID_BYTES
 
 FLEXIBLE_FROM: Final = 9
-IDS_FROM: Final = 13  # topics have ids in place of names
+IDS_FROM: Final = 13  # the first version that identifies topics by id
 _NO_ID: Final = bytes(UUID_BYTES)
 _SHORT: Final = struct.Struct(">h")
 _INT: Final = struct.Struct(">i")
-_ACKS: Final = struct.Struct(">hi")  # and the timeout
-_DATA: Final = struct.Struct(">ii")  # a partition, and how many bytes of records
-_PARTITION: Final = struct.Struct(">ihqqq")  # partition, error, first offset, time of appending, start of the log
+_ACKS: Final = struct.Struct(">hi")  # acks, timeout
+_DATA: Final = struct.Struct(">ii")  # partition, size of the records
+_PARTITION: Final = struct.Struct(">ihqqq")  # partition, error, base offset, log append time, log start offset
 _OLD_PARTITION: Final = struct.Struct(">ihqq")
-_NO_ERRORS: Final = {False: bytes(4) + b"\xff\xff", True: b"\x01\x00\x00"}  # of single records, nor a message; no tags
+_NO_ERRORS: Final = {False: bytes(4) + b"\xff\xff", True: b"\x01\x00\x00"}  # no record errors, message or tags
 
 
 class PartitionData(msgspec.Struct, frozen=True, gc=False):
+    """The records for one partition in a Produce request."""
+
     index: int
-    records: Any  # a view of them; None
+    records: Any  # a view of the request's buffer, or None
 
 
 class TopicData(NamedTuple):
+    """The data for one topic in a Produce request."""
+
     name: str
     topic_id: bytes
     partition_data: list[PartitionData]
 
 
 class ProduceRequest(NamedTuple):
+    """A decoded Produce request."""
+
     transactional_id: str | None
     acks: int
     timeout_ms: int
@@ -47,7 +53,7 @@ class ProduceRequest(NamedTuple):
 
 
 def read_request(body: Buffer, version: int) -> ProduceRequest:
-    """FrameError: it is none."""
+    """Decode a Produce request. Raises FrameError if it is malformed."""
     try:
         return _read_flexible(Cursor(body), version >= IDS_FROM) if version >= FLEXIBLE_FROM else _read_non_flexible(body)
     except (struct.error, IndexError):
@@ -119,7 +125,7 @@ def _skip_tags(source: Cursor) -> None:
 
 
 def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
-    """`responses`, each with its `partition_responses`; the general codec writes those that say more than offsets."""
+    """Encode a Produce response. Responses with errors or a throttle time are left to the generic codec."""
     if answer.get("throttle_time_ms"):
         return _write_generic(answer, version)
     is_flexible, out = version >= FLEXIBLE_FROM, bytearray()
@@ -138,7 +144,7 @@ def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
             out += _NO_ERRORS[is_flexible] if version >= 8 else b""
         if is_flexible:
             out.append(0)
-    out += bytes(5) if is_flexible else bytes(4)  # no time to wait; no tags
+    out += bytes(5) if is_flexible else bytes(4)  # no throttle time, no tags
     return [out]
 
 

@@ -1,4 +1,4 @@
-"""Client quotas: they are described and changed here; server.py holds clients to them."""
+"""Handles the requests that describe and change client quotas. throttling.py enforces the quotas."""
 
 from __future__ import annotations
 
@@ -13,12 +13,14 @@ from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.quotas.rules import DEFAULT_ENTITY, ChangeQuota, Entity, EntityType, Quota, QuotaType
 
-_WHOLE: Final = (QuotaType.PRODUCED, QuotaType.CONSUMED, QuotaType.CONNECTIONS)  # limits without fractions
+_WHOLE: Final = (QuotaType.PRODUCED, QuotaType.CONSUMED, QuotaType.CONNECTIONS)  # these must be whole numbers
 
 
 class QuotaMatch(IntEnum):
+    """How a filter component of DescribeClientQuotas matches entity names."""
+
     EXACT = 0
-    DEFAULT = 1  # the quota of those without their own
+    DEFAULT = 1  # the default entity
     ANY = 2
 
 
@@ -26,6 +28,7 @@ class QuotaMatch(IntEnum):
 
 
 def describe_quotas(broker: Broker, request: Request) -> Response:
+    """Handle DescribeClientQuotas."""
     try:
         wanted = _filter(request.message.components)
     except KafkaError as failure:
@@ -35,7 +38,7 @@ def describe_quotas(broker: Broker, request: Request) -> Response:
 
 
 def _filter(components: Iterable[Any]) -> dict[str, str | None]:
-    """The name that each kind has to have; None: any."""
+    """Return the required name for each entity type, with None for any. Raises KafkaError for an invalid filter."""
     wanted: dict[str, str | None] = {}
     for each in components:
         if each.entity_type not in list(EntityType):
@@ -71,6 +74,7 @@ def _entity(entity: Entity) -> list[dict[str, Any]]:
 
 
 async def alter_quotas(broker: Broker, request: Request) -> Response:
+    """Handle AlterClientQuotas."""
     answers = []
     for entry in request.message.entries:
         entity = [{"entity_type": each.entity_type, "entity_name": each.entity_name} for each in entry.entity]
@@ -86,7 +90,7 @@ async def alter_quotas(broker: Broker, request: Request) -> Response:
 
 
 def _change(entry: Any) -> ChangeQuota:
-    """Wrong: no quota is like that."""
+    """Return the command for one entry of the request. Raises KafkaError if the entry is invalid."""
     named: dict[str, str] = {}
     for each in entry.entity:
         if each.entity_type not in list(EntityType) or each.entity_type in named:

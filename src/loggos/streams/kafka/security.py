@@ -1,6 +1,6 @@
-"""Requests about who may do what: answered as a broker without authentication and authorization does.
+"""Handles the SASL, ACL and SCRAM requests as a broker without authentication and authorization does.
 
-ACLs are refused, users with passwords there are none, and a client that wants to authenticate hears that no way to do so is on.
+ACL requests fail with SECURITY_DISABLED, there are no SCRAM users, and no SASL mechanism is enabled.
 """
 
 from __future__ import annotations
@@ -16,23 +16,27 @@ NO_USERS = {"error_code": Code.RESOURCE_NOT_FOUND, "error_message": "this broker
 
 
 def describe_acls(broker: Broker, request: Request) -> Response:
+    """Handle DescribeAcls, which always fails."""
     return NO_ACLS
 
 
 def create_acls(broker: Broker, request: Request) -> Response:
+    """Handle CreateAcls, which always fails."""
     return {"results": [NO_ACLS for _ in request.message.creations]}
 
 
 def delete_acls(broker: Broker, request: Request) -> Response:
+    """Handle DeleteAcls, which always fails."""
     return {"filter_results": [NO_ACLS for _ in request.message.filters]}
 
 
 def describe_users(broker: Broker, request: Request) -> Response:
-    """None named: all, of whom there are none."""
+    """Handle DescribeUserScramCredentials. A request for all users gets an empty list."""
     return {"error_message": None, "results": [_no_user(entry) for entry in request.message.users or ()]}
 
 
 def alter_users(broker: Broker, request: Request) -> Response:
+    """Handle AlterUserScramCredentials, which always fails."""
     refused = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker keeps no users: clients come in without one"}
     answers = {each.name: _no_user(each) for each in request.message.deletions}
     answers |= {each.name: {"user": each.name, **refused} for each in request.message.upsertions}
@@ -44,10 +48,12 @@ def _no_user(entry: Any) -> dict[str, Any]:
 
 
 def sasl_handshake(broker: Broker, request: Request) -> Response:
+    """Handle SaslHandshake, which always fails."""
     return {"error_code": Code.ILLEGAL_SASL_STATE}
 
 
 def sasl_authenticate(broker: Broker, request: Request) -> Response:
+    """Handle SaslAuthenticate, which always fails."""
     reason = "this door takes clients without authentication: use security.protocol=PLAINTEXT"
     return {"error_code": Code.ILLEGAL_SASL_STATE, "error_message": reason}
 

@@ -1,7 +1,7 @@
-"""Where Kafka's clients come in: each request goes to who answers its API, in a version that is offered.
+"""The Kafka server: decodes each request, dispatches it to its API's handler, and encodes the response.
 
-A newcomer is never refused: where there is no place left, the connection whose last request is the longest ago is closed. Clients
-open such a one again when they need it.
+A new connection is never refused. At the connection limit, the connection that has been idle longest is closed instead, and its
+client reconnects when it needs to.
 """
 
 from __future__ import annotations
@@ -45,12 +45,12 @@ from loggos.streams.kafka.throttling import RequestThrottler
 logger = logging.getLogger(__name__)
 
 API_VERSIONS = "ApiVersions"
-FEATURES = {  # by which clients choose between protocols
+FEATURES = {  # clients choose their transaction protocol by these
     "supported_features": [{"name": "transaction.version", "min_version": 0, "max_version": 2}],
     "finalized_features_epoch": 1,
     "finalized_features": [{"name": "transaction.version", "min_version_level": 2, "max_version_level": 2}],
 }
-NO_TAGS = b"\0"  # at the end of a flexible header
+NO_TAGS = b"\0"  # the empty tagged fields at the end of a flexible header
 MODULES = (
     security,
     metadata,
@@ -70,7 +70,7 @@ MODULES = (
 
 
 class ServedApi:
-    """One API with its messages."""
+    """An API with the schemas of its request and response."""
 
     __slots__ = ("api", "is_async", "request", "response")
 
@@ -82,7 +82,7 @@ class ServedApi:
 
 
 class KafkaServer:
-    """`Connection`s are made by `connection`, and there are never more than `connections_max`."""
+    """Serves Kafka's protocol on at most `connections_max` connections."""
 
     def __init__(
         self,
@@ -98,12 +98,13 @@ class KafkaServer:
         self._served = {each.request.key: each for each in served}
         self._served[messages()[API_VERSIONS, "request"].key] = ServedApi(Api(API_VERSIONS, range(5), self._api_versions))
         self._pipelined = {each.request.key for each in served if each.api.is_pipelined}
-        self.connections: OrderedDict[KafkaConnection, None] = OrderedDict()  # the last one asked last
+        self.connections: OrderedDict[KafkaConnection, None] = OrderedDict()  # ordered by last request, oldest first
         self._connections_max, self.displaced = connections_max, 0
         self._numbers = count(1)
         self.budget = budget or MemoryBudget()
 
     def connection(self) -> KafkaConnection:
+        """Return the protocol object for an accepted connection, evicting the idlest one at the limit."""
         connection = KafkaConnection(self.dispatch, self._on_closed, next(self._numbers), self.budget, self._pipelined)
         self.connections[connection] = None
         if len(self.connections) > self._connections_max:
@@ -123,7 +124,7 @@ class KafkaServer:
     # --- requests ------------------------------------------------------------------------------------------------------------
 
     def dispatch(self, request: RawRequest) -> None:
-        """FrameError: it cannot be read, or is of an API or a version that was not offered."""
+        """Decode a request and call its handler. Raises FrameError if it is malformed, or its API or version is unsupported."""
         self.connections.move_to_end(request.connection)
         served = self._served.get(request.key)
         if served is None or request.version not in served.api.versions:
@@ -153,7 +154,10 @@ class KafkaServer:
             self._respond(served, request, request.version, response)
 
     def _fail(self, served: ServedApi, request: RawRequest, error: Exception) -> None:
-        """The client is sent away; others go on. What is no error of ours ends like that, too: clients try again elsewhere."""
+        """Close the connection after a handler has failed, so that the client retries elsewhere.
+
+        Errors other than NotReadyError and OverloadedError are also passed to the loop's exception handler.
+        """
         request.connection.close()
         if not isinstance(error, NotReadyError | OverloadedError):
             what = f"{served.api.name} {request.version} from {request.connection.host} failed"
@@ -190,7 +194,7 @@ class KafkaServer:
         writer(served.api.name, "response", version)(out, response)
         return [out]
 
-    # --- what is offered -----------------------------------------------------------------------------------------------------
+    # --- ApiVersions ------------------------------------------------------------------------------------------------------------
 
     def _api_versions(self, broker: Broker, decoded: Request) -> Response:
         return {"api_keys": [self._advertised_versions(self._served[key]) for key in sorted(self._served)], **FEATURES}

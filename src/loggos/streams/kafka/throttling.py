@@ -1,5 +1,8 @@
-"""Clients are held to their quotas: what they ask for is answered, with the time that they are to wait, and until that has passed
-nothing more is taken from them (KIP-219). So a client that does not heed the time waits, too."""
+"""Enforces client quotas (KIP-219).
+
+A request that exceeds a quota is served, and its response carries the throttle time. The connection takes no further request
+during that time, so a client that ignores the field is throttled too.
+"""
 
 from __future__ import annotations
 
@@ -11,33 +14,34 @@ from loggos.streams.kafka.connection import RawRequest
 from loggos.streams.quotas.rules import ClientIdentity, Quotas, QuotaType
 from loggos.streams.quotas.throttle import QuotaThrottle
 
-ANONYMOUS: Final = "ANONYMOUS"  # every user, as Kafka calls them where nobody has to say who they are
-MUTATIONS: Final = "changes"  # in an answer: how many partitions were made or dropped; it is not sent
+ANONYMOUS: Final = "ANONYMOUS"  # Kafka's name for an unauthenticated user
+MUTATIONS: Final = "changes"  # a response key that is not sent: the number of partitions created or deleted
 
 
 class RequestThrottler:
-    """Of one broker."""
+    """Charges requests to their clients' quotas on one broker."""
 
     def __init__(self, quotas: Quotas, clock: Clock) -> None:
         self._throttle, self._clock = QuotaThrottle(quotas), clock
 
     @property
     def is_needed(self) -> bool:
+        """Whether any quota is defined."""
         return self._throttle.is_needed
 
     def charge_response(self, api: str, request: RawRequest, response: Response, size: int) -> int:
-        """It gets an answer of so many bytes. Gives for how many milliseconds it is held from now on."""
+        """Charge a request whose response has `size` bytes, and return the throttle time in milliseconds."""
         if api == "Produce":
             return self._charge(request, QuotaType.PRODUCED, len(request.body))
         if api == "Fetch":
             return self._charge(request, QuotaType.CONSUMED, size)
-        if api == "ApiVersions":  # with which each connection begins
+        if api == "ApiVersions":  # every connection starts with this request
             return self._charge(request, QuotaType.CONNECTIONS, 1)
         changes = response.get(MUTATIONS, 0) if response is not None else 0
         return self._charge(request, QuotaType.CHANGES, changes) if changes else 0
 
     def charge_time(self, request: RawRequest, began_s: float) -> None:
-        """The processor was busy with it since then."""
+        """Charge the time that the broker has spent on a request since `began_s`."""
         self._charge(request, QuotaType.TIME, 100 * (self._clock.monotonic() - began_s))
 
     def _charge(self, request: RawRequest, limit: QuotaType, amount: float) -> int:

@@ -1,4 +1,4 @@
-"""Topics are made, get more partitions, lose old records, and are dropped."""
+"""Handles CreateTopics, CreatePartitions and DeleteTopics."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from loggos.streams.topics.rules import DropTopic
 
 
 async def create_topics(broker: Broker, request: Request) -> Response:
+    """Handle CreateTopics."""
     names = Counter(entry.name for entry in request.message.topics)
     topics = {entry.name: entry for entry in request.message.topics}
     answers = [await _create(broker, request, entry, names[name]) for name, entry in topics.items()]
@@ -43,7 +44,7 @@ async def _create(broker: Broker, request: Request, entry: Any, times: int) -> d
 
 
 def _topic_spec(entry: Any) -> TopicSpec:
-    """-1 stands for the default. Wrong: it contradicts itself."""
+    """Convert one topic of the request, in which -1 means the default. Raises KafkaError if it is inconsistent."""
     named = {each.partition_index: tuple(each.broker_ids) for each in entry.assignments}
     if named and (entry.num_partitions, entry.replication_factor) != (-1, -1):
         raise KafkaError(Code.INVALID_REQUEST, "where nodes are named, the numbers of partitions and of replicas are -1")
@@ -59,6 +60,7 @@ def _topic_spec(entry: Any) -> TopicSpec:
 
 
 async def create_partitions(broker: Broker, request: Request) -> Response:
+    """Handle CreatePartitions."""
     names = Counter(entry.name for entry in request.message.topics)
     had = _partition_count(broker)
     topics = {entry.name: entry for entry in request.message.topics}
@@ -81,6 +83,7 @@ async def _extend(broker: Broker, request: Request, entry: Any, times: int) -> d
 
 
 async def delete_topics(broker: Broker, request: Request) -> Response:
+    """Handle DeleteTopics."""
     wanted = [(one.name, one.topic_id) for one in request.message.topics] + [(name, b"") for name in request.message.topic_names]
     had = _partition_count(broker)
     answers = [await _delete(broker, name, topic_id, times) for (name, topic_id), times in Counter(wanted).items()]
@@ -110,7 +113,7 @@ async def _delete(broker: Broker, name: str | None, topic_id: bytes, times: int)
 
 
 def named(broker: Broker, name: str | None, topic_id: bytes = b"") -> Topic:
-    """By its name, or by its id where there is none. Wrong: there is no such topic."""
+    """Return a topic by name, or by id if the name is None. Raises KafkaError if there is no such topic."""
     topic: Topic | None = broker.topics.named(name) if name is not None else broker.topics.topics.get(topic_id)
     if topic is None:
         code = Code.UNKNOWN_TOPIC_OR_PARTITION if name is not None else Code.UNKNOWN_TOPIC_ID

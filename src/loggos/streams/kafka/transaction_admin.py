@@ -1,4 +1,4 @@
-"""Which producers and transactions there are."""
+"""Handles the requests that list and describe producers and transactions."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ _NAMES = {
 
 
 def describe_producers(broker: Broker, request: Request) -> Response:
+    """Handle DescribeProducers."""
     topics = []
     for entry in request.message.topics:
         topic = broker.topics.named(entry.name)
@@ -33,7 +34,7 @@ def describe_producers(broker: Broker, request: Request) -> Response:
 
 
 def _producers(broker: Broker, topic: Topic | None, number: int) -> dict[str, Any]:
-    """As the partition's leader knows them."""
+    """Return the producer state of a partition that this broker leads, or an error."""
     partition = broker.partition(topic, number)
     if partition is None or partition.leader_state is None:
         is_there = topic is not None and 0 <= number < topic.partitions
@@ -54,7 +55,7 @@ def _producers(broker: Broker, topic: Topic | None, number: int) -> dict[str, An
 
 
 def list_transactions(broker: Broker, request: Request) -> Response:
-    """Those that this broker coordinates: clients ask all."""
+    """Handle ListTransactions. A broker lists only the ids that it coordinates, and clients query every broker."""
     states, producers = request.message.state_filters, request.message.producer_id_filters
     found = []
     for row in broker.transactions.log.ids:
@@ -67,6 +68,7 @@ def list_transactions(broker: Broker, request: Request) -> Response:
 
 
 def describe_transactions(broker: Broker, request: Request) -> Response:
+    """Handle DescribeTransactions."""
     return {"transaction_states": [_transaction(broker, name) for name in request.message.transactional_ids]}
 
 

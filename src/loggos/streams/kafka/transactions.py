@@ -1,4 +1,4 @@
-"""Who a producer is, and what it writes to several partitions at once."""
+"""Handles InitProducerId and the requests of transactional producers."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
 
-FENCED_FROM = 2  # the version from which clients know PRODUCER_FENCED; of InitProducerId it is another
+FENCED_FROM = 2  # the first version whose clients know PRODUCER_FENCED, except for InitProducerId
 FENCED_AT_START_FROM = 4
-ABORTABLE_FROM = 4  # the version of TxnOffsetCommit from which clients know TRANSACTION_ABORTABLE
-OWN_EPOCH_FROM = 5  # the version of EndTxn and TxnOffsetCommit from which each transaction has an epoch of its own (KIP-890)
+ABORTABLE_FROM = 4  # the first TxnOffsetCommit version whose clients know TRANSACTION_ABORTABLE
+OWN_EPOCH_FROM = 5  # the first EndTxn and TxnOffsetCommit version with one epoch per transaction (KIP-890)
 
 
 def _connection_id(broker: Broker, request: Request, name: str) -> ConnectionId:
@@ -24,7 +24,7 @@ def _connection_id(broker: Broker, request: Request, name: str) -> ConnectionId:
 
 
 def _code_for_version(code: Code, version: int, fenced_from: int = FENCED_FROM) -> Code:
-    """As a client of this version knows it."""
+    """Replace PRODUCER_FENCED with the older code for clients that do not know it."""
     return Code.INVALID_PRODUCER_EPOCH if code == Code.PRODUCER_FENCED and version < fenced_from else code
 
 
@@ -33,6 +33,7 @@ def _identity(message: Any) -> ProducerIdentity:
 
 
 async def init_producer_id(broker: Broker, request: Request) -> Response:
+    """Handle InitProducerId, for idempotent and transactional producers."""
     message, name = request.message, request.message.transactional_id
     try:
         if name is None:
@@ -61,12 +62,13 @@ def _identity_response(answer: ProducerIdentity | Code) -> Response:
 
 
 def _lock_token(client: str) -> int:
-    """Of a lock: the number that ends the client's id."""
+    """Return the fencing token of a lock, which is the number at the end of the client id, or 0."""
     digits = client[len(client.rstrip("0123456789")) :]
     return int(digits[-18:] or 0)
 
 
 async def add_partitions_to_txn(broker: Broker, request: Request) -> Response:
+    """Handle AddPartitionsToTxn."""
     message = request.message
     if request.version < 4:
         name, identity = (
@@ -84,7 +86,7 @@ async def add_partitions_to_txn(broker: Broker, request: Request) -> Response:
 async def _add(
     broker: Broker, request: Request, name: str, identity: ProducerIdentity, topics: Any, verify_only: bool = False
 ) -> list[dict[str, Any]]:
-    """All of them, or none. `verify_only`: do they belong to it already?"""
+    """Add all these partitions to the transaction, or none. With `verify_only`, only check that they are in it."""
     keys: list[PartitionKey] = []
     errors: dict[tuple[str, int], Code] = {}
     for entry in topics:
@@ -113,6 +115,7 @@ async def _add(
 
 
 async def add_offsets_to_txn(broker: Broker, request: Request) -> Response:
+    """Handle AddOffsetsToTxn."""
     message, name = request.message, request.message.transactional_id
     connection_id = _connection_id(broker, request, name)
     error = await broker.transactions.add_to_transaction(name, _identity(message), (), (message.group_id,), connection_id)
@@ -120,6 +123,7 @@ async def add_offsets_to_txn(broker: Broker, request: Request) -> Response:
 
 
 async def txn_offset_commit(broker: Broker, request: Request) -> Response:
+    """Handle TxnOffsetCommit."""
     message = request.message
     positions, errors = [], {}
     for entry in message.topics:
@@ -153,6 +157,7 @@ async def txn_offset_commit(broker: Broker, request: Request) -> Response:
 
 
 async def end_txn(broker: Broker, request: Request) -> Response:
+    """Handle EndTxn."""
     message, name = request.message, request.message.transactional_id
     connection_id = _connection_id(broker, request, name) if request.version < OWN_EPOCH_FROM else None
     answer = await broker.transactions.end(name, _identity(message), message.committed, connection_id)

@@ -34,9 +34,9 @@ class Validator:
         self._spent_s: WeakKeyDictionary[object, float] = WeakKeyDictionary()  # by connection
 
     def check(self, records: memoryview, batch: BatchHeader, settings: TopicSettings, connection: object) -> None:
-        """Raise Wrong if the batch is found to be malformed."""
+        """Raise KafkaError if the batch is found to be malformed."""
         if batch.codec >= len(CODECS) or (not batch.codec and batch.records == 1):
-            return  # `incoming` decides these
+            return  # `validate_batch` covers these
         if has_linked_blocks(records[HEADER_BYTES:], batch.codec):
             validate_batch(records, settings)
             raise KafkaError(

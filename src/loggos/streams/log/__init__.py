@@ -1,1 +1,1 @@
-"""The records of partitions on this node's disk."""
+"""Partition storage: the segments, indexes, journal and checkpoint on this node's disk."""

@@ -16,7 +16,7 @@ _LAST: Final = attrgetter("last")
 
 
 class Aborted(NamedTuple):
-    """What a producer wrote from the first offset to the last one, that of its marker, does not count."""
+    """An aborted transaction: the producer's records from offset `first` to its marker at offset `last`."""
 
     producer: int
     first: int
@@ -34,7 +34,11 @@ class Spilled(NamedTuple):
 
 
 class AbortedIndex:
-    """`entries` are in the order of their markers, and change only through the methods. `spilled` says which are in the file."""
+    """The aborted transactions of one partition.
+
+    `entries` are in the order of their markers, and change only through the methods. `spilled` describes those that are in the
+    file.
+    """
 
     __slots__ = ("_by_span", "entries", "spilled")
 

@@ -42,7 +42,7 @@ async def spill(disk: Disk, log: PartitionLog) -> None:
         while entries := index.unspilled(log.filed, ABORTED_PER_WRITE):
             data = b"".join([_ENTRY.pack(*entry) for entry in entries])
             await file.write(index.spilled.size * _ENTRY.size, [data])
-            if log.truncations != truncations:  # these entries may be void
+            if log.truncations != truncations:  # these entries may have been truncated away
                 return
             _note_written(index, entries, data)
             if len(entries) < ABORTED_PER_WRITE:

@@ -1,10 +1,11 @@
-"""Record batches, format 2: the only form in which records travel and lie on disk. Their records stay as the producer wrote them.
+"""Record batches of format 2, the only format on the wire and on disk. Records are stored as the producer wrote them.
 
     base offset i64, length i32 (of what follows), leader epoch i32, magic i8, crc u32 (CRC-32C of what follows), attributes i16,
-    last offset delta i32, first and last time i64, producer id i64, producer epoch i16, first sequence i32, records i32, and
-    those
+    last offset delta i32, first and max timestamp i64, producer id i64, producer epoch i16, base sequence i32, record count i32,
+    records
 
-The leader writes base offset and leader epoch, which no checksum covers. Pure. Source: DefaultRecordBatch of Apache Kafka.
+The leader sets the base offset and the leader epoch, which the checksum does not cover. Source: DefaultRecordBatch of Apache
+Kafka.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ HEADER: Final = struct.Struct(">qiibIhiqqqhii")
 HEADER_BYTES: Final = HEADER.size
 LENGTH_AT: Final = 8
 PREFIX: Final = 12  # base offset and length
-_CHECKED_AT: Final = 21  # where what the checksum covers begins
+_CHECKED_AT: Final = 21  # the checksum covers the bytes from here on
 _BASE: Final = struct.Struct(">q")
 _EPOCH: Final = struct.Struct(">i")
 _EPOCH_AT: Final = 12
@@ -32,11 +33,11 @@ CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
 
 
 class CorruptRecordsError(Exception):
-    """Bytes that are no batches of records, or damaged ones."""
+    """The bytes are not valid record batches."""
 
 
 class BatchHeader(NamedTuple):
-    """The header of a batch."""
+    """The header of a record batch. `last_ms` is its max timestamp."""
 
     base: int
     length: int
@@ -47,41 +48,44 @@ class BatchHeader(NamedTuple):
     last_delta: int
     first_ms: int
     last_ms: int
-    producer: int  # -1: none
+    producer: int  # -1 if there is none
     producer_epoch: int
-    sequence: int  # of the first record; -1: none
+    sequence: int  # of the first record; -1 if there is none
     records: int
 
     @property
     def size(self) -> int:
-        """Of the whole batch, in bytes."""
+        """The size of the whole batch in bytes."""
         return self.length + PREFIX
 
     @property
     def end(self) -> int:
-        """The offset after its last record."""
+        """The offset after the batch's last record."""
         return self.base + self.last_delta + 1
 
     @property
     def codec(self) -> int:
+        """The compression codec, as an index into CODECS."""
         return self.attributes & 7
 
     @property
     def has_log_time(self) -> bool:
-        """Have all its records the time at which the log got it, `last_ms`?"""
+        """Whether all records have the log append time, `last_ms`, as their timestamp."""
         return bool(self.attributes & LOG_TIME)
 
     @property
     def is_transactional(self) -> bool:
+        """Whether the batch belongs to a transaction."""
         return bool(self.attributes & TRANSACTIONAL)
 
     @property
     def is_control(self) -> bool:
+        """Whether this is a control batch, such as a transaction marker."""
         return bool(self.attributes & CONTROL)
 
 
 def header(records: Buffer, at: int = 0) -> BatchHeader:
-    """Of the batch that begins there. BadRecords: there is no whole one."""
+    """Parse the header of the batch at position `at`. Raises CorruptRecordsError if there is no complete batch."""
     if len(records) - at < HEADER_BYTES:
         raise CorruptRecordsError(f"{len(records) - at} bytes are no batch of records")
     batch = BatchHeader(*HEADER.unpack_from(records, at))
@@ -93,7 +97,7 @@ def header(records: Buffer, at: int = 0) -> BatchHeader:
 
 
 def batches(records: Buffer) -> Iterator[tuple[int, BatchHeader]]:
-    """Where each batch begins, and its header. BadRecords: bytes are left that are none."""
+    """Yield the position and header of each batch. Raises CorruptRecordsError if invalid bytes follow."""
     at = 0
     while at < len(records):
         batch = header(records, at)
@@ -102,24 +106,24 @@ def batches(records: Buffer) -> Iterator[tuple[int, BatchHeader]]:
 
 
 def check_crc(records: Buffer, at: int, batch: BatchHeader) -> None:
-    """BadRecords: the batch is not as its producer wrote it."""
+    """Raise CorruptRecordsError if the batch fails its checksum."""
     if crc32c(memoryview(records)[at + _CHECKED_AT : at + batch.size]) != batch.crc:
         raise CorruptRecordsError(f"a batch of {batch.size} bytes fails its checksum")
 
 
 def write_crc(batch: memoryview | bytearray) -> None:
-    """Write the checksum of a batch that was made or changed here."""
+    """Compute and store the checksum of a batch that the broker has created or changed."""
     _CRC.pack_into(batch, _CHECKED_AT - _CRC.size, crc32c(memoryview(batch)[_CHECKED_AT:]))
 
 
 def set_log_append_time(records: memoryview | bytearray, batch: BatchHeader, now_ms: int) -> BatchHeader:
-    """Give all records of the one batch that is there this time, in place of their own."""
+    """Give a single batch the log append time `now_ms` in place, and return its header."""
     HEADER.pack_into(records, 0, *batch._replace(attributes=batch.attributes | LOG_TIME, last_ms=now_ms))
     write_crc(records)
     return header(records)
 
 
 def set_offset_and_epoch(records: memoryview | bytearray, at: int, base: int, epoch: int) -> None:
-    """Give the batch that begins there its place in the log."""
+    """Set the base offset and leader epoch of the batch at position `at`."""
     _BASE.pack_into(records, at, base)
     _EPOCH.pack_into(records, at + _EPOCH_AT, epoch)

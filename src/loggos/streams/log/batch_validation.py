@@ -1,8 +1,8 @@
-"""What a client may append to a partition: one whole batch of records, in today's format, as its topic takes it. Pure.
+"""Validates produced data: it must be exactly one batch of format 2 that meets its topic's settings. This module does no I/O.
 
-The first record of an uncompressed batch is always decoded. All records are if the topic requires full validation, a key (it is
-compacted), or a recent timestamp (timestamps.py); other batches are decoded within a CPU budget (kafka/validation.py).
-What that takes is bounded: a batch of a megabyte may hold a thousand times as much.
+The first record of an uncompressed batch is always decoded. All records are decoded if the topic requires full validation, keys
+(it is compacted), or recent timestamps (timestamps.py). Other batches are decoded within a CPU budget (kafka/validation.py). The
+work is bounded, because a batch of 1 MB may decompress to a thousand times that.
 
 Source: ProduceRequest.validateRecords and LogValidator of Apache Kafka 4.
 """
@@ -30,12 +30,12 @@ from loggos.streams.log.compression import check_magic, decompress, has_codecs
 from loggos.streams.log.records import BatchRecord, check_records, recompress, records_of
 from loggos.streams.topics.settings import FULL, UNCOMPRESSED, TopicSettings
 
-_MAGIC_AT: Final = 16  # in all formats
+_MAGIC_AT: Final = 16  # the same in all formats
 _RECORD_BYTES_MIN: Final = 7
 
 
 def validate_batch(records: memoryview, settings: TopicSettings) -> BatchHeader:
-    """The header of the batch that a client sent. Wrong: it is not taken."""
+    """Validate a produced batch and return its header. Raises KafkaError if the batch is rejected."""
     if len(records) > _MAGIC_AT and records[_MAGIC_AT] != MAGIC:
         reason = f"records of format {records[_MAGIC_AT]}; this broker takes format {MAGIC}, which all clients write by now"
         raise KafkaError(Code.INVALID_RECORD, reason)
@@ -93,7 +93,10 @@ def with_max_timestamp(records: memoryview, batch: BatchHeader, newest_ms: int) 
 
 def decode(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> int:
     """Decode a batch as a consumer does, up to CHECKED_RECORDS_MAX records, and return its uncompressed size in bytes.
-    Correct a wrong max timestamp in place. Raise BadRecords if the batch is malformed, DecompressedTooLarge, or Wrong."""
+
+    A wrong max timestamp is corrected in place. Raises CorruptRecordsError if the batch is malformed, DecompressedTooLarge, or
+    KafkaError.
+    """
     body = records[HEADER_BYTES:]
     if batch.codec:
         body = memoryview(decompress(body, batch.codec, settings.max_decompressed_message_bytes))
@@ -104,7 +107,10 @@ def decode(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> 
 
 
 def recompress_for_topic(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> tuple[memoryview, BatchHeader]:
-    """The same batch as its topic wants it packed (compression.type), as far as this broker can. Wrong: it is not taken."""
+    """Return the batch in its topic's compression.type, or unchanged if the compression library is missing.
+
+    Raises KafkaError if the batch is rejected.
+    """
     name = settings.compression_type
     codec = 0 if name == UNCOMPRESSED else CODECS.index(name)
     if batch.codec == codec or not has_codecs():
@@ -120,7 +126,7 @@ def recompress_for_topic(records: memoryview, batch: BatchHeader, settings: Topi
 
 
 def _header_problem(batch: BatchHeader, size: int) -> str:
-    """Why its header cannot be true."""
+    """Return what is wrong with a batch's header, or ""."""
     if batch.size != size:
         return "a request has one batch for a partition"
     if batch.is_control:
@@ -147,7 +153,7 @@ def _check_record_count(batch: BatchHeader) -> None:
 
 
 def checked_records(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> Iterator[BatchRecord]:
-    """To be checked one by one. Wrong: there are too many, or they are damaged."""
+    """Yield the records of a produced batch. Raises KafkaError if there are too many, or they are damaged."""
     _check_record_count(batch)
     try:
         yield from records_of(records, batch, settings.max_decompressed_message_bytes)

@@ -1,11 +1,10 @@
-"""What this node remembers of its partitions' files, so that the next start need not read them: one small file for all.
+"""The checkpoint: one small file that summarises all partitions, so that a restart need not read their segments.
 
-    crc u32 of what follows, then MessagePack: format, clean?, and of each partition its name and what is remembered of it
+    crc u32 of what follows, then MessagePack: format, clean flag, journal block count, and each partition's name and summary
 
-Rules:
-- What it says of a partition was true once, and of files that only grow it stays true. Before a cut, a deletion or a replacement
-  the partition is struck out, on the disk: a start that finds it so reads its files from their beginning.
-- After a clean stop it says all, and nothing else is read.
+- A partition's summary stays true while its files only grow. Before a truncation or a removal it is invalidated on disk, and a
+  restart then reads that partition's files from the beginning.
+- After a clean shutdown the checkpoint is complete, and no segment is read.
 """
 
 from __future__ import annotations
@@ -30,10 +29,14 @@ _CRC_BYTES: Final = 4
 
 
 class PartitionCheckpoint(msgspec.Struct, frozen=True, array_like=True):
-    """`until`: the offset after the last batch that it covers. `producers`: as they were then. No `segments`: nothing but `start`
-    is known. `written`: the write times of segments without timestamps; a release that lacks the field ignores it.
-    `spilled`: the aborted transactions that are in a file of their own instead of `producers`. `sparse_end`: see
-    PartitionLog."""
+    """The checkpoint of one partition.
+
+    - `until` is the offset after the last batch that it covers, and `producers` is the producer state at that offset.
+    - Without `segments`, only `start` is valid.
+    - `written` has the write times of segments without timestamps. A release that lacks the field ignores it.
+    - `spilled` describes the aborted transactions that are in a file of their own instead of in `producers`.
+    - `sparse_end` is described in PartitionLog.
+    """
 
     start: int
     until: int
@@ -54,7 +57,7 @@ class _Content(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CheckpointFile:
-    """`await read()` first."""
+    """The checkpoint file of one node. Call `await read()` before anything else."""
 
     def __init__(self, disk: Disk, directory: str) -> None:
         self._disk, self._directory = disk, directory
@@ -63,13 +66,13 @@ class CheckpointFile:
         self._writing = asyncio.Lock()
         self._format = FORMAT
         self.is_clean = False
-        self.journal = 0  # so many blocks had been written to the journal
+        self.journal = 0  # how many blocks had been written to the journal
 
     def __contains__(self, name: str) -> bool:
         return name in self._partitions
 
     async def read(self) -> None:
-        """What an earlier life remembered; nothing, if that is not whole."""
+        """Load the file. A missing or damaged one counts as empty."""
         try:
             file = await self._disk.open(self._path)
         except FileNotFoundError:
@@ -80,32 +83,33 @@ class CheckpointFile:
             return
         try:
             content = msgspec.msgpack.decode(memoryview(data)[_CRC_BYTES:], type=_Content)
-        except msgspec.MsgspecError:  # of another format
+        except msgspec.MsgspecError:  # it has another format
             return
         if content.format in (FORMAT, SPILLED_FORMAT):
             self._format = content.format
             self.is_clean, self.journal, self._partitions = content.is_clean, content.journal, dict(content.partitions)
 
     def get(self, name: str) -> PartitionCheckpoint | None:
+        """Return a partition's checkpoint, or None."""
         found = self._partitions.get(name)
         return msgspec.msgpack.decode(found, type=PartitionCheckpoint) if found is not None else None
 
     def put(self, name: str, saved: PartitionCheckpoint) -> None:
-        """Counts from the next `write` on."""
+        """Set a partition's checkpoint. It becomes durable with the next `write`."""
         if saved.spilled is not None:
             self._format = SPILLED_FORMAT
         self._partitions[name] = msgspec.msgpack.encode(saved)
 
     def drop(self, name: str) -> None:
-        """Forget a partition whose files are removed. This counts from the next `write` on."""
+        """Forget a partition whose files are removed. This becomes durable with the next `write`."""
         self._partitions.pop(name, None)
 
     def retain(self, names: Iterable[str]) -> None:
-        """Only these are there."""
+        """Drop all partitions except these."""
         self._partitions = {name: self._partitions[name] for name in names if name in self._partitions}
 
     async def invalidate(self, starts: Mapping[str, int]) -> None:
-        """Nothing is remembered of these any more but where they start, on the disk too."""
+        """Durably reduce the checkpoints of these partitions to their log start offsets."""
         known = [name for name in starts if name in self._partitions]
         for name in known:
             self.put(name, PartitionCheckpoint(starts[name], 0, (), (), b""))
@@ -113,7 +117,7 @@ class CheckpointFile:
             await self.write()
 
     async def write(self, *, is_clean: bool = False) -> None:
-        """Put it in the place of the last one."""
+        """Replace the file atomically. Raises OutOfSpaceError if the disk is full."""
         async with self._writing:
             disk, temporary = self._disk, f"{self._path}.new"
             body = msgspec.msgpack.encode(_Content(self._format, is_clean, self.journal, self._partitions))

@@ -1,18 +1,19 @@
-"""Compacted topics keep the newest record of each key. Closed segments are written anew without the others, one after another.
+"""Log compaction: rewrites closed segments so that only the latest record of each key remains.
 
-Rules:
-- Only what is safe on all replicas in sync, and decided by its transaction, is looked at. What was aborted goes.
-- Records keep their offsets, and a segment its first and last one: its last batch stays, if need be without records. So does the
-  newest batch of each producer, by which its next one is checked, and the batch at which the leader epoch changes: a replica
-  that copies the log or reads it after a crash learns from that batch where a former leader must truncate.
-- A record without a value deletes its key. It goes itself delete.retention.ms after it was first compacted: who reads from the
-  beginning has that long to see it. A tombstone is removed only by a pass that has removed all older records of its key, and only
-  while every replica is in the ISR: a replica that missed the tombstone would keep the value, and might lead later.
-- So does the marker of a commit, if nothing is left of its transaction and a later marker of its producer follows: a replica that
-  was away gets an end for what it holds open. The marker of an abort stays: by it readers know where to read its producer again.
-- Neighbours that fit into one segment become one. It has the first one's base and the last one's version: its name makes all of
-  them void at once (segment.py).
-- It runs beside everything else, a few records at a time.
+- Only records below the high watermark and the last stable offset are compacted. Aborted records are removed.
+- Records keep their offsets, and a segment keeps its offset range: its last batch stays, if necessary without records. So does
+  each producer's latest batch, against which the next sequence number is checked. So does the first batch of each leader epoch,
+  from which a replica that copies the log or reads it after a crash learns where a former leader must truncate.
+- A tombstone (a record without a value) deletes its key. It is removed delete.retention.ms after it was first compacted, which
+  gives a consumer that starts at the beginning that long to see it. It is removed only by a pass that has removed all older
+  records of its key, and only while every replica is in the ISR: a replica that missed the tombstone would keep the value, and
+  might lead later.
+- A commit marker is removed after the same delay, if nothing is left of its transaction and a later marker of its producer
+  follows. A replica that was offline thus still receives a marker for the transaction that it has open. Abort markers stay,
+  because consumers need them to stop skipping that producer's records.
+- Adjacent segments that fit into one are merged. The result has the base offset of the first and the version of the last, so its
+  name supersedes all of them at once (segment.py).
+- Compaction runs in the background, and yields to other tasks after every few records.
 """
 
 from __future__ import annotations
@@ -46,12 +47,12 @@ from loggos.streams.topics.settings import TopicSettings
 
 logger = logging.getLogger(__name__)
 
-TEMP_SUFFIX: Final = ".new"  # the end of a file's name until it is whole
-_KEY_BYTES: Final = 16  # of longer keys a digest is remembered
+TEMP_SUFFIX: Final = ".new"  # a file has this suffix until it is complete
+_KEY_BYTES: Final = 16  # longer keys are replaced by a digest of this size
 
 
 def compactable(log: PartitionLog, now_ms: int) -> list[Segment]:
-    """The segments to write anew; none, while that does not pay."""
+    """Return the segments to compact, or an empty list if compaction is not due."""
     if COMPACT not in log.settings.cleanup_policy or log.has_pending_truncation:
         return []
     if not log.producers.is_whole:  # an open transaction may be unknown, and its records would replace committed ones
@@ -104,7 +105,7 @@ def _old_end(log: PartitionLog, now_ms: int) -> int:
 
 
 def _is_clean(log: PartitionLog, segment: Segment) -> bool:
-    """Was it compacted before?"""
+    """Return whether the segment has been compacted before."""
     return bool(log.compacted) and segment.base < log.compacted[-1].end
 
 
@@ -122,7 +123,11 @@ def record_compaction(log: PartitionLog, end: int, purged_end: int, now_ms: int)
 
 
 def _group_segments(segments: Sequence[Segment], settings: TopicSettings) -> Iterator[list[Segment]]:
-    """Those that become one. Where segments are deleted for their age, that of the oldest must not be put off for ever."""
+    """Yield the runs of segments to merge.
+
+    With time-based retention a run's time span is limited, because merging would otherwise postpone the deletion of old records
+    for ever.
+    """
     expires = DELETE in settings.cleanup_policy and settings.retention_ms >= 0
     span_ms, run, size = min(settings.segment_ms, settings.retention_ms), list[Segment](), 0
     for segment in segments:
@@ -139,7 +144,7 @@ def _span_ms(first: Segment, last: Segment) -> int:
 
 
 class Compaction:
-    """Of one partition, once."""
+    """One compaction pass over one partition."""
 
     def __init__(
         self, files: FileCache, segments: SegmentManager, writer: PartitionWriter, log: PartitionLog, now_ms: int
@@ -148,17 +153,17 @@ class Compaction:
         self._ends = {segment: following.base for segment, following in pairwise(log.segments)}
         self._epoch_starts = {epoch.start for epoch in log.epochs[1:]}
         self._newest: dict[bytes, int] = {}  # key → offset
-        self._markers: dict[int, int] = {}  # producer → offset of its last one
-        self._open_producers: dict[int, None] = {}  # producers of whom a batch stays that no marker has followed yet
+        self._markers: dict[int, int] = {}  # producer → offset of its last marker
+        self._open_producers: dict[int, None] = {}  # producers with a retained batch that no marker has followed yet
         self._old_end = _old_end(log, now_ms)
         self._purged_end = _purged_end(log)
         self._truncations = log.truncations
-        self._has_waiting = False  # was a tombstone or commit marker kept that a later pass may remove?
-        self._is_changed = False  # does the segment that is being written differ from its sources?
+        self._has_waiting = False  # a tombstone or commit marker was kept that a later pass may remove
+        self._is_changed = False  # the segment that is being written differs from its sources
         self._seen = 0
 
     async def run(self, segments: Sequence[Segment]) -> None:
-        """A partition that is cut or removed meanwhile is left as it is then."""
+        """Compact these segments. The pass stops if the partition is truncated or removed meanwhile."""
         try:
             segments = await self._build_offset_map(segments)
             for run in _group_segments(segments, self._log.settings):
@@ -177,7 +182,7 @@ class Compaction:
             self._log.producers.forget_aborted(end)
 
     async def _build_offset_map(self, segments: Sequence[Segment]) -> Sequence[Segment]:
-        """Learn what is newest. Gives as many of them as there is memory for."""
+        """Find the latest offset of each key. Return the leading segments whose keys fit into memory."""
         for position, segment in enumerate(segments):
             if len(self._newest) >= COMPACTED_KEYS_MAX:
                 return segments[:position]
@@ -185,7 +190,7 @@ class Compaction:
         return segments
 
     async def _batches(self, segment: Segment) -> AsyncIterator[tuple[Buffer, int, BatchHeader]]:
-        """What it has: bytes, and where in them the batch begins."""
+        """Yield each batch of a segment as a buffer, its position in that buffer, and its header."""
         offset, until = segment.base, self._ends[segment]
         while True:
             found = await self._log.reader.read(segment, offset, STREAMS_READ_BYTES, until)
@@ -196,7 +201,7 @@ class Compaction:
             offset = found.end
 
     async def _records(self, data: Buffer, at: int, batch: BatchHeader) -> AsyncIterator[BatchRecord]:
-        """Others run in between."""
+        """Yield the records of a batch, letting other tasks run in between."""
         for record in records_of(data, batch, self._log.settings.max_decompressed_message_bytes, at):
             self._seen += 1
             if self._seen % COMPACTED_RECORDS == 0:
@@ -218,7 +223,7 @@ class Compaction:
                         self._newest[_map_key(record.key)] = batch.base + record.offset
 
     async def _replace(self, run: Sequence[Segment]) -> None:
-        """FileNotFoundError: they are not the log's any more."""
+        """Replace a run of segments with one compacted segment. Raises FileNotFoundError if the log has changed meanwhile."""
         log, last = self._log, run[-1]
         compacted = Segment(SegmentName(run[0].base, last.name.version, last.name.round + 1))
         compacted.written = max([each.written for each in run if each.written is not None], default=None)
@@ -233,7 +238,7 @@ class Compaction:
                     raise FileNotFoundError(last.name.path(log.name))
                 if self._is_changed:  # sizes do not show it: fewer records may compress to more bytes
                     await self._segments.replace(log, run, compacted, written)
-                    log.evict_before(self._ends[last])  # readers would get from memory what is gone
+                    log.evict_before(self._ends[last])  # otherwise the cache would serve the removed records
                     return
         except (CorruptRecordsError, OutOfSpaceError, FileNotFoundError):
             await self._segments.remove([written])
@@ -249,7 +254,7 @@ class Compaction:
                     piece = await self._filter_batch(data, at, batch, is_boundary=is_boundary)
                     self._is_changed = self._is_changed or not piece
                     if piece:
-                        pieces.append(bytes(piece))  # a view would keep all that was read with it
+                        pieces.append(bytes(piece))  # a view would keep the whole read buffer alive
                         compacted.added(batch.base, len(piece), header(piece).last_ms)
                     if compacted.size - size >= STREAMS_READ_BYTES:
                         await file.write(size, pieces)
@@ -259,7 +264,7 @@ class Compaction:
         self._files.forget(written)
 
     async def _filter_batch(self, data: Buffer, at: int, batch: BatchHeader, *, is_boundary: bool) -> Buffer:
-        """What stays of a batch; nothing, if it goes. `is_boundary`: it ends a segment or starts a leader epoch."""
+        """Return what remains of a batch, or empty bytes. `is_boundary` means that it ends a segment or starts a leader epoch."""
         is_old = batch.end <= self._old_end
         whole = memoryview(data)[at : at + batch.size]
         if batch.is_control:
@@ -288,7 +293,7 @@ class Compaction:
 
 
 def _rewritten(batch: BatchHeader, kept: Sequence[BatchRecord]) -> bytes:
-    """Return the batch with only these records, and their max timestamp. Raises BadRecords if that cannot be stored."""
+    """Return the batch with only these records, and their max timestamp. Raises CorruptRecordsError if it is too large."""
     if kept and not batch.has_log_time:
         batch = batch._replace(last_ms=batch.first_ms + max([record.time for record in kept]))
     piece = with_records(batch, kept)

@@ -1,4 +1,4 @@
-"""How the records of a batch are packed, in the forms that all clients of Kafka read."""
+"""Compresses and decompresses the records of a batch, in the formats that all Kafka clients read."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any, Final
 from loggos.base.interfaces import Buffer
 from loggos.streams.log.batch import CODECS, CorruptRecordsError
 
-_XERIAL: Final = b"\x82SNAPPY\x00"  # how Java's clients frame Snappy: two versions i32 follow, then blocks with their length i32
+_XERIAL: Final = b"\x82SNAPPY\x00"  # Java's Snappy framing: two i32 versions follow, then blocks with an i32 length
 _XERIAL_BYTES: Final = 16
-_LZ4_HEAD: Final = b"\x04\x22\x4d\x18\x60\x40\x82"  # of a frame of blocks that stand alone: Java's clients refuse others
+_LZ4_HEAD: Final = b"\x04\x22\x4d\x18\x60\x40\x82"  # a frame of independent blocks; Java's clients reject others
 _LZ4_BLOCK_BYTES: Final = 64 << 10
-_LZ4_PLAIN: Final = 1 << 31  # in a block's size: it is not packed
+_LZ4_PLAIN: Final = 1 << 31  # this bit in a block's size marks it as uncompressed
 _ZSTD_LEVEL: Final = 3
 _LZ4_FLAGS_AT: Final = 4
 _LZ4_INDEPENDENT_BLOCKS: Final = 0x20
@@ -25,7 +25,7 @@ class DecompressedTooLarge(CorruptRecordsError):
 
 
 def check_magic(body: memoryview, codec: int) -> None:
-    """Raise BadRecords unless the data starts as its codec's format does. This needs no compression library."""
+    """Raise CorruptRecordsError unless the data starts as its codec's format does. This needs no compression library."""
     magic = _MAGIC.get(CODECS[codec], b"")
     if body[: len(magic)] != magic:
         raise CorruptRecordsError(f"the batch is marked as {CODECS[codec]}, but its records are not in that format")
@@ -38,7 +38,7 @@ def has_linked_blocks(body: memoryview, codec: int) -> bool:
 
 @cache
 def has_codecs() -> bool:
-    """Can this broker pack and unpack?"""
+    """Return whether the compression library is installed."""
     return find_spec("cramjam") is not None
 
 
@@ -51,7 +51,10 @@ def _codecs() -> Any:
 
 
 def decompress(body: memoryview, codec: int, size_max: int) -> Buffer:
-    """BadRecords: it is damaged, or more than `size_max` bytes."""
+    """Decompress a batch's records.
+
+    Raises DecompressedTooLarge beyond `size_max` bytes, and CorruptRecordsError if the data is damaged or the library is missing.
+    """
     cramjam = _codecs()
     try:
         name = CODECS[codec]
@@ -73,7 +76,7 @@ def decompress(body: memoryview, codec: int, size_max: int) -> Buffer:
 
 
 def compress(body: Buffer, codec: int, level: int | None = None) -> bytes:
-    """`level` applies to gzip and zstd; None is the codec's default."""
+    """Compress a batch's records. `level` applies to gzip and zstd; None is the codec's default."""
     cramjam, name = _codecs(), CODECS[codec]
     if name == "lz4":
         return _lz4(cramjam, memoryview(body))

@@ -1,4 +1,4 @@
-"""The partitions' files that are open: so many at a time, those that were used last. A file is opened when somebody needs it."""
+"""A least-recently-used cache of open partition files. A file is opened when it is first needed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from loggos.base.limits import STREAMS_FILES_DIVISOR, STREAMS_FILES_MAX
 
 
 class CachedFile:
-    """A file, and how many use it now."""
+    """An open file and the number of its current users."""
 
     __slots__ = ("file", "path", "users")
 
@@ -19,26 +19,29 @@ class CachedFile:
 
 
 def files_max(env: Environment) -> int:
-    """So many stay open when nobody uses them: a part of what the process may have open, for connections need the rest."""
+    """Return how many files the cache keeps open. It is a fraction of the descriptor limit, because connections need the rest."""
     descriptors = env.descriptors()
     return STREAMS_FILES_MAX if descriptors is None else min(STREAMS_FILES_MAX, descriptors[1] // STREAMS_FILES_DIVISOR)
 
 
 class FileCache:
+    """Keeps a bounded number of files open, and never closes one that is in use."""
+
     def __init__(self, env: Environment) -> None:
         self._env, self._open_max = env, files_max(env)
-        self._cached: dict[str, CachedFile] = {}  # by path; the last one was used last
+        self._cached: dict[str, CachedFile] = {}  # by path, least recently used first
 
     @property
     def count(self) -> int:
+        """The number of cached files."""
         return len(self._cached)
 
     async def acquire(self, path: str, *, create: bool = False) -> CachedFile:
-        """The open file; `give_back` it. FileNotFoundError, StorageError, OutOfSpaceError."""
+        """Return an open file, which must be passed to `release`. Raises FileNotFoundError, StorageError or OutOfSpaceError."""
         cached = self._cached.pop(path, None)
         if cached is None:
             file = await self._env.disk.open(path, create=create)
-            cached = self._cached.pop(path, None)  # somebody else may have been faster
+            cached = self._cached.pop(path, None)  # another task may have opened it meanwhile
             if cached is not None:
                 self._close(file)
             else:
@@ -48,6 +51,7 @@ class FileCache:
         return cached
 
     def release(self, cached: CachedFile) -> None:
+        """Release a file that `acquire` returned."""
         cached.users -= 1
         if self._cached.get(cached.path) is not cached:
             if not cached.users:
@@ -57,7 +61,7 @@ class FileCache:
 
     @asynccontextmanager
     async def use(self, path: str, *, create: bool = False) -> AsyncIterator[File]:
-        """For as long as the block lasts. FileNotFoundError, StorageError."""
+        """Provide an open file for the duration of a `with` block. Raises what `acquire` does."""
         cached = await self.acquire(path, create=create)
         try:
             yield cached.file
@@ -65,7 +69,7 @@ class FileCache:
             self.release(cached)
 
     def forget(self, path: str) -> None:
-        """It is removed: who has it keeps it until it is given back."""
+        """Drop a deleted file from the cache. It is closed once its current users have released it."""
         cached = self._cached.pop(path, None)
         if cached is not None and not cached.users:
             self._close(cached.file)

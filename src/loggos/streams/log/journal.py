@@ -1,17 +1,16 @@
-"""The small journal that the partitions of a node share: where many have a little to write, one file is synced and not each.
+"""A small journal that all partitions of a node share, so that many small writes need one sync instead of one per partition.
 
-    journal.0, journal.1    blocks, each at the beginning of a sector
+    journal.0, journal.1    blocks, each aligned to a sector
     block                   crc u32 and size u32 of what follows, number u64, first number that is still needed u64, entries
     entry                   length u8 of the partition's name, version of its last segment u32, the offset i64 that these follow,
                             size u32, the name, batches
 
-Rules:
-- The files are written in turns. One is written anew when all that it has is in the partitions' files, and synced there.
-- An entry counts only while the segment of its version is the last one of its partition. A partition has everything in its files
-  before it gets another segment, and gets one before it writes after a cut: so replay needs no word of cuts.
-- One block is on its way at a time: only the last one may be torn.
+- The two files are used alternately. One is overwritten only when all its entries are synced to the partitions' own files.
+- An entry is valid only while the segment of its version is its partition's last one. A partition moves all its entries to its
+  files before it rolls, and it rolls before it writes after a truncation. Replay therefore needs no record of truncations.
+- One block is written at a time, so only the last one can be torn.
 
-Which partitions have something here, and when it is in their files, is the writer's business (writer.py).
+writer.py tracks which partitions have entries here, and moves those to the segments.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _ENTRY: Final = struct.Struct(">BIqI")
 
 
 class JournalEntry(NamedTuple):
-    """`version`: of the segment that it belongs to. `follows`: the end of the log before it."""
+    """Batches of one partition. `version` identifies their segment, and `follows` is the log end offset before them."""
 
     partition: str
     version: int
@@ -45,30 +44,33 @@ class _Block(NamedTuple):
     number: int
     needed: int
     entries: list[JournalEntry]
-    end: int  # where the next one begins
+    end: int  # the position of the next block
 
 
 class SharedJournal:
-    """`await open()` first."""
+    """The shared journal. Call `await open()` before anything else."""
 
     def __init__(self, disk: Disk, directory: str, size: int = STREAMS_JOURNAL_BYTES) -> None:
         self._disk, self._directory, self._half = disk, directory, size // 2
-        self.entry_max = min(STREAMS_JOURNALED_BYTES, self._half // 4)  # records of one partition in a block
+        self.entry_max = min(STREAMS_JOURNALED_BYTES, self._half // 4)  # the most record bytes of one partition in a block
         self._files: list[File] = []
-        self._at = 0  # which file is written
+        self._at = 0  # the index of the active file
         self._position = 0
-        self._number = 1  # of the next block
-        self._first = 1  # of the file that is written
+        self._number = 1  # the number of the next block
+        self._first = 1  # the number of the active file's first block
         self._needed = 1
         self.is_other_free = True
 
     @property
     def count(self) -> int:
-        """Of blocks that were written, ever."""
+        """The number of blocks ever written."""
         return self._number - 1
 
     async def open(self, count_min: int = 0) -> list[JournalEntry]:
-        """All that may not be in the partitions' files, in order. `count_min`: so many blocks had been written. DamageError."""
+        """Open the files and return, in order, the entries that may be missing from the partitions' files.
+
+        At least `count_min` blocks are known to have been written. Raises DamageError if any are missing.
+        """
         there = await self._disk.list(self._directory)
         found = list[list[_Block]]()
         for name in _NAMES:
@@ -96,28 +98,31 @@ class SharedJournal:
         return [entry for block in blocks for entry in block.entries]
 
     async def remove(self) -> None:
-        """Forget all that it has."""
+        """Delete the journal's files."""
         for name in _NAMES:
             await self._disk.remove(f"{self._directory}/{name}")
         await self._disk.sync_dir(self._directory)
 
     def has_space(self, size: int) -> bool:
-        """For a block with so many bytes of entries, in the file that is written?"""
+        """Return whether the active file has space for a block with `size` bytes of entries."""
         return self._position + _padded(size) + _padded(0) <= self._half
 
     async def switch_file(self) -> None:
-        """Go on with the other file. This one is needed until `free_other`; its last block says that the other one is not."""
+        """Continue in the other file. The current one is needed until `free_other`.
+
+        A final empty block records that the other file's old contents are not needed any more.
+        """
         assert self.is_other_free
         await self.write([])
         self.is_other_free = False
         self._at, self._position, self._first = 1 - self._at, 0, self._number
 
     def free_other(self) -> None:
-        """What the other file has is in the partitions' files."""
+        """Record that the inactive file's entries are all in the partitions' files."""
         self.is_other_free, self._needed = True, self._first
 
     async def write(self, entries: Sequence[JournalEntry]) -> None:
-        """One block, where there is room. It is on the disk then. StorageError, OutOfSpaceError."""
+        """Write and sync one block, which must fit into the active file. Raises StorageError or OutOfSpaceError."""
         body: list[Buffer] = [_BLOCK.pack(self._number, self._needed)]
         for entry in entries:
             name, size = entry.partition.encode(), sum(map(len, entry.chunks))
@@ -133,17 +138,17 @@ class SharedJournal:
 
 
 def entry_size(partition: str, records: int) -> int:
-    """Bytes of an entry."""
+    """Return the size in bytes of an entry with `records` bytes of batches."""
     return _ENTRY.size + len(partition) + records
 
 
 def _padded(size: int) -> int:
-    """Of a block with so many bytes of entries."""
+    """Return the size on disk of a block with `size` bytes of entries."""
     return -(-(size + _HEAD.size + _BLOCK.size) // JOURNAL_SECTOR_BYTES) * JOURNAL_SECTOR_BYTES
 
 
 def _blocks(data: bytes) -> list[_Block]:
-    """Those that are whole and follow each other, from the beginning on."""
+    """Return the intact, consecutively numbered blocks at the start of a file."""
     found, at, view = list[_Block](), 0, memoryview(data)
     while True:
         block = _block(view, at)

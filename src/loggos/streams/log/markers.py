@@ -1,7 +1,7 @@
-"""Batches that brokers write themselves: the marker that ends a producer's transaction in a partition. Pure.
+"""Encodes and decodes transaction markers, the control batches that end a producer's transaction in a partition.
 
-One record, whose key says how it ended (version i16, 1 for a commit i16), and whose value which one it was (version i16, number
-i32; Apache Kafka has its coordinator's epoch there). Source: EndTransactionMarker of Apache Kafka 4.
+A marker has one record. Its key is a version (i16) and the outcome (i16, 1 for commit). Its value is a version (i16) and the
+transaction's number (i32), where Apache Kafka stores the coordinator epoch. Source: EndTransactionMarker of Apache Kafka 4.
 """
 
 from __future__ import annotations
@@ -26,12 +26,14 @@ MARKER_NUMBERS: Final = 1 << 31
 
 
 class Marker(NamedTuple):
+    """The outcome of a transaction, and its number."""
+
     is_commit: bool
-    number: int  # of the producer's transactions, modulo MARKER_NUMBERS
+    number: int  # counts the producer's transactions, modulo MARKER_NUMBERS
 
 
 def marker_batch(producer: int, epoch: int, marker: Marker, now_ms: int) -> bytearray:
-    """Without its place in the log."""
+    """Return a control batch with this marker. Its base offset and leader epoch are not set yet."""
     record = _RECORD.pack(2 * (_RECORD.size - 1), 0, 0, 0, 2 * 4, 0, marker.is_commit, 2 * 6, 0, marker.number, 0)
     length = HEADER_BYTES + len(record) - LENGTH_AT - 4
     head = HEADER.pack(0, length, 0, MAGIC, 0, TRANSACTIONAL | CONTROL, 0, now_ms, now_ms, producer, epoch, -1, 1)
@@ -41,7 +43,10 @@ def marker_batch(producer: int, epoch: int, marker: Marker, now_ms: int) -> byte
 
 
 def marker_of(records: Buffer, at: int) -> Marker | None:
-    """What the control batch that begins there says; None: it ends no transaction. BadRecords: it cannot be read."""
+    """Return the marker in the control batch at position `at`, or None for another kind of control batch.
+
+    Raises CorruptRecordsError if the batch is truncated.
+    """
     try:
         _, _, _, _, _, _, kind, _, _, number, _ = _RECORD.unpack_from(records, at + HEADER_BYTES)
     except struct.error:

@@ -1,11 +1,13 @@
-"""The records of one partition, as this node has them: segments on disk, the newest batches in memory.
+"""The log of one partition on this node: segments on disk, and the most recent batches in memory.
 
-Rules:
-- `append` takes what follows `end`, and returns at once: it is on disk when `flushed` has passed it (writer.py writes in groups).
-- What was appended must not change afterwards: it is sent, written and read from where it lies.
-- `cut` holds at once for all who ask; on disk it is done before anything that was appended later.
-- Reads give whole batches, the first one also where it alone is more than was asked for.
-- While it is `refusing`, who leads the partition appends nothing. Its disk is full, for example.
+Four offsets track a batch on its way to a segment. It is appended (`end`), taken by the writer (`submitted`), synced to the
+journal or its segment (`flushed`), and finally stored in its segment (`filed`).
+
+- `append` returns at once, and writer.py writes in groups. A batch is durable once `flushed` has passed it.
+- An appended buffer must not change, because it is sent, written and read without a copy.
+- `truncate` takes effect at once for all readers. It reaches the disk before anything that is appended later.
+- Reads return whole batches, and return the first one even if it exceeds the size limit.
+- While `write_error` is set, for example on a full disk, the leader appends nothing.
 """
 
 from __future__ import annotations
@@ -48,8 +50,11 @@ def _nothing_safe() -> int:
 
 
 class PartitionLog:
-    """`name`: how the paths of its files begin. `wake(log)` is called when it has something to write. `flushed` moves only by
-    `reached`."""
+    """One partition's log.
+
+    `name` is the path prefix of its files. `wake(log)` is called when there is something to write. Only `mark_flushed` advances
+    `flushed`.
+    """
 
     def __init__(self, name: str, files: FileCache, wake: Callable[[PartitionLog], None]) -> None:
         self.name, self._wake = name, wake
@@ -58,23 +63,23 @@ class PartitionLog:
         self.start = self.end = self.flushed = 0
         self.epochs: list[LeaderEpoch] = []
         self.producers = Producers()
-        self.segments: list[Segment] = []  # those that have files; only the last one grows
+        self.segments: list[Segment] = []  # only the last one grows
         self.recent: list[CachedBatch] = []
-        self.submitted = 0  # what ends there or before was handed to the disk
-        self.filed = 0  # and this is in the segments; the rest is in the journal (journal.py), and in memory
-        self.unfiled = 0  # bytes between the two
-        self.truncate_to: int | None = None  # what the disk has behind this offset is void, and still there
-        self.reset_to: int | None = None  # all that the disk has is void, and what comes begins with this offset
-        self.compacted: tuple[CompactionPass, ...] = ()  # the newest last
+        self.submitted = 0  # batches up to this offset were taken by the writer
+        self.filed = 0  # batches up to this offset are in segments; later ones are in the journal and in memory
+        self.unfiled = 0  # the bytes between `filed` and `submitted`
+        self.truncate_to: int | None = None  # a truncation that has not reached the disk yet
+        self.reset_to: int | None = None  # a reset that has not reached the disk yet
+        self.compacted: tuple[CompactionPass, ...] = ()  # oldest first
         self.sparse_end = 0  # records may be missing here because a replica compacted them in favor of ones before this offset
-        self.uncompactable: SegmentName | None = None  # it was tried up to this segment, and a batch could not be looked into
+        self.uncompactable: SegmentName | None = None  # compaction up to this segment failed on an undecodable batch
         self.truncations = 0  # lets background work notice that the log was truncated while it waited
-        self.is_fully_replicated = True  # is every replica in the ISR?
-        self.is_read = True  # from this node: by consumers, and by other replicas
-        self.write_error = ""  # why nothing may be appended for the moment
+        self.is_fully_replicated = True  # whether every replica is in the ISR
+        self.is_read = True  # whether consumers and followers read from this replica
+        self.write_error = ""  # why nothing may be appended at the moment
         self.on_write_error: Callable[[], None] = _ignore
         self.on_flushed: Callable[[], None] = _ignore
-        self.safe_end: Callable[[], int] = lambda: self.flushed  # what ends there or before may be deleted
+        self.safe_end: Callable[[], int] = lambda: self.flushed  # the high watermark, up to which records may be deleted
 
     def detach(self) -> None:
         """Drop the callbacks into the replica, so that reference counting frees both: full collections are rare in a node.
@@ -84,7 +89,7 @@ class PartitionLog:
 
     @property
     def size(self) -> int:
-        """On disk, in bytes."""
+        """The size on disk in bytes, including batches in the journal."""
         return sum([segment.size for segment in self.segments]) + self.unfiled
 
     @property
@@ -104,12 +109,12 @@ class PartitionLog:
 
     @property
     def is_in_memory(self) -> bool:
-        """Does that do for its topic, until it is on the disk a little later?"""
+        """Whether the topic acknowledges writes from memory, before they are synced."""
         return self.settings.loggos_durability == REPLICATED
 
     @property
     def durable_end(self) -> int:
-        """What ends there or before is kept here as its topic asks. Memory does only as long as the disk keeps up."""
+        """The offset up to which this replica meets the topic's durability. Memory counts only while the disk keeps up."""
         if not self.is_in_memory or self.write_error:
             return self.flushed
         waiting = self.recent[self._recent_index(self.flushed) :]
@@ -119,7 +124,7 @@ class PartitionLog:
     # --- writing -------------------------------------------------------------------------------------------------------------
 
     def append(self, records: Buffer, batch: BatchHeader) -> None:
-        """One batch, which begins at `end` or later."""
+        """Append one batch, whose base offset must be at least `end`."""
         assert batch.base >= self.end, (batch.base, self.end)
         self.track_batch(batch, records)
         if self.end == self.submitted:
@@ -128,7 +133,7 @@ class PartitionLog:
         self.recent.append(CachedBatch(batch.base, batch.end, batch.last_ms, records))
 
     def track_batch(self, batch: BatchHeader, records: Buffer, at: int = 0) -> None:
-        """What the next batch of the log says; it lies there."""
+        """Update the leader epochs and producer state for the log's next batch, which is at position `at` of `records`."""
         if not self.epochs or self.epochs[-1].number < batch.epoch:
             self.epochs.append(LeaderEpoch(batch.epoch, batch.base))
         if batch.base > self.end or batch.records <= batch.last_delta:
@@ -137,16 +142,16 @@ class PartitionLog:
             self.producers.appended(batch, records, at)
 
     def replayed(self, batch: BatchHeader, records: Buffer) -> None:
-        """The next batch was on disk when this life began, and not in its file."""
+        """Append a batch that recovery found in the journal but not in its segment."""
         self.track_batch(batch, records)
         self.recent.append(CachedBatch(batch.base, batch.end, batch.last_ms, records))
         self.end = self.submitted = self.flushed = batch.end
         self.unfiled += len(records)
-        if self.truncate_to is not None:  # its file has remains of this or of what came later
+        if self.truncate_to is not None:  # the segment has torn remains of this batch or a later one
             self.truncate_to = self.end
 
     def truncate(self, end: int) -> None:
-        """Give up what follows this offset, where a batch ends."""
+        """Discard the batches from this offset on. It must be a batch boundary."""
         if end < self.start:
             self.reset(end)
         elif end < self.end:
@@ -164,7 +169,7 @@ class PartitionLog:
             self._wake(self)
 
     def delete_before(self, offset: int) -> None:
-        """Nobody gets what ends there or before any more; its files go a little later (store.py)."""
+        """Advance the log start offset. store.py deletes the obsolete segments a little later."""
         self.start = max(self.start, min(offset, self.end))
         self.producers.forget_aborted(self.start)
         self.epochs = [
@@ -177,7 +182,7 @@ class PartitionLog:
         return self.epochs[position + 1].start if position + 1 < len(self.epochs) else self.end
 
     def reset(self, start: int) -> None:
-        """Give up everything: what comes next begins with this offset."""
+        """Discard the whole log, and continue at this offset."""
         self.recent, self.epochs, self.truncate_to, self.unfiled, self.compacted = [], [], None, 0, ()
         self.start = self.end = self.flushed = self.submitted = self.filed = self.reset_to = start
         self.sparse_end = 0
@@ -189,14 +194,15 @@ class PartitionLog:
 
     @property
     def has_pending_truncation(self) -> bool:
-        """Has the disk what is void? Nothing may be written before that is gone."""
+        """Whether a truncation or reset has not reached the disk yet. Nothing may be written until it has."""
         return self.truncate_to is not None or self.reset_to is not None
 
     def has_to_write(self) -> bool:
+        """Return whether there are batches that the writer may take."""
         return self.end > self.submitted and not self.has_pending_truncation
 
     def needs_segment(self) -> bool:
-        """Is there something to write that no segment is there for?"""
+        """Return whether the next batch to write needs a new segment."""
         if not self.has_to_write():
             return False
         size = self.segments[-1].size + self.unfiled if self.segments else 0
@@ -222,11 +228,11 @@ class PartitionLog:
         return 0 if written is None else written.last_ms - written.first_ms
 
     def _recent_index(self, offset: int) -> int:
-        """Of the first recent batch that begins there or later."""
+        """Return the index of the first cached batch that starts at or after this offset."""
         return bisect_left(self.recent, (offset,))
 
     def take_unwritten(self) -> Sequence[CachedBatch]:
-        """What is to be written next: as much as the last segment has room for; nothing, if there is no segment for it."""
+        """Return the next batches to write, as many as fit into the active segment, and mark them as submitted."""
         if not self.has_to_write() or not self.segments:
             return ()
         taken = self.recent[self._recent_index(self.submitted) :]
@@ -242,21 +248,21 @@ class PartitionLog:
         return taken
 
     def mark_flushed(self, end: int) -> None:
-        """What was taken and ends there or before is on disk, unless it was given up meanwhile."""
+        """Record that the submitted batches up to this offset are durable, unless they were truncated meanwhile."""
         if self.reset_to is None:
             self.flushed = min(end, self.submitted)
             self.on_flushed()
 
     def pending(self) -> Sequence[CachedBatch]:
-        """What was taken and is not in its file."""
+        """Return the submitted batches that are not in their segment yet."""
         return self.recent[self._recent_index(self.filed) : self._recent_index(self.submitted)]
 
     def _unfiled(self) -> Sequence[CachedBatch]:
-        """All that is in no file yet."""
+        """Return all batches that are not in a segment yet."""
         return self.recent[self._recent_index(self.filed) :]
 
     def mark_filed(self, segment: Segment, batches: Sequence[CachedBatch]) -> None:
-        """These are in that segment's file, synced."""
+        """Record that these batches are synced to the segment's file."""
         for batch in batches:
             segment.added(batch.base, len(batch.records), batch.newest_ms)
         if self.reset_to is None:
@@ -264,13 +270,13 @@ class PartitionLog:
             self.unfiled = sum([len(batch.records) for batch in self.pending()])
 
     def evict_before(self, end: int) -> None:
-        """Keep nothing in memory that ends there or before, if it is in its file."""
+        """Drop the batches up to this offset from memory, as far as they are in their segments."""
         del self.recent[: self._recent_index(min(end, self.filed))]
 
     # --- reading -------------------------------------------------------------------------------------------------------------
 
     def read_cached(self, offset: int, size_max: int, until: int) -> ReadResult | None:
-        """Batches from the one with `offset` on that end at `until` or before; None: they are not in memory."""
+        """Return cached batches from the one that holds `offset` up to `until`, or None if they are not in memory."""
         if offset >= until:
             return ReadResult([], offset)
         recent = self.recent
@@ -278,7 +284,7 @@ class PartitionLog:
         if position < 0:
             if offset < self.filed or not recent:
                 return None
-            position = 0  # it lies in a gap that compaction left, behind all that the files have
+            position = 0  # the offset is in a gap that compaction left, after everything in the segments
         found, size, end = list[Buffer](), 0, offset
         while position < len(recent):
             batch = recent[position]
@@ -293,8 +299,11 @@ class PartitionLog:
         return ReadResult(found, end)
 
     async def read(self, offset: int, size_max: int, until: int) -> ReadResult:
-        """The same, of what is in the files. Records that are deleted or compacted during the read are not returned: the list of
-        aborted transactions does not cover them any more."""
+        """Return batches from the segments, from the one that holds `offset` up to `until`.
+
+        Records that are deleted or compacted during the read are not returned, because the list of aborted transactions does not
+        cover them any more.
+        """
         cursor, start = offset, self.start
         while cursor < until and self.segments:
             segment = self.segments[self._segment_at(cursor)]
@@ -319,7 +328,10 @@ class PartitionLog:
         return max(bisect_right(self.segments, offset, key=lambda each: each.base) - 1, 0)
 
     async def record_at(self, time_ms: int, until: int) -> tuple[int, int] | None:
-        """Offset and time of the first record of this time or newer, in the batches that end at `until` or before. BadRecords."""
+        """Return the offset and timestamp of the first record at or after `time_ms`, in the batches up to `until`.
+
+        Returns None if there is no such record. Raises CorruptRecordsError if a batch is damaged.
+        """
         offset = self.start
         while (batch := await self.offset_at(time_ms, until, offset)) is not None:
             found = await self._record_in(batch, time_ms)
@@ -345,10 +357,11 @@ class PartitionLog:
         return None
 
     async def newest_record(self, until: int) -> tuple[int, int] | None:
-        """Return offset and time of the first record with the largest timestamp before `until`. Raises BadRecords.
+        """Return the offset and timestamp of the first record with the largest timestamp before `until`.
 
         `newest_ms` is only an upper bound: its record may be deleted, compacted away or not yet committed. Then a binary search
-        over the time index finds the largest timestamp that is left."""
+        over the time index finds the largest timestamp that is left. Raises CorruptRecordsError if a batch is damaged.
+        """
         low_ms, best = 0, None
         high_ms = probe_ms = self.newest_ms
         while low_ms <= high_ms:
@@ -362,13 +375,13 @@ class PartitionLog:
         return best
 
     def time_of(self, base: int) -> int:
-        """The newest one of the batch that begins there; -1: it is not in memory."""
+        """Return the max timestamp of the batch with this base offset, or -1 if it is not in memory."""
         position = self._recent_index(base)
         return self.recent[position].newest_ms if position < len(self.recent) and self.recent[position].base == base else -1
 
     @property
     def newest_ms(self) -> int:
-        """The newest time of a record; -1: there is none."""
+        """The largest timestamp in the log, or -1 if there is none."""
         return max([-1, *[segment.newest_ms for segment in self.segments], *[batch.newest_ms for batch in self._unfiled()]])
 
     async def offset_at(self, time_ms: int, until: int, offset: int = 0) -> BatchHeader | None:

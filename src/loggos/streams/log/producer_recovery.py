@@ -1,4 +1,4 @@
-"""Learns anew who wrote what to a partition, from all its batches: after a cut deeper than its producers can take back."""
+"""Rebuilds a partition's producer state from all its batches, after a truncation that was too deep to undo."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from loggos.streams.log.producers import Producers
 
 
 async def rebuild_producers(log: PartitionLog) -> None:
-    """Until they are whole. What is appended or cut meanwhile counts."""
+    """Read the log until its producer state is complete. Concurrent appends and truncations are taken into account."""
     while not log.producers.is_whole:
         stale, cuts, offset = log.producers, log.producers.cuts, log.start
         rebuilt = Producers()
@@ -25,7 +25,7 @@ async def rebuild_producers(log: PartitionLog) -> None:
                 for at, batch in batches(chunk):
                     rebuilt.appended(batch, chunk, at)
             offset = found.end
-            if not found.chunks:  # it is on its way to the disk, or was removed there
+            if not found.chunks:  # the batch is still being written, or was deleted
                 break
         if offset >= log.end and stale.cuts == cuts and log.producers is stale:
             log.producers = rebuilt

@@ -1,15 +1,16 @@
-"""What a partition remembers of its producers, so that a batch that comes twice is kept once, and none is skipped. Pure.
+"""The producer state of one partition, which detects duplicate and missing batches and tracks transactions. It does no I/O.
 
-Rules:
-- It follows from the batches of the log alone, in their order: leader and followers hold the same, and so does who leads next.
-- A producer's batches are numbered by the sequence of their records. The last five of its epoch are known, for so many may be on
-  their way at a time: one of them that comes again gets the offset that it has.
-- What is cut from the log is forgotten as if it had never been there.
-- A transaction is open from its first batch to its marker. The log is stable up to the first record of the oldest one that is
-  open, or whose marker is not safe yet. Those that were aborted are listed for readers, who leave out what they wrote.
-- The state of an idle producer expires. The first batch of an unknown producer is accepted whatever its sequence is, also after
-  a marker; kafka/first_batches.py holds back one that may have overtaken another. A transaction of a new producer starts at 0,
-  unless the caller has ruled that out in the same way.
+- The state is derived from the log's batches alone, in order. Leader and followers therefore hold the same state, and so does the
+  next leader.
+- A producer numbers its records with sequence numbers. The last 5 batches of its epoch are kept, because that many may be in
+  flight. A retry of one of them gets its original offset.
+- A truncation undoes the effect of the discarded batches.
+- A transaction is open from its first batch to its marker. The last stable offset is the first offset of the oldest transaction
+  that is open, or whose marker is above the high watermark. Aborted transactions are listed for consumers, which skip their
+  records.
+- The state of an idle producer expires. The first batch of an unknown producer is accepted whatever its sequence is, also after a
+  marker; kafka/first_batches.py holds back one that may have overtaken another. A transaction of a new producer must start at 0,
+  unless the caller has ruled out reordering in the same way.
 
 Source: ProducerAppendInfo of Apache Kafka 4.
 """
@@ -30,12 +31,12 @@ from loggos.streams.log.batch import CONTROL, TRANSACTIONAL, BatchHeader
 from loggos.streams.log.markers import marker_of
 
 BATCHES_KEPT: Final = 5
-SEQUENCES: Final = 1 << 31  # after the last number comes 0
+SEQUENCES: Final = 1 << 31  # sequence numbers wrap around to 0 here
 _MAX_PRODUCER_ID: Final = (1 << 63) - 1
 
 
 class SequenceError(Exception):
-    """A batch that cannot be the producer's next one. `code`: as Kafka names it."""
+    """A batch cannot be its producer's next one. `code` is the protocol's error code."""
 
     def __init__(self, code: Code, reason: str) -> None:
         super().__init__(reason)
@@ -43,9 +44,9 @@ class SequenceError(Exception):
 
 
 class BatchMetadata(NamedTuple):
-    """A batch that the log has."""
+    """The sequence range and offset range of an appended batch."""
 
-    first: int  # sequence
+    first: int  # sequence number
     last: int
     base: int  # offset
     end: int
@@ -56,8 +57,13 @@ _LOST: Final = (BatchMetadata(-1, -1, -1, -1),)
 
 
 class ProducerState(NamedTuple):
-    """`kept`: the newest last. `last_ms`: as its newest batch has it. `turn`: of `forget_idle`, when it last came. `first`: the
-    offset of its open transaction; -1: none. `marked`: the number of the last one that ended, and where its marker does."""
+    """The state of one producer.
+
+    - `kept` has its last batches, oldest first, and `last_ms` is the max timestamp of its latest batch.
+    - `turn` counts the calls of `forget_idle` before its latest batch.
+    - `first` is the first offset of its open transaction, or -1.
+    - `marked` is the number of its last completed transaction and the offset after that marker.
+    """
 
     epoch: int
     kept: tuple[BatchMetadata, ...]
@@ -68,14 +74,14 @@ class ProducerState(NamedTuple):
 
 
 class CompletedTransaction(NamedTuple):
-    """A transaction with its marker."""
+    """The offset range of a transaction that has its marker."""
 
     first: int  # offset
-    end: int  # after the marker
+    end: int  # the offset after the marker
 
 
 class _Packed(msgspec.Struct, frozen=True, array_like=True):
-    """What is known of them, for the next life."""
+    """The producer state as it is stored in a checkpoint."""
 
     known: dict[int, ProducerState]
     aborted: list[Aborted]
@@ -85,21 +91,20 @@ class _Packed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Producers:
-    """Of one partition. `known`: by id."""
+    """The producer state of one partition. `known` is keyed by producer id."""
 
     def __init__(self) -> None:
         self.known: dict[int, ProducerState] = {}
         self.open: dict[int, int] = {}  # producer → first offset of its transaction
         self.aborted_index = AbortedIndex()
-        self._ended: deque[CompletedTransaction] = deque()  # whose markers may not be safe, in their order
-        self._undo_log: deque[tuple[int, int, ProducerState | None]] = deque()  # the end of a batch, its producer, what was known
-        self._undo_floor = 0  # what ends there or before cannot be taken back any more
+        self._ended: deque[CompletedTransaction] = deque()  # those whose markers may be above the high watermark, in log order
+        # (end offset of a batch, its producer, the state before it)
+        self._undo_log: deque[tuple[int, int, ProducerState | None]] = deque()
+        self._undo_floor = 0  # batches up to this offset cannot be undone
         self.cuts = 0
-        self.is_whole = (
-            True  # after a cut that was too deep to take back it is not, before all is learnt again (producer_recovery.py)
-        )
+        self.is_whole = True  # False after a truncation that was too deep to undo, until producer_recovery.py has run
         self._turn = 0
-        self._forgotten = -1  # the highest id of those that were; ids are given out in rising order
+        self._forgotten = -1  # the highest expired producer id; ids are issued in ascending order
 
     @property
     def aborted(self) -> list[Aborted]:
@@ -111,10 +116,12 @@ class Producers:
         self.aborted_index = AbortedIndex(entries)
 
     def repeated(self, batch: BatchHeader, *, is_oldest: bool = False) -> BatchMetadata | None:
-        """The batch of the log that this one repeats; None: it is the producer's next. Misplaced: it is neither.
-        `is_oldest`: the producer has no earlier batch outstanding."""
+        """Return the appended batch that this one duplicates, or None if it is the producer's next batch.
+
+        Raises SequenceError if it is neither. `is_oldest` means that the producer has no earlier batch outstanding.
+        """
         known = self.known.get(batch.producer)
-        if (  # most are: this is once for each batch
+        if (  # the fast path, which most batches take
             known is not None
             and self.is_whole
             and known.epoch == batch.producer_epoch
@@ -154,7 +161,7 @@ class Producers:
         return None
 
     def appended(self, batch: BatchHeader, records: Buffer, at: int = 0) -> None:
-        """The log has one batch more; it lies there."""
+        """Update the state for an appended batch, which is at position `at` of `records`."""
         producer, attributes, end = batch.producer, batch.attributes, batch.base + batch.last_delta + 1
         if producer < 0:
             return
@@ -181,22 +188,22 @@ class Producers:
 
     def _end(self, marker: BatchHeader, first: int, is_commit: bool) -> None:
         if self.open.pop(marker.producer, None) is None:
-            return  # it wrote nothing here
+            return  # the transaction wrote nothing to this partition
         self._ended.append(CompletedTransaction(first, marker.end))
-        if len(self._ended) > TRANSACTIONS_UNREPLICATED_MAX:  # as one: the log counts as stable a little later
+        if len(self._ended) > TRANSACTIONS_UNREPLICATED_MAX:  # merge the oldest two, which only delays the last stable offset
             oldest, next_one = self._ended.popleft(), self._ended.popleft()
             self._ended.appendleft(CompletedTransaction(min(oldest.first, next_one.first), next_one.end))
         if not is_commit:
             self.aborted_index.add(Aborted(marker.producer, first, marker.base))
 
     def stable_end(self, watermark: int) -> int:
-        """How far readers may read who want only what was committed, if all before `watermark` is safe."""
+        """Return the last stable offset for this high watermark: the limit for read_committed consumers."""
         while self._ended and self._ended[0].end <= watermark:
             self._ended.popleft()
         return min([watermark, *self.open.values(), *[ended.first for ended in self._ended]])
 
     def aborted_between(self, start: int, end: int) -> list[Aborted]:
-        """The transactions that were aborted and wrote between these offsets, or may have."""
+        """Return the aborted transactions that may have records between these offsets."""
         return self.aborted_index.overlapping(start, end)
 
     def forget_aborted(self, offset: int) -> None:
@@ -204,7 +211,7 @@ class Producers:
         self.aborted_index.drop_before(offset)
 
     def cut(self, end: int) -> None:
-        """The log ends there."""
+        """Undo the batches after this offset. If the undo log does not reach that far, `is_whole` becomes False."""
         self.cuts += 1
         self.is_whole = self.is_whole and end >= self._undo_floor
         while self._undo_log and self._undo_log[-1][0] > end:
@@ -221,14 +228,14 @@ class Producers:
             self._ended.pop()
 
     def begin(self) -> None:
-        """Of a log that begins anew, perhaps not with its first record: who wrote before that is not known."""
+        """Clear the state for a log that restarts at an arbitrary offset. Any producer may have written before that."""
         for each in (self.known, self.open, self._ended, self._undo_log):
             each.clear()
         self.aborted = []
         self._forgotten, self.is_whole = _MAX_PRODUCER_ID, True
 
     def forget_idle(self, start: int = 0) -> None:
-        """Who has appended nothing since the last call is forgotten, and what was aborted before the log's start."""
+        """Expire the producers that have appended nothing since the last call, and the aborted transactions before `start`."""
         self.forget_aborted(start)
         idle = [producer for producer, known in self.known.items() if known.turn < self._turn and known.first < 0]
         for producer in idle:
@@ -237,7 +244,7 @@ class Producers:
         self._turn += 1
 
     def packed(self, end: int) -> bytes | None:
-        """What was known when the log ended there, for `unpack`; None: that cannot be told any more."""
+        """Serialise the state as it was at this log end offset, for `unpack`. Return None if it cannot be reconstructed."""
         if end < self._undo_floor or not self.is_whole:
             return None
         known = dict(self.known)

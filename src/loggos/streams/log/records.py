@@ -1,9 +1,9 @@
-"""The records in a batch, where a broker must look into it: to compact a topic, and to find one by its time.
+"""Decodes the records inside a batch, for validation, compaction and lookups by timestamp.
 
-    record    length varint of what follows, attributes i8, time varint, offset varint (both less the batch's), length of the key
-              varint (-1: none), the key, length of the value varint, the value, headers
+    record    length varint of what follows, attributes i8, timestamp delta varint, offset delta varint, key length varint
+              (-1 for null), key, value length varint, value, headers
 
-Varints are signed (zigzag). Nothing of a record is changed here. Source: DefaultRecord of Apache Kafka.
+Varints are signed (zigzag). A record's bytes are never changed. Source: DefaultRecord of Apache Kafka.
 """
 
 from __future__ import annotations
@@ -16,21 +16,24 @@ from loggos.base.limits import CHECKED_RECORDS_MAX
 from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, BatchHeader, CorruptRecordsError, write_crc
 from loggos.streams.log.compression import compress, decompress
 
-_CODEC: Final = 7  # of a batch's attributes
+_CODEC: Final = 7  # the mask of the codec in a batch's attributes
 
 
 class BatchRecord(NamedTuple):
-    """`time` and `offset`: less those of the batch. `whole`: as it lies there."""
+    """One record. `time` and `offset` are deltas from those of the batch, and `whole` is the encoded record."""
 
     time: int
     offset: int
     key: bytes | None
-    is_tombstone: bool  # has it no value?
+    is_tombstone: bool  # the value is null
     whole: memoryview
 
 
 def records_of(data: Buffer, batch: BatchHeader, size_max: int, at: int = 0) -> Iterator[BatchRecord]:
-    """Of the batch that begins there. BadRecords: they are not as it says, or more than `size_max` bytes."""
+    """Yield the records of the batch at position `at`.
+
+    Raises CorruptRecordsError if they are malformed, or decompress to more than `size_max` bytes.
+    """
     body = memoryview(data)[at + HEADER_BYTES : at + batch.size]
     if batch.codec:
         body = memoryview(decompress(body, batch.codec, size_max))
@@ -55,7 +58,9 @@ def records_of(data: Buffer, batch: BatchHeader, size_max: int, at: int = 0) -> 
 
 def check_records(body: Buffer, batch: BatchHeader, count: int) -> int:
     """Decode the first `count` records of the uncompressed `body` as a consumer does, and return their largest timestamp delta.
-    Raise BadRecords if one is malformed, or if bytes follow the batch's last record."""
+
+    Raises CorruptRecordsError if one is malformed, or if bytes follow the batch's last record.
+    """
     at = newest = 0
     try:
         for number in range(count):
@@ -94,7 +99,7 @@ def _after_headers(body: Buffer, at: int) -> int:
 
 
 def _varint(data: Buffer, at: int) -> tuple[int, int]:
-    """The number there, and where the next byte is."""
+    """Return the varint at this position, and the position after it."""
     byte = data[at]
     if byte < 0x80:
         return (byte >> 1) ^ -(byte & 1), at + 1
@@ -113,14 +118,16 @@ def _varint(data: Buffer, at: int) -> tuple[int, int]:
 
 
 def with_records(batch: BatchHeader, kept: Sequence[BatchRecord]) -> bytes:
-    """The same batch with only these of its records; it keeps its place, and may have none."""
+    """Return the batch with only these records, which may be none. It keeps its offset range."""
     body = b"".join([record.whole for record in kept])
     return bytes(_build_batch(batch._replace(records=len(kept)), body, batch.codec if kept else 0))
 
 
 def recompress(data: Buffer, batch: BatchHeader, codec: int, size_max: int, level: int | None = None) -> bytearray:
-    """The one batch that is there, with its records packed in this way. BadRecords: they are damaged, or more than `size_max`
-    bytes."""
+    """Return a single batch compressed with another codec.
+
+    Raises CorruptRecordsError if it is damaged, or decompresses to more than `size_max` bytes.
+    """
     body: Buffer = memoryview(data)[HEADER_BYTES:]
     if batch.codec:
         body = decompress(memoryview(body), batch.codec, size_max)
@@ -128,7 +135,7 @@ def recompress(data: Buffer, batch: BatchHeader, codec: int, size_max: int, leve
 
 
 def _build_batch(batch: BatchHeader, body: Buffer, codec: int, level: int | None = None) -> bytearray:
-    """With its checksum. `body`: its records, not packed."""
+    """Build a batch with its checksum from a header and uncompressed records."""
     body = compress(body, codec, level) if codec else body
     attributes = batch.attributes & ~_CODEC | codec
     whole = bytearray(HEADER.pack(*batch._replace(length=HEADER_BYTES - PREFIX + len(body), attributes=attributes)))

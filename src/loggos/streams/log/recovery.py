@@ -1,10 +1,9 @@
-"""A partition as its files show it at a start.
+"""Recovers a partition's log from its files at startup.
 
-Rules:
-- What was remembered (checkpoint.py) is believed; the rest is read, and each batch checked, in the order of the files.
-- What follows the first batch that is not whole, in the last segment, was never acknowledged: its place in the file is never used
-  again. Anywhere else it is damage, and this node must not serve the partition.
-- A segment ends where the next one begins, whatever more is in its file: it was cut there.
+- The checkpoint (checkpoint.py) is trusted. Everything after it is read in file order, and each batch is verified.
+- An incomplete batch in the last segment is a torn write. It and what follows were never acknowledged, and their place in the
+  file is never reused. Anywhere else it is damage, and this node must not serve the partition.
+- A segment ends where the next one begins. Any further bytes in its file were truncated.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _ENDLESS = 1 << 63
 
 
 def checkpoint_of(log: PartitionLog) -> PartitionCheckpoint | None:
-    """What its files say, for the next start; None: not now."""
+    """Return the checkpoint of a log's segments, or None if none can be taken at the moment."""
     producers = None if log.has_pending_truncation else log.producers.packed(log.filed)
     if producers is None:
         return None
@@ -38,7 +37,7 @@ def checkpoint_of(log: PartitionLog) -> PartitionCheckpoint | None:
 
 
 def restore(log: PartitionLog, saved: PartitionCheckpoint) -> None:
-    """All is as it was."""
+    """Restore a log to the state in its checkpoint."""
     log.start, log.end, log.compacted = saved.start, saved.until, saved.compacted
     log.sparse_end = saved.sparse_end
     log.epochs = [epoch for epoch in saved.epochs if epoch.start < log.end]
@@ -51,7 +50,7 @@ def restore(log: PartitionLog, saved: PartitionCheckpoint) -> None:
 
 
 async def recover(log: PartitionLog, files: FileCache, names: Sequence[SegmentName], saved: PartitionCheckpoint | None) -> None:
-    """Read what is not remembered. DamageError."""
+    """Recover a log by reading what its checkpoint does not cover. Raises DamageError if batches are missing or damaged."""
     known: dict[SegmentName, SegmentSummary] = {}
     if saved is not None and saved.segments:
         restore(log, saved)
@@ -78,7 +77,7 @@ async def recover(log: PartitionLog, files: FileCache, names: Sequence[SegmentNa
             elif log.end < until and (segment.size or position):
                 log.flushed = log.submitted = log.filed = log.end
                 raise DamageError(file.path, segment.size, "batches are missing, or not as they were written")
-            elif log.end < until:  # it was emptied, and begins anew
+            elif log.end < until:  # the log was reset, and restarts at the next segment
                 log.end = until
     log.segments = [segment for segment in log.segments if segment.size or segment is log.segments[-1]]
     start = saved.start if saved is not None else 0
@@ -87,7 +86,7 @@ async def recover(log: PartitionLog, files: FileCache, names: Sequence[SegmentNa
 
 
 def replay(log: PartitionLog, entry: JournalEntry) -> None:
-    """What the journal has of it, if that is not void or in the files by now. DamageError."""
+    """Apply a journal entry, unless it is obsolete or already in the segment. Raises DamageError if it leaves a gap."""
     if not log.segments or log.segments[-1].name.version != entry.version:
         return
     if entry.follows > log.end:
@@ -101,14 +100,14 @@ def replay(log: PartitionLog, entry: JournalEntry) -> None:
 
 
 class _SegmentScan:
-    """Takes the batches of one file that follow what is known of it, and end at `until` or before."""
+    """Scans one segment file from its known size on, and accepts the batches up to the offset `until`."""
 
     def __init__(self, log: PartitionLog, segment: Segment, until: int) -> None:
         self._log, self._segment, self._until = log, segment, until
         self._end = log.end if segment.size else segment.base
 
     async def run(self, file: File) -> bool:
-        """Was that all of the file?"""
+        """Scan the file, and return whether all of it was accepted."""
         segment, size, wanted = self._segment, await file.size(), STREAMS_READ_BYTES
         while segment.size < size:
             before = segment.size
@@ -120,7 +119,7 @@ class _SegmentScan:
         return True
 
     def _take_whole(self, data: Buffer) -> bool:
-        """Take whole batches. Has it come to one that does not belong to the log?"""
+        """Accept the complete batches in `data`. Return True on reaching one that does not belong to the log."""
         try:
             for at, batch in batches(data):
                 check_crc(data, at, batch)

@@ -1,15 +1,12 @@
-"""One file of a partition: batches one after another, and where to begin to look for an offset or for a time.
+"""Segments: the files of a partition, and their sparse indexes by offset and timestamp. This module does no I/O.
 
-    PARTITION.BASE.VERSION.ROUND.log      BASE: the first offset that it may hold
+    PARTITION.BASE.VERSION.ROUND.log      record batches; BASE is the first offset that the file may hold
     PARTITION.BASE.VERSION.ROUND.index    crc u32 of what follows: offsets, positions and times, i64 each, little-endian
 
-Rules:
-- A file only grows, and its name is never used again. So what is known of its beginning stays true.
-- Each segment of a partition has a higher VERSION than all that were made before. One that begins where an older one does, or in
-  front of it, makes that void: so a log is cut by making a file.
-- ROUND: how often it was compacted. The last one counts.
-
-Pure.
+- A file only grows, and its name is never reused. Whatever is known about its beginning therefore stays true.
+- A segment has a higher VERSION than all earlier segments of its partition. It supersedes every older segment with the same or a
+  higher BASE, so creating one file truncates a log atomically.
+- ROUND counts how often the segment was compacted. The highest one is valid.
 """
 
 from __future__ import annotations
@@ -30,18 +27,19 @@ _CRC_BYTES: Final = 4
 
 
 class SegmentName(NamedTuple):
-    """Of a segment."""
+    """The parts of a segment's file name."""
 
     base: int
     version: int
     round: int = 0
 
     def path(self, partition: str, kind: str = LOG) -> str:
+        """Return the path of the segment's log file or index file."""
         return f"{partition}.{self.base:020d}.{self.version}.{self.round}{kind}"
 
 
 def parse_file_name(file: str) -> tuple[str, SegmentName, str] | None:
-    """Partition, name and kind of a file; None: it is none of ours."""
+    """Return the partition, segment name and suffix of a file, or None if it is not a segment file."""
     parts = file.split(".")
     if len(parts) != 5 or not all(map(str.isdecimal, parts[1:4])) or "." + parts[4] not in (LOG, INDEX):
         return None
@@ -49,7 +47,7 @@ def parse_file_name(file: str) -> tuple[str, SegmentName, str] | None:
 
 
 def live_segments(names: Iterable[SegmentName]) -> list[SegmentName]:
-    """Those that are not void, in the order of their offsets."""
+    """Return the segments that are not superseded, ordered by offset."""
     found: list[SegmentName] = []
     for name in sorted(names, key=lambda name: (name.version, name.round), reverse=True):
         if not found or name.base < found[-1].base:
@@ -58,8 +56,10 @@ def live_segments(names: Iterable[SegmentName]) -> list[SegmentName]:
 
 
 class SegmentIndex:
-    """Some of a segment's batches, STREAMS_INDEX_BYTES apart or more: base offset, position, and the newest time of a record in
-    front of it."""
+    """A sparse index with entries at least STREAMS_INDEX_BYTES apart.
+
+    An entry has a batch's base offset, its position, and the largest timestamp before it.
+    """
 
     __slots__ = ("offsets", "positions", "times")
 
@@ -67,26 +67,28 @@ class SegmentIndex:
         self.offsets, self.positions, self.times = array("q"), array("q"), array("q")
 
     def add(self, offset: int, position: int, newest_ms: int) -> None:
+        """Append an entry."""
         self.offsets.append(offset)
         self.positions.append(position)
         self.times.append(newest_ms)
 
     def position(self, offset: int) -> int:
-        """Of a batch that is not behind the one with this offset, and near it."""
+        """Return the position of the last indexed batch that starts at or before this offset."""
         slot = bisect_right(self.offsets, offset) - 1
         return self.positions[slot] if slot >= 0 else 0
 
     def position_of_time(self, time_ms: int) -> int:
-        """Of a batch that has nothing as new as this in front of it."""
+        """Return the position of the last indexed batch that has only timestamps below `time_ms` before it."""
         slot = bisect_left(self.times, time_ms) - 1
         return self.positions[slot] if slot >= 0 else 0
 
     def truncate(self, size: int) -> None:
-        """Nothing behind this position."""
+        """Drop the entries at or after this position."""
         slot = bisect_left(self.positions, size)
         del self.offsets[slot:], self.positions[slot:], self.times[slot:]
 
     def encoded(self) -> bytes:
+        """Return the contents of the index file."""
         columns = [array("q", column) for column in (self.offsets, self.positions, self.times)]
         if sys.byteorder == "big":
             for column in columns:
@@ -96,7 +98,7 @@ class SegmentIndex:
 
 
 def decode_index(data: Buffer) -> SegmentIndex | None:
-    """None: it is not whole."""
+    """Decode an index file. Return None if it is incomplete or damaged."""
     body, index = memoryview(data)[_CRC_BYTES:], SegmentIndex()
     if len(data) < _CRC_BYTES or len(body) % 24 or int.from_bytes(data[:_CRC_BYTES], "little") != crc32c(body):
         return None
@@ -109,8 +111,11 @@ def decode_index(data: Buffer) -> SegmentIndex | None:
 
 
 class SegmentSummary(NamedTuple):
-    """What is remembered of a segment without looking into it. `first_ms`: the time of its first batch; `newest_ms`: the newest
-    of all. -1: it has none. `entries`: of its index."""
+    """What the checkpoint stores about a segment.
+
+    `first_ms` is the max timestamp of its first batch, and `newest_ms` is the largest of all; both are -1 if there is none.
+    `entries` is the length of its index.
+    """
 
     name: SegmentName
     size: int
@@ -120,7 +125,7 @@ class SegmentSummary(NamedTuple):
 
 
 class CompactionPass(NamedTuple):
-    """By this time, all of a partition before `end` had been compacted. `at_ms` 0: its tombstones are removed too."""
+    """Records that a partition was compacted up to `end` by the time `at_ms`. If `at_ms` is 0, those tombstones are removed too."""
 
     at_ms: int
     end: int
@@ -134,8 +139,11 @@ class WriteTimes(NamedTuple):
 
 
 class Segment:
-    """`size`: so many bytes of the file count, and are on the disk. `index`: None: it was not needed yet (segment_reader.py has it);
-    then it has so many `entries`. `saved`: how many of them its file has."""
+    """The in-memory state of a segment.
+
+    `size` is the number of valid bytes, all of which are on disk. `index` is None until segment_reader.py loads it, and `entries`
+    is its length until then. `saved` is the number of entries in the index file.
+    """
 
     __slots__ = ("entries", "first_ms", "index", "name", "newest_ms", "saved", "size", "written")
 
@@ -147,6 +155,7 @@ class Segment:
 
     @classmethod
     def from_summary(cls, summary: SegmentSummary) -> Segment:
+        """Create a segment from its checkpoint, without loading its index."""
         segment = cls(summary.name)
         segment.size, segment.first_ms, segment.newest_ms, segment.entries = summary[1:]
         segment.saved = segment.entries
@@ -155,6 +164,7 @@ class Segment:
 
     @property
     def base(self) -> int:
+        """The first offset that the segment may hold."""
         return self.name.base
 
     @property
@@ -168,11 +178,12 @@ class Segment:
         self.written = WriteTimes(now_ms if self.written is None else self.written.first_ms, now_ms)
 
     def summary(self) -> SegmentSummary:
+        """Return the segment's entry for the checkpoint."""
         entries = self.entries if self.index is None else len(self.index.offsets)
         return SegmentSummary(self.name, self.size, self.first_ms, self.newest_ms, entries)
 
     def added(self, offset: int, size: int, newest_ms: int) -> None:
-        """A batch that begins with this offset is at the end."""
+        """Account for an appended batch with this base offset, size and max timestamp."""
         assert self.index is not None
         positions = self.index.positions
         if not positions or self.size - positions[-1] >= STREAMS_INDEX_BYTES:

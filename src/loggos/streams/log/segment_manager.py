@@ -1,4 +1,4 @@
-"""Segments begin, are ended by cuts, and go: what happens to the partitions' files besides growing."""
+"""Creates, truncates, replaces and deletes segment files. writer.py appends to them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 class SegmentManager:
-    """Of all partitions. `version`: of the next one; no two have the same."""
+    """Manages the segment files of all partitions. `version` is the next segment's version, which is never reused."""
 
     def __init__(self, disk: Disk, directory: str, files: FileCache, checkpoint: CheckpointFile) -> None:
         self._disk, self._directory, self._files, self._checkpoint = disk, directory, files, checkpoint
@@ -27,9 +27,13 @@ class SegmentManager:
         self._obsolete: list[str] = []  # files that no log uses any more; they outlast a change that ran out of space
 
     async def roll(self, logs: Sequence[PartitionLog]) -> None:
-        """Each gets a segment that begins with what it has to write next. OutOfSpaceError: none does, and no file is left that a
-        start would take for the end of an older segment."""
-        wanted = [(log, log.submitted) for log in logs]  # now: a cut that comes meanwhile is for `change`
+        """Start a new segment in each log, at the next offset that it will write.
+
+        Raises OutOfSpaceError, and then no log is rolled and no file is left that recovery would take for the end of an older
+        segment.
+        """
+        # read before waiting: a concurrent truncation is left to `apply_truncations`
+        wanted = [(log, log.submitted) for log in logs]
         for log, segment in zip(logs, await self._create_all(wanted), strict=True):
             log.segments.append(segment)
 
@@ -54,7 +58,7 @@ class SegmentManager:
         return Segment(name)
 
     async def apply_truncations(self, logs: Sequence[PartitionLog]) -> None:
-        """Make void on the disk what they gave up: by a new segment where each ends, or where it begins anew."""
+        """Make the pending truncations and resets of these logs durable, by creating a segment at each log's end."""
         await self._checkpoint.invalidate({log.name: log.start if log.reset_to is None else 0 for log in logs})
         changes = [(log, log.reset_to, log.truncate_to) for log in logs]
         restarting = [(log, log.segments[0].base) for log, begins_at, _ in changes if begins_at is not None and log.segments]
@@ -78,14 +82,14 @@ class SegmentManager:
         await self.remove(obsolete)
 
     async def _truncate(self, log: PartitionLog, segment: Segment, end: int) -> None:
-        """What follows this offset in it counts no more."""
+        """Shorten a segment's valid size and its index to this offset."""
         size, newest_ms = await log.reader.position(segment, end)
         index = await log.reader.index(segment)
         index.truncate(size)
         segment.size, segment.newest_ms = size, newest_ms
 
     async def replace(self, log: PartitionLog, old: Sequence[Segment], new: Segment, written: str) -> None:
-        """`old`: neighbours. `written`: the file of the new one, whole and synced, under another name."""
+        """Replace adjacent segments with a compacted one. `written` is the temporary path of its complete, synced file."""
         await self._disk.rename(written, new.name.path(log.name))
         await self._disk.sync_dir(self._directory)
         first = log.segments.index(old[0])
@@ -93,7 +97,7 @@ class SegmentManager:
         await self.remove(_paths(log, old))
 
     async def remove_oldest(self, logs: Mapping[PartitionLog, Sequence[Segment]]) -> None:
-        """Segments that their logs have no more: of each the oldest first, so that none is ever missing between others."""
+        """Delete segments that their logs have dropped. Each log's oldest goes first, so that a crash leaves no gap."""
         for together in zip_longest(*[[_paths(log, [segment]) for segment in segments] for log, segments in logs.items()]):
             await self.remove([path for paths in together if paths is not None for path in paths])
 
@@ -121,7 +125,7 @@ class SegmentManager:
             self._checkpoint.drop(log.name)
 
     async def remove(self, paths: Sequence[str]) -> None:
-        """For good. Who reads one now may go on."""
+        """Delete these files durably. Reads that are in progress can finish."""
         for path in paths:
             self._files.forget(path)
             try:

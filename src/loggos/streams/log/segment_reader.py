@@ -1,4 +1,4 @@
-"""What lies in the files of one partition: found by offset or by time, and read in whole batches."""
+"""Reads whole batches from a partition's segment files, by offset or by timestamp."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ from loggos.streams.log.segment import INDEX, Segment, SegmentIndex, decode_inde
 
 
 class ReadResult(NamedTuple):
-    """Batches, and the offset after them."""
+    """Buffers of whole batches, and the offset after them."""
 
     chunks: list[Buffer]
     end: int
 
 
 class SegmentReader:
-    """Of the partition with this name. BadRecords: its file is damaged there."""
+    """Reads the segments of one partition. Its methods raise CorruptRecordsError where a file is damaged."""
 
     def __init__(self, partition: str, files: FileCache) -> None:
         self._partition, self._files = partition, files
 
     async def headers(self, segment: Segment, position: int) -> AsyncGenerator[tuple[int, BatchHeader], None]:
-        """The batches from this position on, where each begins. FileNotFoundError: the segment was removed."""
+        """Yield the position and header of each batch from this position on. Raises FileNotFoundError if the segment was deleted."""
         async with self._files.use(segment.name.path(self._partition)) as file:
             data, start = b"", position
             while position < segment.size:
@@ -41,14 +41,14 @@ class SegmentReader:
                 position += batch.size
 
     async def index(self, segment: Segment) -> SegmentIndex:
-        """From its file; if that is not whole, from the batches."""
+        """Return a segment's index. It is loaded from its file, or rebuilt from the batches if that file is incomplete."""
         if segment.index is None:
             found = SegmentIndex()
             if segment.entries == 1:
                 found.add(segment.base, 0, -1)
             elif segment.entries:
                 found = await self._saved_index(segment) or await self._rebuild_index(segment)
-            segment.index = segment.index or found  # somebody else may have been faster
+            segment.index = segment.index or found  # another task may have loaded it meanwhile
         return segment.index
 
     async def _saved_index(self, segment: Segment) -> SegmentIndex | None:
@@ -69,13 +69,15 @@ class SegmentReader:
                 if not index.positions or position - index.positions[-1] >= STREAMS_INDEX_BYTES:
                     index.add(batch.base, position, newest_ms)
                 newest_ms = max(newest_ms, batch.last_ms)
-        except CorruptRecordsError:  # who reads there hears of it
+        except CorruptRecordsError:  # a read of the damaged part reports the error
             pass
         return index
 
     async def position(self, segment: Segment, offset: int) -> tuple[int, int]:
-        """Where the first batch lies that does not end before this offset or at it, and the newest time in front of it; the end,
-        if there is none."""
+        """Return the position of the first batch that ends after `offset`, and the largest timestamp before that batch.
+
+        The position is the segment's size if there is no such batch.
+        """
         index = await self.index(segment)
         near = index.position(offset)
         newest_ms = index.times[bisect_left(index.positions, near)] if near else -1
@@ -97,7 +99,7 @@ class SegmentReader:
         return None
 
     async def read(self, segment: Segment, offset: int, size_max: int, until: int) -> ReadResult:
-        """Whole batches from the one with `offset` on that end at `until` or before, the first one however large it is."""
+        """Return whole batches from the one that holds `offset` up to `until`. The first one may exceed `size_max`."""
         position, at, wanted = (await self.index(segment)).position(offset), 0, max(size_max, HEADER_BYTES)
         data, first, end = memoryview(b""), -1, offset
         async with self._files.use(segment.name.path(self._partition)) as file:

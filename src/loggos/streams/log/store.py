@@ -1,4 +1,7 @@
-"""All partitions of this node on its disk. Their files lie in one folder, so that many segments begin with one sync."""
+"""The partition store: all partition logs on this node's disk, with their recovery, retention, compaction and checkpoints.
+
+All files are in one directory, so that one directory sync covers many new segments.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,10 @@ DIRECTORY: Final = "topics"
 
 
 class PartitionStore:
-    """`await open()` first, and `close()` before the process ends: then the next start reads next to nothing."""
+    """The partition logs of one node.
+
+    Call `await open()` before anything else. Call `close()` at shutdown, so that the next start reads almost nothing.
+    """
 
     COMPACTION: ClassVar[type[Compaction]] = Compaction
 
@@ -53,13 +59,16 @@ class PartitionStore:
         self._logs: dict[str, PartitionLog] = {}
         self._damages: dict[PartitionLog, DamageError] = {}
         self._journal_damage: DamageError | None = None
-        self._unsaved: dict[PartitionLog, None] = {}  # the checkpoint does not say all of them
+        self._unsaved: dict[PartitionLog, None] = {}  # logs whose checkpoint is out of date
         self._saving = asyncio.Lock()
         self._is_closing = False
-        self.on_written: Callable[[], None] = lambda: None  # a group is on the disk
+        self.on_written: Callable[[], None] = lambda: None  # called after each group of writes
 
     async def open(self) -> None:
-        """Find what an earlier life left. StorageError; DamageError: see `truncate_damaged`."""
+        """Recover all partitions and start the background tasks.
+
+        Raises StorageError, or DamageError, after which `truncate_damaged` may be called.
+        """
         disk = self._env.disk
         await disk.make_directory(DIRECTORY)
         await disk.sync_dir("")
@@ -122,7 +131,7 @@ class PartitionStore:
         return PartitionCheckpoint(saved.start, 0, (), (), b"")
 
     async def _replay(self) -> None:
-        """What the journal has goes to the logs, and from there to their files."""
+        """Replay the journal into the logs, and start moving its entries to their segments."""
         replayed: dict[PartitionLog, None] = {}
         try:
             entries = await self._journal.open(self._checkpoint.journal)
@@ -141,8 +150,10 @@ class PartitionStore:
             self._writer.drain_journal(list(replayed))
 
     async def truncate_damaged(self) -> None:
-        """Of each damaged partition keep what is whole, from its beginning on; the next life opens with that. Only for a node
-        that counts as in sync nowhere any more: it may have acknowledged what is lost."""
+        """Truncate each damaged partition to its intact beginning, so that the next start succeeds.
+
+        This may discard acknowledged records, so it is allowed only once the node is in no ISR.
+        """
         for log in self._damages:
             log.truncate_to = log.submitted = log.filed
             log.unfiled = 0
@@ -154,7 +165,7 @@ class PartitionStore:
             await self._checkpoint.write()
 
     def log(self, topic: bytes, number: int) -> PartitionLog:
-        """Of a partition; an empty one if there is none yet."""
+        """Return a partition's log, creating an empty one if necessary."""
         return self._log(f"{DIRECTORY}/{topic.hex()}-{number}")
 
     def _log(self, name: str) -> PartitionLog:
@@ -164,12 +175,12 @@ class PartitionStore:
         return log
 
     def partitions(self) -> list[tuple[bytes, int]]:
-        """Those that have files here, or had something appended."""
+        """Return the topic id and number of every partition that has a log here."""
         found = [name.removeprefix(f"{DIRECTORY}/").rpartition("-") for name in self._logs]
         return [(bytes.fromhex(topic), int(number)) for topic, _, number in found]
 
     async def remove(self, topic: bytes, number: int) -> None:
-        """This node has no replica of it any more. Nobody may use its log after that."""
+        """Delete a partition's log, which must not be used afterwards."""
         await self.remove_all([(topic, number)])
 
     async def remove_all(self, partitions: Sequence[tuple[bytes, int]]) -> None:
@@ -193,15 +204,15 @@ class PartitionStore:
         self.on_written()
 
     async def close(self) -> None:
-        """Write what was appended, and what the next start has to know. What is appended later is never flushed."""
+        """Flush the appended batches and write a clean checkpoint. Batches that are appended later are never flushed."""
         self._is_closing = True
         await self._writer.close()
         await self.write_checkpoint(is_clean=True)
 
-    # --- what is old goes ----------------------------------------------------------------------------------------------------
+    # --- retention and compaction -----------------------------------------------------------------------------------------------
 
     def delete_before(self, log: PartitionLog, offset: int) -> None:
-        """The log begins there now, or later."""
+        """Advance a log's start offset to at least `offset`."""
         log.delete_before(offset)
         self._unsaved[log] = None
 
@@ -213,15 +224,15 @@ class PartitionStore:
 
     @property
     def is_full(self) -> bool:
-        """Does the disk take no records? It has no room for them, or it hangs."""
+        """Whether the disk accepts no records, because it is full or hangs."""
         return self._writer.is_full
 
     def tick(self) -> None:
-        """Call it every PARTITION_REVIEW_MS."""
+        """Check for a hung disk. Call this every PARTITION_REVIEW_MS."""
         self._writer.tick()
 
     async def _check_free_space(self) -> None:
-        """Once there was too little, it takes a little more: partitions do not come and go by every segment."""
+        """Check the free space. The threshold has hysteresis, so that replicas do not leave and join ISRs with every segment."""
         disk = self._env.disk
         reserve = min(BULK_RESERVE_BYTES, await disk.volume_bytes() // BULK_RESERVE_DIVISOR)
         self._writer.is_low = await disk.free_bytes() < reserve + (reserve // 8 if self._writer.is_low else 0)
@@ -237,7 +248,7 @@ class PartitionStore:
                 logger.warning("partitions are looked after later: %s", error)
 
     async def delete_expired(self, now_ms: int) -> None:
-        """Delete the segments that are outdated, or of which the log has nothing any more."""
+        """Apply retention, and delete the segments that are below their log's start offset."""
         obsolete = list[PartitionLog]()
         for log in list(self._logs.values()):
             if self._has(log):
@@ -274,7 +285,7 @@ class PartitionStore:
         await self._segments.remove_oldest(gone)
 
     async def compact(self, now_ms: int) -> None:
-        """Write the closed segments of compacted topics anew, where it pays."""
+        """Compact the partitions that are due."""
         await self._writer.roll([log for log in self._logs.values() if is_roll_due(log, now_ms)])
         for log in list(self._logs.values()):
             segments = compactable(log, now_ms) if self._has(log) and not self._is_closing else ()
@@ -287,14 +298,14 @@ class PartitionStore:
             if self._has(log):
                 self._unsaved[log] = None
 
-    # --- what the next start has to know -------------------------------------------------------------------------------------
+    # --- checkpoints ------------------------------------------------------------------------------------------------------------
 
     async def _checkpoint_if_changed(self) -> None:
         if self._unsaved:
             await self.write_checkpoint()
 
     async def write_checkpoint(self, *, is_clean: bool = False) -> None:
-        """Write it down: a start reads only what comes after that."""
+        """Save the indexes and the checkpoint, so that recovery reads only what is written after this."""
         async with self._saving:
             self._unsaved = {log: None for log in self._unsaved if self._has(log)}
             for log in list(self._unsaved):
@@ -315,7 +326,7 @@ class PartitionStore:
                 await self._segments.remove([log.name + ABORTED])
 
     async def _save_index(self, log: PartitionLog, segment: Segment) -> None:
-        """Where it has grown. An index of one entry needs no file."""
+        """Write a segment's index file if the index has grown. An index with one entry needs no file."""
         if segment.index is None or len(segment.index.offsets) <= max(segment.saved, 1):
             return
         saved, encoded = len(segment.index.offsets), segment.index.encoded()

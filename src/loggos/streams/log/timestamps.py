@@ -1,5 +1,8 @@
-"""Which times the records of a topic have: those of their producers, within bounds, or the one at which the log gets them
-(message.timestamp.type). Source: LogValidator of Apache Kafka 4."""
+"""Applies a topic's timestamp settings to produced batches.
+
+Depending on message.timestamp.type, records keep the producer's timestamps, within bounds, or get the log append time. Source:
+LogValidator of Apache Kafka 4.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +17,17 @@ from loggos.streams.topics.settings import TopicSettings
 
 
 class TimestampValidator:
-    """Of one partition."""
+    """Validates the timestamps of one partition's batches."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._settings: TopicSettings | None = None  # with these,
-        self._accepted_until_ms = 0  # what is not newer than this is taken without a look at the clock
+        self._settings: TopicSettings | None = None  # the settings for which the next field is valid
+        self._accepted_until_ms = 0  # timestamps up to this are accepted without reading the clock
 
     def validate(self, records: memoryview, batch: BatchHeader, settings: TopicSettings) -> BatchHeader:
-        """The batch that is there, with the times that it has in the log. Wrong: its topic does not take them."""
+        """Check or set a batch's timestamps in place, and return its header. Raises KafkaError if the topic rejects them."""
         if settings is self._settings and 0 <= batch.first_ms <= batch.last_ms <= self._accepted_until_ms:
-            return batch  # most are
+            return batch  # the fast path
         now_ms = self._clock.wall_ms()
         if settings.message_timestamp_type == LOG_APPEND_TIME:
             if batch.has_log_time:

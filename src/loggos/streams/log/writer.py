@@ -1,12 +1,11 @@
-"""What was appended goes to the disk in groups: what comes while a group is on its way is the next one.
+"""Writes appended batches to disk by group commit: what arrives while one group is being written forms the next group.
 
-Rules:
-- Where several partitions have a little to write, it goes to the journal, which is one sync; a partition with much, or alone,
-  writes to its own file. What is in the journal stays in memory until it is in its file.
-- Of one partition everything goes one after another: cuts first, then what is left for its last segment, then a new segment.
-- Only the write loop starts segments: a journal entry names its segment, so none may be written while that changes.
-- A failed write ends the process (StorageError). It is never tried again. Where the disk is full, a partition refuses what is
-  new, and what it has taken is written again until there is room.
+- Small writes of several partitions go to the shared journal, which takes one sync. A partition with a large write, or the only
+  one that writes, goes directly to its segment. Journaled batches stay in memory until they are in their segment.
+- Each partition's work is done in order: truncations, then the rest of its active segment, then a new segment.
+- Only the write loop starts segments. A journal entry names its segment, so none may be written while that changes.
+- A failed write is never retried, and ends the process (StorageError). A full disk is the exception: the partition rejects
+  further batches, and those it has accepted are retried until there is space.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 
 async def _gather_writes(*writes: Coroutine[Any, Any, None]) -> None:
-    """Wait until all are over. What went wrong for good comes first."""
+    """Wait for all writes, and then raise the first error. A fatal error takes precedence over OutOfSpaceError."""
     errors = [error for error in await asyncio.gather(*writes, return_exceptions=True) if error is not None]
     if errors:
         raise next((error for error in errors if not isinstance(error, OutOfSpaceError)), errors[0])
@@ -48,7 +47,7 @@ def _can_roll(log: PartitionLog) -> bool:
 
 
 class _SegmentWrite(NamedTuple):
-    """What a segment's file gets."""
+    """The batches to write to one segment file."""
 
     log: PartitionLog
     segment: Segment
@@ -57,8 +56,11 @@ class _SegmentWrite(NamedTuple):
 
 
 class PartitionWriter:
-    """`written(logs)` is called when something of them has come to the disk, or from the journal to their files. `recent_max`:
-    bytes of the newest records that stay in memory."""
+    """The write loop for all partitions of a node.
+
+    `written(logs)` is called when batches of these logs have reached the disk, or have moved from the journal to their segments.
+    `recent_max` is the size in bytes of the cache of recent batches.
+    """
 
     def __init__(
         self,
@@ -73,34 +75,35 @@ class PartitionWriter:
         self._recent_max = recent_max
         self._dirty: dict[PartitionLog, None] = {}
         self._woken = asyncio.Event()
-        self._recent: deque[tuple[PartitionLog, int, int]] = deque()  # what is in memory: until which offset, how many bytes
+        self._recent: deque[tuple[PartitionLog, int, int]] = deque()  # the cached writes: (log, end offset, bytes)
         self._recent_bytes = 0
-        self._journaled: dict[PartitionLog, None] = {}  # they have something in the journal's file that is written now
+        self._journaled: dict[PartitionLog, None] = {}  # logs with entries in the journal's active file
         self._claimed: dict[str, None] = {}  # by name: a partition that returns to this node waits for its old files to go
         self._rolls: list[tuple[Sequence[PartitionLog], asyncio.Event]] = []  # requested; each event is set when it is done
         self._released = asyncio.Event()
-        self._out_of_space: dict[PartitionLog, None] = {}  # there was no room for what they have taken
-        self.is_low = False  # so little is free that partitions may not take more
-        self._write_ticks: int | None = None  # since the group began that is on its way; None: none is
+        self._out_of_space: dict[PartitionLog, None] = {}  # logs whose accepted batches did not fit on the disk
+        self.is_low = False  # free space is below the reserve, so nothing more is written
+        self._write_ticks: int | None = None  # ticks since the current group began; None while idle
         self._is_closing = False
         self._stopped = asyncio.Event()
 
     @property
     def is_full(self) -> bool:
-        """Does the disk take nobody's records?"""
+        """Whether the disk accepts no records, because it is full or hangs."""
         return self.is_low or bool(self._out_of_space) or (self._write_ticks or 0) >= REPLICA_STALL_CHECKS_MAX
 
     def tick(self) -> None:
-        """A disk hangs if one group is on its way for many looks. Counted, not timed: a paused process blames no disk."""
+        """Count a tick towards detecting a hung disk. Ticks are used instead of time, so that a paused process blames no disk."""
         if self._write_ticks is not None:
             self._write_ticks += 1
 
     def wake(self, log: PartitionLog) -> None:
-        """It has something to write."""
+        """Schedule a log that has something to write."""
         self._dirty[log] = None
         self._woken.set()
 
     async def run(self) -> None:
+        """Write groups until `close` is called."""
         while not self._stopped.is_set():
             await self._woken.wait()
             self._woken.clear()
@@ -122,7 +125,7 @@ class PartitionWriter:
         self._written(dirty)
 
     async def close(self) -> None:
-        """Write what was appended before; nothing that comes later reaches the disk, nor is it ever flushed."""
+        """Flush the batches that were appended so far, and stop. Later ones are never written."""
         self._is_closing = True
         self._woken.set()
         await self._stopped.wait()
@@ -136,7 +139,7 @@ class PartitionWriter:
             self._env.loop.call_later(STREAMS_FULL_RETRY_MS / 1000, self.wake, log)
 
     async def _retry_writes(self, logs: Sequence[PartitionLog]) -> None:
-        """What these had taken when there was no room."""
+        """Retry the batches that these logs had accepted when the disk became full."""
         async with self.claim(logs):
             await self._write_segments(logs)
         for log in logs:
@@ -161,7 +164,8 @@ class PartitionWriter:
             async with self.claim(full):
                 await self._write_segments(full)
                 await self._segments.roll([log for log in full if log.needs_segment()])
-        follows = {log: log.submitted for log in dirty}  # where a leader has compacted, the next batch begins later
+        # the next batch may start later, after a gap that the leader's compaction left
+        follows = {log: log.submitted for log in dirty}
         taken = [(log, batches) for log in dirty if (batches := log.take_unwritten())]
         for log, batches in taken:
             if batches[-1].newest_ms < 0:
@@ -176,7 +180,11 @@ class PartitionWriter:
             self._track_cached(log, batches[-1].end, sum([len(each.records) for each in batches]))
 
     def _track_cached(self, log: PartitionLog, end: int, size: int) -> None:
-        """Keep only so much of the newest batches in memory, the newest of all partitions."""
+        """Add a write to the cache that all partitions share, and evict the oldest ones beyond its size.
+
+        Batches above a leader's high watermark stay longer, up to STREAMS_UNSAFE_TIMES the size, because followers still need
+        them.
+        """
         self._recent.append((log, end, size))
         self._recent_bytes += size
         while self._recent_bytes > self._recent_max:
@@ -192,7 +200,7 @@ class PartitionWriter:
     def _choose_targets(
         self, taken: Sequence[tuple[PartitionLog, Sequence[CachedBatch]]], follows: Mapping[PartitionLog, int]
     ) -> tuple[list[tuple[PartitionLog, JournalEntry]], list[PartitionLog]]:
-        """What goes to the journal, and who writes to its own file."""
+        """Return the entries for the journal, and the logs that write directly to their segments."""
         entries, alone = list[tuple[PartitionLog, JournalEntry]](), list[PartitionLog]()
         for log, batches in taken:
             chunks = [batch.records for batch in batches]
@@ -203,7 +211,7 @@ class PartitionWriter:
         return entries, alone
 
     async def _write_journal(self, entries: Sequence[tuple[PartitionLog, JournalEntry]]) -> None:
-        """Write it to the journal, in as many blocks as it needs."""
+        """Write the entries to the journal, in as many blocks as necessary."""
         block, size = list[JournalEntry](), 0
         for log, entry in entries:
             more = entry_size(entry.partition, sum(map(len, entry.chunks)))
@@ -219,7 +227,7 @@ class PartitionWriter:
             await self._journal.write(block)
 
     async def _switch_journal(self) -> None:
-        """Go on with the journal's other file, as soon as what it has is in the partitions' files."""
+        """Switch to the journal's other file, once all its entries are in their segments."""
         while not self._journal.is_other_free:
             await self._until_released()
         await self._journal.switch_file()
@@ -227,7 +235,7 @@ class PartitionWriter:
         self.drain_journal(journaled)
 
     def drain_journal(self, logs: Sequence[PartitionLog]) -> None:
-        """These have something in the journal's other file: it goes to their own, and then that file is free."""
+        """Start moving these logs' entries from the journal's inactive file to their segments, which frees that file."""
         self._env.spawner.spawn(self._drain_journal(logs), "empty-journal")
 
     async def _drain_journal(self, logs: Sequence[PartitionLog]) -> None:
@@ -243,11 +251,11 @@ class PartitionWriter:
         self._journal.free_other()
         self._released.set()
 
-    # --- the partitions' own files -------------------------------------------------------------------------------------------
+    # --- segment files ----------------------------------------------------------------------------------------------------------
 
     @asynccontextmanager
     async def claim(self, logs: Sequence[PartitionLog]) -> AsyncIterator[None]:
-        """Nobody else works on their files."""
+        """Hold exclusive access to the files of these logs for the duration of a `with` block."""
         while any(log.name in self._claimed for log in logs):
             await self._until_released()
         self._claimed.update(dict.fromkeys([log.name for log in logs]))
@@ -297,7 +305,7 @@ class PartitionWriter:
             await self._write_segments(logs)
 
     async def _write_segments(self, logs: Sequence[PartitionLog]) -> None:
-        """All that was taken of these goes to their last segments, and few of their files are open at a time."""
+        """Write and sync the submitted batches of these logs to their active segments, a few files at a time."""
         full = None
         for first in range(0, len(logs), STREAMS_WRITE_PARTITIONS):
             writes = []
@@ -316,8 +324,10 @@ class PartitionWriter:
             raise full
 
     async def _write_in_background(self, logs: Sequence[PartitionLog]) -> bool:
-        """The same, not in the way of those who wait for their writes. Files that were written together are synced sooner. False:
-        there is no room."""
+        """Like `_write_segments`, but without delaying the writes that producers wait for. Return False if the disk is full.
+
+        All files are written before any is synced, because that makes the syncs faster.
+        """
         pending, is_done = await self._prepare_writes(logs), True
         written = []
         for job in pending:
@@ -330,7 +340,7 @@ class PartitionWriter:
         for job in written:
             await job.held.file.sync()
             self._finish_write(job)
-            self._track_cached(job.log, job.log.filed, 0)  # it may have been kept for this alone
+            self._track_cached(job.log, job.log.filed, 0)  # the batches may have stayed in memory only for this
         return is_done
 
     async def _prepare_writes(self, logs: Sequence[PartitionLog]) -> list[_SegmentWrite]:

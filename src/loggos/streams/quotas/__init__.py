@@ -1,1 +1,1 @@
-"""How much a client may ask of a broker, and how long one that asked for more has to wait."""
+"""Client quotas: their limits, and the throttling of clients that exceed them."""

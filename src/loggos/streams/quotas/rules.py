@@ -1,7 +1,7 @@
-"""Quotas on the log, as a part of the machine (streams/machine.py), and which of them holds for whom. Pure.
+"""The commands and table of client quotas in the streams state machine (streams/machine.py). This module does no I/O.
 
-A quota is for a user, for a client's id, for both, or for an address; or for each of these that has none of its own. Names, keys
-and precedence are Apache Kafka's (org.apache.kafka.server.quota.ClientQuotaManager).
+A quota applies to a user, a client id, both, or an IP address. It may also be the default for those that have no quota of their
+own. Names, keys and precedence are those of Apache Kafka (org.apache.kafka.server.quota.ClientQuotaManager).
 """
 
 from __future__ import annotations
@@ -17,46 +17,52 @@ from loggos.base.table import Record, Table
 
 
 class EntityType(StrEnum):
+    """The kind of entity that a quota applies to."""
+
     USER = "user"
     CLIENT = "client-id"
     ADDRESS = "ip"
 
 
 class QuotaType(StrEnum):
-    """What is limited, by each broker."""
+    """The quantity that a quota limits. Each broker enforces it separately."""
 
     PRODUCED = "producer_byte_rate"
     CONSUMED = "consumer_byte_rate"
-    TIME = "request_percentage"  # of one core
-    CHANGES = "controller_mutation_rate"  # partitions made or dropped, a second
+    TIME = "request_percentage"  # percent of one core
+    CHANGES = "controller_mutation_rate"  # partitions created or deleted per second
     CONNECTIONS = "connection_creation_rate"
 
 
-DEFAULT_ENTITY: Final = ""  # in the place of a name: each one that has no quota of its own
-Entity = tuple[tuple[str, str], ...]  # kinds with names, sorted
+DEFAULT_ENTITY: Final = ""  # in place of a name: every entity without a quota of its own
+Entity = tuple[tuple[str, str], ...]  # sorted (entity type, name) pairs
 
 
 class Quota(Record, frozen=True):
-    """`limits`: with their values, as text: a record holds no fractions."""
+    """The quota of one entity. The values in `limits` are text, because rows cannot hold floats."""
 
     entity: Entity
     limits: tuple[tuple[str, str], ...]
 
 
 class ChangeQuota(Command, frozen=True, tag=60):
+    """Set the limits in `told` for an entity, and remove those in `dropped`."""
+
     entity: Entity
     told: tuple[tuple[str, str], ...]
     dropped: tuple[str, ...] = ()
 
 
 class ClientIdentity(NamedTuple):
+    """The attributes of a client by which its quota is found."""
+
     user: str
     client: str
     address: str
 
 
 class Quotas:
-    """The table with its rule."""
+    """The table and command handler of quotas."""
 
     def __init__(self) -> None:
         self.quotas: Table[Entity, Quota] = Table(Quota, lambda quota: quota.entity)
@@ -75,7 +81,7 @@ class Quotas:
         return len(kept)
 
     def limit(self, limit: QuotaType, identity: ClientIdentity) -> tuple[float, Entity] | None:
-        """How much of it this one may have a second, and with whom it shares that; None: as much as it likes."""
+        """Return a client's allowed rate per second and the entity that shares it, or None if there is no limit."""
         for entity in _entities(limit, identity):
             quota = self.quotas.get(entity)
             for name, value in quota.limits if quota is not None else ():
@@ -90,7 +96,7 @@ class Quotas:
 
 
 def _entities(limit: QuotaType, identity: ClientIdentity) -> Iterator[Entity]:
-    """Whose quota counts, the nearest first."""
+    """Yield the entities whose quota may apply, in order of precedence."""
     if limit is QuotaType.CONNECTIONS:
         yield from (((EntityType.ADDRESS, name),) for name in (identity.address, DEFAULT_ENTITY))
         return

@@ -1,7 +1,7 @@
-"""How long a client has to wait that had more than its quota. Pure: time is an argument.
+"""Computes the throttle time of clients that exceed their quota. The time is an argument, and there is no I/O.
 
-What it had is forgiven by the quota each second. As with Apache Kafka, whose rates are means of ten seconds, it may have as much
-as ten seconds allow before it waits; then it waits until that holds again.
+Usage drains at the quota's rate, as in a leaky bucket. Apache Kafka averages rates over 10 seconds, so here too a client may use
+10 seconds' worth of its quota in a burst. Beyond that it waits until its usage is back within the burst.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from loggos.streams.quotas.rules import ClientIdentity, Entity, Quotas, QuotaTyp
 
 
 class _Usage:
-    """`amount`: that it had and has not been forgiven at `at_s`."""
+    """One leaky bucket. `amount` is the usage that had not drained at the time `at_s`."""
 
     __slots__ = ("amount", "at_s", "rate")
 
@@ -21,11 +21,12 @@ class _Usage:
         self.amount, self.rate, self.at_s = 0.0, rate, at_s
 
     def left(self, now_s: float) -> float:
+        """Return the usage that has not drained by this time."""
         return max(0.0, self.amount - self.rate * (now_s - self.at_s))
 
 
 class QuotaThrottle:
-    """Of one broker."""
+    """Tracks quota usage on one broker."""
 
     def __init__(self, quotas: Quotas) -> None:
         self._quotas = quotas
@@ -33,10 +34,11 @@ class QuotaThrottle:
 
     @property
     def is_needed(self) -> bool:
+        """Whether any quota is defined."""
         return len(self._quotas.quotas) > 0
 
     def charge(self, limit: QuotaType, identity: ClientIdentity, amount: float, now_s: float) -> int:
-        """It had so much more. Gives how many milliseconds it has to wait."""
+        """Add to a client's usage, and return its throttle time in milliseconds."""
         found = self._quotas.limit(limit, identity)
         if found is None:
             return 0
@@ -49,7 +51,7 @@ class QuotaThrottle:
         return min(ceil(max(0.0, usage.amount / rate - QUOTA_BURST_S) * 1000), QUOTA_WAIT_MS_MAX)
 
     def _evict_if_full(self, now_s: float) -> None:
-        """Who owes nothing is forgotten; if all do, the oldest is."""
+        """If the table is full, drop the drained buckets, or failing that the oldest one."""
         if len(self._usage) >= QUOTA_CLIENTS_MAX:
             self._usage = {key: usage for key, usage in self._usage.items() if usage.left(now_s) > 0}
         if len(self._usage) >= QUOTA_CLIENTS_MAX:

@@ -1,1 +1,1 @@
-"""How a partition's replicas agree: its leader pushes what it takes to the others, and knows what is safe."""
+"""Partition replication: the leader pushes batches to its followers, and maintains the ISR and the high watermark."""

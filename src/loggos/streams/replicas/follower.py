@@ -1,9 +1,8 @@
-"""The other end of link.py: a connection from a broker that leads partitions of which this one has replicas.
+"""The follower's end of a replication connection. link.py is the leader's end.
 
-Rules:
-- What is flushed is said only once it is on this disk, and in the order in which it came.
-- Nothing is taken for a partition before it was opened under the leader epoch that the log of the cell shows here. An older one
-  is refused; a newer one waits until the log has told it.
+- Batches are acknowledged only once they meet the topic's durability, and in the order in which they arrived.
+- A partition accepts batches only after it was opened in the leader epoch that the local state shows. An OPEN for an older epoch
+  is ignored, and one for a newer epoch waits until the cluster log has caught up.
 """
 
 from __future__ import annotations
@@ -43,17 +42,22 @@ logger = logging.getLogger(__name__)
 
 
 class FollowerContext(Protocol):
-    """The broker."""
+    """What a follower connection needs from its broker."""
 
     @property
-    def partitions(self) -> dict[PartitionKey, LocalReplica]: ...
+    def partitions(self) -> dict[PartitionKey, LocalReplica]:
+        """The local replicas, by partition."""
 
-    def hello(self) -> BrokerHello: ...
+    def hello(self) -> BrokerHello:
+        """Return the greeting that identifies this broker."""
 
 
 class _PendingAck(NamedTuple):
-    """What is said when this much of a log is on the disk. `log`: None for what waits for nothing, for it was refused. `count`:
-    of frames; 0: `message` is said."""
+    """A reply that is sent once `log` is durable up to `end`.
+
+    `log` is None if there is nothing to wait for, because the frame was rejected. The reply is `message` if that is set, and
+    otherwise FLUSHED with the count `frames`.
+    """
 
     partition_id: PartitionId
     log: PartitionLog | None
@@ -73,14 +77,14 @@ def _append_across_start(log: PartitionLog, records: Buffer, batch: BatchHeader)
 
 
 class FollowerConnection(asyncio.BufferedProtocol):
-    """`gone(self)` is called when the connection is closed."""
+    """An incoming connection from a broker that leads partitions. `on_closed(self)` is called when it has closed."""
 
     def __init__(self, broker: FollowerContext, on_closed: Callable[[FollowerConnection], None]) -> None:
         self._broker, self._on_closed = broker, on_closed
         self._opened: dict[PartitionKey, PartitionId] = {}
         self._early: dict[
             PartitionKey, tuple[PartitionId, LeaderLog]
-        ] = {}  # opened under an epoch that the log has not told here yet
+        ] = {}  # OPENs for leader epochs that the local state does not show yet
         self._pending_acks: deque[_PendingAck] = deque()
         self._count = 0
         self._is_greeted = False
@@ -103,17 +107,18 @@ class FollowerConnection(asyncio.BufferedProtocol):
         self._on_closed(self)
 
     def close(self) -> None:
+        """Close the connection at once."""
         self._transport.abort()
 
     def _send_frame(self, kind: ReplicaFrame, *body: Buffer) -> None:
         self._transport.writelines(frame(kind, *body))
 
     def send_welcome(self) -> None:
-        """Say who this broker is, and whether its disk has room."""
+        """Send this broker's identity and disk status, once the leader has sent its greeting."""
         if self._is_greeted:
             self._send_frame(ReplicaFrame.WELCOME, msgspec.json.encode(self._broker.hello()))
 
-    # --- what the leader says ------------------------------------------------------------------------------------------------
+    # --- frames from the leader -------------------------------------------------------------------------------------------------
 
     def _received(self, kind: ReplicaFrame, body: memoryview) -> None:
         if not self._is_greeted:
@@ -151,7 +156,7 @@ class FollowerConnection(asyncio.BufferedProtocol):
             self.send_acks()
 
     def on_partitions_changed(self) -> None:
-        """The log of the cell has told more: other leaders, or what an early one waits for."""
+        """Reject the partitions whose leader epoch has changed, and retry the OPENs that arrived early."""
         for partition_id in list(self._opened.values()):
             if not self._is_open(partition_id):
                 self._reject(partition_id)
@@ -190,14 +195,18 @@ class FollowerConnection(asyncio.BufferedProtocol):
             self.send_acks()
 
     def _reject(self, partition_id: PartitionId) -> None:
-        """Nothing that comes for it counts before it is opened anew."""
+        """Send REFUSED for an open partition. Its batches are ignored until it is opened again."""
         if self._opened.pop(partition_id.key, None) is not None:
             self._send_frame(ReplicaFrame.REFUSED, partition_id.packed())
 
-    # --- what is on this disk ------------------------------------------------------------------------------------------------
+    # --- acknowledgements -------------------------------------------------------------------------------------------------------
 
     def send_acks(self) -> None:
-        """More is on the disk, or may be. What is not open any more was refused: the count passes it, and says nothing of it."""
+        """Send the replies whose batches are durable.
+
+        The count in FLUSHED includes the frames of rejected partitions. The leader does not take those as acknowledged, because
+        it has received REFUSED first.
+        """
         due, count = self._pending_acks, 0
         while due and self._is_done(due[0]):
             done = due.popleft()

@@ -1,6 +1,7 @@
-"""What the leader of one partition knows in one leader epoch, and what follows from it. Pure; see rules.py.
+"""The leader's state for one partition in one leader epoch: follower positions, the high watermark and ISR changes.
 
-A copy is known by its node and its directory: what was said of one that is lost says nothing of the one that took its place.
+It does no I/O, and applies the rules in rules.py. A replica is identified by its node and its data directory, so an
+acknowledgement from a lost disk does not count for its replacement.
 """
 
 from __future__ import annotations
@@ -13,8 +14,11 @@ from loggos.streams.topics.rules import ChangeIsr, Topics
 
 
 class LeaderState:
-    """`end`: of the leader's log when it began to lead. `known`: a watermark that it knows of before; it may be older than what
-    consumers have seen."""
+    """The state of a partition's leader.
+
+    `end` is the leader's log end offset at its election. `known` is the last high watermark that it learned of, which may be
+    lower than what consumers have seen.
+    """
 
     def __init__(self, node: int, row: PartitionRow, end: int, known: int) -> None:
         assert row.leader == node
@@ -22,16 +26,17 @@ class LeaderState:
         self.own = next(replica for replica in row.isr if replica.node == node)
         self.row = row
         self.watermark = known
-        self.is_watermark_current = False  # is the watermark of this epoch?
+        self.is_watermark_current = False  # whether the whole maximal ISR has confirmed this epoch's start
         self._ends: dict[Replica, int] = {}
-        self._pending: dict[Replica, int] = {}  # who is proposed, and the epoch of its part
+        self._pending: dict[Replica, int] = {}  # proposed ISR additions, with their broker epochs
 
     @property
     def maximal_isr(self) -> tuple[Replica, ...]:
+        """The committed ISR and the pending additions."""
         return tuple(dict.fromkeys((*self.row.isr, *self._pending))) if self._pending else self.row.isr
 
     def on_flushed(self, replica: Replica, end: int) -> None:
-        """This copy or another has so much on its disk, and said so in this epoch."""
+        """Record that a replica, which may be the leader's own, is durable up to `end` in this epoch."""
         self._ends[replica] = end
         self._advance_watermark()
 
@@ -40,7 +45,7 @@ class LeaderState:
         return self._ends.get(replica, -1)
 
     def update(self, row: PartitionRow) -> None:
-        """The log has another ISR, of the same leader epoch. What was proposed before is decided by that."""
+        """Take over a changed row of the same leader epoch. A new partition epoch settles all pending additions."""
         assert row.leader_epoch == self.epoch
         if row.epoch != self.row.epoch:
             self._pending.clear()
@@ -55,9 +60,12 @@ class LeaderState:
         self.watermark = watermark(self.watermark, self._ends, maximal_isr, self.epoch_start)
 
     def next_isr(self, topics: Topics, full: Collection[int] = (), stalled: Container[int] = ()) -> ChangeIsr | None:
-        """Another ISR, to be proposed to the log: without those that are gone, with those that have caught up. Who is to join
-        counts as a member until the log shows what became of it, and is proposed again until then. `topics`: as the log has them
-        at the index of `row`. `full`: nodes whose disks take nothing. `stalled`: followers that are unreachable or lag."""
+        """Return the ISR change to propose, or None. It removes failed replicas and adds those that have caught up.
+
+        A pending addition counts towards the high watermark, and is proposed again, until the cluster log shows its outcome.
+        `topics` must be the state at the index of `row`. `full` has the nodes whose disks accept no writes, and `stalled` the
+        followers that are unreachable or lag.
+        """
         live = topics.live_replicas(self.row.topic)
         self._pending = {
             replica: broker_epoch for replica, broker_epoch in self._pending.items() if live.get(replica) == broker_epoch
@@ -77,7 +85,9 @@ class LeaderState:
         return ChangeIsr(self.row.topic, self.row.number, self.row.epoch, self.epoch, named)
 
     def _blocked_by_disk(self, full: Collection[int], live: Container[Replica], stalled: Container[int]) -> list[Replica]:
-        """The members on these nodes that lack what one with room has. The leader may be among them: it makes way."""
+        """Return the ISR members with a full disk that are behind a healthy member. This may include the leader, which then
+        resigns.
+        """
         able = [each for each in self.row.isr if each in live and each.node not in stalled]
         ends_with_space = [self._ends.get(each, -1) for each in able if each.node not in full]
         newest = max(ends_with_space, default=-1)

@@ -1,7 +1,10 @@
-"""From a broker that leads partitions to one that has replicas of them: it opens them there, sends what they lack, and hears
-how far that is on the other's disk. Made anew whenever it breaks.
+"""The leader's end of the replication connection to one other broker.
 
-What is said in one turn of the loop leaves together. So much may be on its way; the rest waits in the partitions' own logs.
+The link opens partitions on the follower, sends the batches that it lacks, and receives its acknowledgements. It reconnects
+whenever the connection breaks.
+
+The frames of one loop iteration are sent together. A send window limits the unacknowledged bytes, and the rest waits in the
+partitions' logs.
 """
 
 from __future__ import annotations
@@ -46,15 +49,23 @@ logger = logging.getLogger(__name__)
 
 
 class _Sent(NamedTuple):
+    """A RECORDS frame that is not acknowledged yet."""
+
     remote: RemoteReplica
-    generation: int  # that it was opened
+    generation: int  # the replica's generation when the frame was sent
     end: int
     size: int
 
 
 class ReplicaLink(asyncio.Protocol):
-    """To `node`. `address()`: where it is; None: it is not there. `hello()`: who this broker is. `reached(replica, copy, end)`
-    is told how far a copy is on its node's disk, and `welcomed(link)` whether that `is_full`."""
+    """The replication link to `node`.
+
+    - `address()` returns the node's replication address, or None if its broker is not live.
+    - `hello()` returns this broker's greeting.
+    - `reached(replica, remote, end)` is called when the follower acknowledges an offset.
+    - `welcomed(link)` is called when `is_full` may have changed.
+    - `throttle(node, remote, size)` charges `size` bytes of catch-up traffic, and returns the seconds to wait.
+    """
 
     def __init__(
         self,
@@ -78,12 +89,13 @@ class ReplicaLink(asyncio.Protocol):
         self._env, self._address, self._hello, self._reached = env, address, hello, reached
         self._on_welcome, self._throttle = welcomed, throttle
         self._catching_up = asyncio.Semaphore(REPLICA_CATCH_UP_PARTITIONS)
-        self._progress = asyncio.Event()  # something has come to the other's disk, or the connection has broken
+        self._progress = asyncio.Event()  # set when an acknowledgement arrives or the connection breaks
         self.remotes: dict[PartitionKey, RemoteReplica] = {}
         self._transport: asyncio.Transport | None = None
         self._is_up = False
-        self.lost_s: float | None = None  # when the other hung up, by the monotonic clock, and has not come back since
-        self._replicas: tuple[Replica, Replica] | None = None  # what a copy there is: on its disk, in its memory
+        self.lost_s: float | None = None  # the monotonic time at which the connection was lost; None once it is back
+        # the follower's identity for synced topics and for in-memory topics
+        self._replicas: tuple[Replica, Replica] | None = None
         self._sent: deque[_Sent] = deque()
         self._sent_bytes = self._sent_count = self._flushed_count = 0
         self._out: list[Buffer] = []
@@ -158,7 +170,7 @@ class ReplicaLink(asyncio.Protocol):
 
     @property
     def is_full(self) -> bool:
-        """Can the other write nothing? It says so, or its disk hangs."""
+        """Whether the follower cannot write: it reports a full disk, or has made no progress for several checks."""
         return self._reports_full or self._idle_checks >= REPLICA_STALL_CHECKS_MAX
 
     @property
@@ -171,7 +183,10 @@ class ReplicaLink(asyncio.Protocol):
         return "it confirms none of the records that it is sent; check its disk and network" if self.is_full else ""
 
     def tick(self) -> None:
-        """Call it every PARTITION_REVIEW_MS. Checks are counted, not timed, so that a paused leader blames no follower."""
+        """Check that the follower makes progress. Call this every PARTITION_REVIEW_MS.
+
+        Checks are counted instead of timed, so that a paused leader blames no follower.
+        """
         was_full = self.is_full
         is_expected = bool(self.remotes) and self._address() is not None
         waits = not self._is_up or bool(self._sent) or any(remote.sent is None for remote in self.remotes.values())
@@ -193,7 +208,7 @@ class ReplicaLink(asyncio.Protocol):
             self._reconnect_checks = 2 * self._idle_checks  # doubled, so that a large batch gets through a slow network
             self._disconnect()
 
-    # --- what the other says -------------------------------------------------------------------------------------------------
+    # --- frames from the follower -----------------------------------------------------------------------------------------------
 
     def _received(self, kind: ReplicaFrame, body: bytes) -> None:
         if not self._is_up or kind is ReplicaFrame.WELCOME:
@@ -204,7 +219,7 @@ class ReplicaLink(asyncio.Protocol):
             partition_id, rest = decode_partition(body)
             remote = self.remotes.get(partition_id.key)
             if remote is None or remote.partition_id != partition_id:
-                return  # of an epoch that is over
+                return  # the frame belongs to an earlier leader epoch
             if kind is ReplicaFrame.REFUSED:
                 remote.open()
             else:
@@ -245,19 +260,19 @@ class ReplicaLink(asyncio.Protocol):
         for remote, end in reached.items():
             if remote.sent is not None and self.remotes.get(remote.partition_id.key) is remote:
                 self._reached(self._replica_of(remote), remote, end)
-        if self.has_capacity() and not had_capacity:  # only a full window leaves copies waiting
+        if self.has_capacity() and not had_capacity:  # replicas wait only while the window is full
             for remote in list(self.remotes.values()):
                 remote.feed()
 
-    # --- what copies say (copy.Way) ------------------------------------------------------------------------------------------
+    # --- remote replicas (ReplicaChannel) ---------------------------------------------------------------------------------------
 
     def add(self, remote: RemoteReplica) -> None:
-        """Feed this one from now on, in the place of an earlier one of its partition."""
+        """Start replicating to this replica, in place of any earlier one of its partition."""
         self.remotes[remote.partition_id.key] = remote
         remote.open()
 
     def drop(self, remote: RemoteReplica) -> None:
-        """Feed it no more."""
+        """Stop replicating to this replica."""
         remote.sent = None
         if self.remotes.get(remote.partition_id.key) is remote:
             del self.remotes[remote.partition_id.key]
@@ -292,8 +307,10 @@ class ReplicaLink(asyncio.Protocol):
             self._env.spawner.spawn(self._read(remote), "read-for-replica")
 
     async def _read(self, remote: RemoteReplica) -> None:
-        """Few pieces are on their way at a time: what producers wait for does not queue behind them. `pace(node, copy, size)`
-        says how many seconds that kind has to wait once so much was sent."""
+        """Serve a follower from disk until it has caught up, within the replication throttle.
+
+        Only a few pieces are in flight at a time, so that batches that producers wait for do not queue behind them.
+        """
         while remote.is_reading:
             wait_s = self._throttle(self.node, remote, 0)
             if wait_s > 0:
@@ -321,9 +338,12 @@ class ReplicaLink(asyncio.Protocol):
             await self._progress.wait()
 
     async def _read_piece(self, remote: RemoteReplica) -> int:
-        """Send it what comes next; gives its size. What is damaged on this disk goes to no other: the copy gets nothing more
-        before somebody else leads."""
-        if remote.sent is None:  # it was closed meanwhile
+        """Read and send the follower's next piece, and return its size in bytes.
+
+        Damaged batches are never replicated. The follower then receives nothing more until the leader changes or those records
+        are deleted.
+        """
+        if remote.sent is None:  # the replica was closed meanwhile
             remote.on_read(remote.generation, [], 0)
             return 0
         generation = remote.generation

@@ -1,10 +1,9 @@
-"""One partition as its node serves it: what producers hand over, what is safe, who waits for that.
+"""A partition's replica on this node: appends produced batches, replicates them, and completes the requests that wait for them.
 
-Rules:
-- Only the leader takes records and gives them out, and only while its part of the cell has its epoch.
-- The leader feeds the other replicas (remote_replica.py), and proposes to the log who is in sync.
-- acks=all is answered when the watermark has passed the batch, and only while the ISR has `min.insync.replicas` members; acks=1
-  when the batch is on the leader's own disk.
+- Only the leader accepts and serves records, and only while its broker epoch is the one in which it was elected.
+- The leader pushes batches to the followers (remote_replica.py), and proposes ISR changes to the cluster log.
+- acks=all completes when the high watermark has passed the batch, and succeeds only while the ISR has `min.insync.replicas`
+  members. acks=1 completes when the batch is on the leader's disk.
 """
 
 from __future__ import annotations
@@ -45,21 +44,21 @@ _LAG_REASON = (
     f"it has not caught up for {REPLICA_LAG_CHECKS_MAX * PARTITION_REVIEW_MS // 1000} s; check its disk, network and load"
 )
 
-ACKS_ALL = -1  # acks
-ACKS_INTERNAL = -2  # the same for batches of the broker's own, however few are in sync
+ACKS_ALL = -1
+ACKS_INTERNAL = -2  # like ACKS_ALL, but for the broker's own batches, which ignore min.insync.replicas
 
 
 class AppendResult(NamedTuple):
-    """What a producer hears: the offset of its first record, or why there is none."""
+    """The result of an append: the batch's base offset, or an error code with its reason."""
 
     error: int
     base: int = -1
     reason: str = ""
-    time_ms: int = -1  # of its records, if the log gave it
+    time_ms: int = -1  # the log append time, if the broker set it
 
 
 AppendCallback = Callable[[AppendResult], None]
-Waiting = deque[tuple[int, int, AppendCallback]]  # the end of a batch, its base, and who waits
+Waiting = deque[tuple[int, int, AppendCallback]]  # (end offset, base offset, callback)
 
 
 def _with_append_time(on_done: AppendCallback, time_ms: int, appended: AppendResult) -> None:
@@ -71,35 +70,43 @@ def _has_records(found: ReadResult) -> bool:
 
 
 class PartitionContext(Protocol):
-    """The broker that has it."""
+    """What a replica needs from its broker."""
 
     @property
-    def node(self) -> int: ...
+    def node(self) -> int:
+        """This node's id."""
+
     @property
-    def clock(self) -> Clock: ...
+    def clock(self) -> Clock:
+        """The clock."""
+
     @property
-    def topics(self) -> Topics: ...
+    def topics(self) -> Topics:
+        """The topic tables of the state machine."""
+
     @property
-    def links(self) -> Mapping[int, ReplicaLink]: ...
+    def links(self) -> Mapping[int, ReplicaLink]:
+        """The replication links, by node id."""
+
     @property
-    def full_nodes(self) -> Collection[int]: ...  # nodes whose disks have no room
+    def full_nodes(self) -> Collection[int]: ...  # the nodes whose disks are full
     @property
-    def level(self) -> int: ...  # the feature level in force
+    def level(self) -> int: ...  # the active feature level
     def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None:
-        """`answer(None)`: it was not taken, or nobody knows what became of it."""
+        """Propose a command. `answer` receives its outcome, or None if it was not accepted or the outcome is unknown."""
         ...
 
     def feed_soon(self, partition: LocalReplica) -> None:
-        """Call its `feed` at the end of this turn of the loop."""
+        """Call the replica's `feed` at the end of this loop iteration."""
         ...
 
     def read_barrier(self, then: Callable[[bool], None]) -> None:
-        """Call it when all is known here that the cell's log has by now; with False, if nobody can tell."""
+        """Call `then(True)` once all committed entries are applied locally, or `then(False)` if that cannot be confirmed."""
         ...
 
 
 class LocalReplica:
-    """`row`: what the log says of it."""
+    """The local replica of one partition. `row` is its row in the state machine, and `leader_state` is None unless it leads."""
 
     LEADING: ClassVar[type[LeaderState]] = LeaderState
 
@@ -107,7 +114,7 @@ class LocalReplica:
         self._broker, self.node, self.row, self.log, self.min_isr = broker, broker.node, row, log, min_isr
         self._timestamps = TimestampValidator(broker.clock)
         self._remotes: dict[int, RemoteReplica] = {}
-        self._is_proposing = False  # for another ISR, or leader
+        self._is_proposing = False  # an ISR change or a log end report is in flight
         self._is_reporting = False
         self._lag = LagDetector()
         self._stalls: tuple[Stall, ...] = ()  # why followers make no progress
@@ -119,18 +126,18 @@ class LocalReplica:
             ACKS_ALL: deque(),
             ACKS_INTERNAL: deque(),
             1: deque(),
-        }  # by acks; each in the order of their ends
+        }  # by acks; each is ordered by end offset
         self._readers: dict[Callable[[], None], None] = {}
-        self._truncated_epoch = 0  # the leader epoch in which it has nothing but what that leader had
-        self._follower_watermark = log.start  # as the leaders said
+        self._truncated_epoch = 0  # the leader epoch for which the log has been truncated to match its leader's
+        self._follower_watermark = log.start  # the high watermark as the leaders reported it
         log.on_flushed = self._flushed
         log.on_write_error = lambda: self._fail_waiters(Code.KAFKA_STORAGE_ERROR)
         log.safe_end = lambda: self._follower_watermark if self.leader_state is None else self.leader_state.watermark
 
-    # --- what the log of the cell says ---------------------------------------------------------------------------------------
+    # --- leadership and the ISR -------------------------------------------------------------------------------------------------
 
     def update(self, row: Row, broker_epoch: int) -> None:
-        """`part`: the epoch of this node's part; 0 for none."""
+        """Apply the partition's row, which may start or end leadership. `broker_epoch` is 0 while this broker is not registered."""
         self.row, self._broker_epoch = row, broker_epoch
         self.log.is_fully_replicated = len(row.isr) == len(row.replicas)
         leads = self.log.is_read = row.leader == self.node and broker_epoch != 0 and row.leader_part == broker_epoch
@@ -148,7 +155,7 @@ class LocalReplica:
         self.review_isr()
 
     def _update_remotes(self, row: Row) -> None:
-        """One for each other node with a replica: they come and go while the partition moves."""
+        """Keep one RemoteReplica for each follower. The set changes during a reassignment."""
         for node in [node for node in self._remotes if node not in row.replicas]:
             self._broker.links[node].drop(self._remotes.pop(node))
         for node in row.replicas:
@@ -168,7 +175,7 @@ class LocalReplica:
         self._wake_readers()
 
     def _fail_waiters(self, error: Code) -> None:
-        """Who waits for the disk or for other replicas hears this, and does not learn what becomes of his batch."""
+        """Fail all waiting produce requests. Their batches may or may not survive."""
         for waiting in self._producers.values():
             failed = list(waiting)
             waiting.clear()
@@ -176,13 +183,16 @@ class LocalReplica:
                 on_done(AppendResult(error))
 
     def close(self) -> None:
-        """This node has it no more."""
+        """Stop serving the partition, which is not assigned to this node any more."""
         self._stop_leading()
         self.log.detach()
 
     def truncate_to_leader(self, leader_log: LeaderLog) -> int:
-        """Have no more than the leader has. Gives how far both have the same. In one epoch that is cut once: what came after it
-        came from that leader, who counts on it, and `held` may be from an earlier connection."""
+        """Truncate the log to what it shares with the leader's, and return its end offset.
+
+        The divergence is computed only once per leader epoch. Batches that were appended after that came from this leader, which
+        relies on them, and `leader_log` may be a stale message from an earlier connection.
+        """
         end = self.log.end
         if self._truncated_epoch != self.row.leader_epoch:
             self._truncated_epoch, end = (
@@ -207,42 +217,44 @@ class LocalReplica:
         return end < max(self.log.compacted_end, self.log.sparse_end) or (is_compacted and end < self._follower_watermark)
 
     def update_watermark(self, end: int) -> None:
-        """The leader says that all that ends there or before is safe. What is not may be cut, so nothing is deleted for it."""
+        """Record the leader's high watermark. Records above it may still be truncated, so retention and compaction stay below it."""
         self._follower_watermark = max(self._follower_watermark, min(end, self.log.end))
 
     def feed(self) -> None:
-        """The other replicas get what was appended."""
+        """Send the appended batches to the followers."""
         for remote in self._remotes.values():
             remote.feed()
         if self.log.is_in_memory:
             self._flushed()
 
     def reached(self, replica: Replica, end: int) -> None:
-        """Another replica has so much on its disk."""
+        """Record that a follower has acknowledged the log up to `end`."""
         if self.leader_state is not None:
             self.leader_state.on_flushed(replica, end)
             self._on_watermark_moved()
             if (
                 len(self.row.isr) < len(self.row.replicas) or self._broker.full_nodes
-            ):  # else nobody can join, and who is gone is told
+            ):  # otherwise none can join, and failures trigger their own review
                 self.review_isr()
 
     def review_isr(self) -> None:
-        """Who is gone leaves the ISR, who has caught up joins it: once the log says so."""
+        """Propose an ISR change if a replica has failed or caught up. It takes effect once it is committed."""
         leader_state, topics = self.leader_state, self._broker.topics
         if leader_state is None and self.log.is_in_memory:
             self._report_log_end()
         if leader_state is None or self._is_proposing or topics.partitions.get(self.row.key) is not self.row:
-            return  # or `changed` is about to be called
+            return  # in the last case, `update` is about to be called
         known, command = leader_state.watermark, leader_state.next_isr(topics, self._broker.full_nodes, self._excluded)
-        if leader_state.watermark > known:  # who was to join is gone
+        if leader_state.watermark > known:  # a pending addition was dropped
             self._on_watermark_moved()
         if command is not None:
             self._is_proposing = True
             self._broker.propose(command, self._on_proposal_done)
 
     def check_followers(self) -> None:
-        """Find the followers that are unreachable or lag, and report why. Call it every PARTITION_REVIEW_MS, before `review`."""
+        """Find the followers that are unreachable or lag, and report why. Call this every PARTITION_REVIEW_MS, before
+        `review_isr`.
+        """
         leader_state, links = self.leader_state, self._broker.links
         if leader_state is None or not self._remotes:
             return
@@ -280,7 +292,7 @@ class LocalReplica:
         self._is_reporting = False
 
     def _report_log_end(self) -> None:
-        """If nobody in sync has what was in memory, the longest log leads: tell how far this one goes."""
+        """Report this replica's log end if all ISR members have lost their unsynced records. The longest log is then elected."""
         row, topics, log = self.row, self._broker.topics, self.log
         own = next((replica for replica in row.isr if replica.node == self.node), None)
         has_reported = any((each.node, each.part) == (self.node, self._broker_epoch) for each in row.offered)
@@ -304,7 +316,9 @@ class LocalReplica:
     # --- producing -----------------------------------------------------------------------------------------------------------
 
     def produce(self, records: memoryview, acks: int, on_done: AppendCallback, *, is_oldest: bool = False) -> None:
-        """Append one batch, and call `told` once with the result. `is_oldest`: its producer has no earlier batch outstanding."""
+        """Append one batch, and call `on_done` once with the result. `is_oldest` means that its producer has no earlier batch
+        outstanding.
+        """
         leader_state = self.leader_state
         if leader_state is None:
             on_done(AppendResult(Code.NOT_LEADER_OR_FOLLOWER))
@@ -334,14 +348,18 @@ class LocalReplica:
             time_ms = batch.last_ms if repeated is None else self.log.time_of(repeated.base)
             on_done = partial(_with_append_time, on_done, time_ms)
         if repeated is not None:
-            self.await_ack(repeated.base, repeated.end, acks, on_done)  # when its first answer was due, or is
+            self.await_ack(repeated.base, repeated.end, acks, on_done)  # a duplicate completes when its original does
             return
         base = self._append(records, batch, leader_state)
-        self._producers[acks or 1].append((self.log.end, base, on_done))  # with acks=0 nobody hears, but his memory is given back
+        # with acks=0 there is no response, but the request's buffer must still be released
+        self._producers[acks or 1].append((self.log.end, base, on_done))
 
     def _reject_sequence(self, rejection: AppendResult, leader_state: LeaderState, on_done: AppendCallback) -> None:
-        """A producer takes this for a loss of records, and may give up. If he has written more to the next leader, of whom this
-        one has not heard yet, nothing is lost: so the cell is asked first."""
+        """Reject a batch with a sequence error, after confirming leadership with a read barrier.
+
+        A producer takes such an error for data loss, and may give up. But it may have written the missing batches to a later
+        leader that this broker does not know of yet, and then nothing is lost.
+        """
 
         def answer(is_current: bool) -> None:
             leads = is_current and self.leader_state is leader_state
@@ -357,13 +375,13 @@ class LocalReplica:
         return base
 
     def append_internal(self, records: bytearray, on_done: AppendCallback) -> None:
-        """Append a batch of this broker's own. `told` hears when all that are in sync have it."""
+        """Append a batch that the broker has created. `on_done` is called when the whole ISR has it, or with an error."""
         assert self.leader_state is not None
         base = self._append(records, header(records), self.leader_state)
         self._producers[ACKS_INTERNAL].append((self.log.end, base, on_done))
 
     def await_ack(self, base: int, end: int, acks: int, on_done: AppendCallback) -> None:
-        """Of a batch that was appended before: `told` hears when it is as safe as `acks` asks."""
+        """Call `on_done` when an already appended batch is as durable as `acks` requires."""
         assert self.leader_state is not None
         if acks == 0:
             on_done(AppendResult(Code.NONE, base))
@@ -379,13 +397,13 @@ class LocalReplica:
             self._on_watermark_moved()
 
     def _on_watermark_moved(self) -> None:
-        """The watermark may have moved."""
+        """Complete the producers and wake the consumers that wait for the high watermark."""
         self._complete_waiters(ACKS_ALL)
         self._complete_waiters(ACKS_INTERNAL)
         self._wake_readers()
 
     def _complete_waiters(self, acks: int) -> None:
-        """Those whose batches are as safe as they asked for."""
+        """Complete the waiting batches that are as durable as `acks` requires."""
         waiting, leader_state = self._producers[acks], self.leader_state
         if not waiting:
             return
@@ -402,14 +420,15 @@ class LocalReplica:
 
     @property
     def stable_end(self) -> int:
-        """How far those may read who want only what was committed."""
+        """The last stable offset, which is the limit for read_committed consumers."""
         return self.log.producers.stable_end(self.leader_state.watermark) if self.leader_state is not None else self.log.start
 
     async def read(self, offset: int, size_max: int, until: int) -> ReadResult:
-        """Whole batches from that offset on, which end at `until` or before.
+        """Return whole batches from the one that holds `offset` up to `until`.
 
         Batches that compaction has emptied are skipped while there are others: KafkaJS advances only by the records that it
-        receives, and would repeat such a fetch for ever."""
+        receives, and would repeat such a fetch for ever.
+        """
         found = self.log.read_cached(offset, size_max, until) or await self.log.read(offset, size_max, until)
         while found.chunks and found.end < until and not _has_records(found):
             following = self.log.read_cached(found.end, size_max, until) or await self.log.read(found.end, size_max, until)
@@ -419,10 +438,11 @@ class LocalReplica:
         return found
 
     def add_waiter(self, wake: Callable[[], None]) -> None:
-        """Call it once, when there may be more to read or nobody leads here any more."""
+        """Call `wake` once, when there may be more to read or this replica stops leading."""
         self._readers[wake] = None
 
     def remove_waiter(self, wake: Callable[[], None]) -> None:
+        """Cancel `add_waiter`."""
         self._readers.pop(wake, None)
 
     def _wake_readers(self) -> None:

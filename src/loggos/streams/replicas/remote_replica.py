@@ -1,7 +1,7 @@
-"""A replica at another node, as the partition's leader feeds it: first it is opened, then all that it lacks is sent in order.
+"""The leader's view of one follower replica. The leader opens the replica, and then sends it every missing batch in order.
 
-What is still in memory goes from there; who is further behind is fed from the files until it has caught up. One way for both:
-what comes next is what follows `sent`.
+Recent batches are sent from memory. A follower that is further behind is served from the segments until it has caught up. In both
+cases the next batch is the one after `sent`.
 """
 
 from __future__ import annotations
@@ -15,24 +15,31 @@ from loggos.streams.replicas.wire import PartitionId
 
 
 class ReplicaChannel(Protocol):
-    """To the node that has it."""
+    """The connection to the follower's node. `ReplicaLink` implements it."""
 
-    def open(self, remote: RemoteReplica) -> None: ...
+    def open(self, remote: RemoteReplica) -> None:
+        """Send OPEN for this replica, if the connection is up."""
 
-    def has_capacity(self) -> bool: ...
+    def has_capacity(self) -> bool:
+        """Return whether the send window allows more records."""
 
-    def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None: ...
+    def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None:
+        """Send the batches between the offsets `follows` and `end`."""
 
     def read_later(self, remote: RemoteReplica) -> None:
-        """Read what follows `copy.sent` from the disk, and give it to `copy.read`."""
+        """Read the batches after `remote.sent` from disk, and pass them to `remote.on_read`."""
         ...
 
 
 class RemoteReplica:
-    """`place`: of the partition in the epoch in which it is fed. `sent`: how far; None: it is not open. `times`: how often it was
-    opened; what was sent before the last time says nothing any more. `failure`: why the leader cannot read what follows `sent`.
-    `announced`: the log start offset and the high watermark that the follower was sent last. `needs_aligned_start`: the
-    follower can start its log only at a batch boundary."""
+    """The replication state of one follower replica in one leader epoch.
+
+    - `sent` is the offset up to which batches were sent, or None while the replica is not open.
+    - `generation` counts how often it was opened. Acknowledgements of earlier generations are ignored.
+    - `failure` is why the leader cannot read the batches after `sent`.
+    - `announced` is the log start offset and high watermark that the follower was last sent.
+    - `needs_aligned_start` means that the follower can start its log only at a batch boundary.
+    """
 
     __slots__ = (
         "announced",
@@ -57,22 +64,23 @@ class RemoteReplica:
 
     @property
     def start(self) -> int:
-        """The offset from which the follower is sent records. It learns of DeleteRecords from the cluster's log as well."""
+        """The offset from which the follower is sent records. It also learns of DeleteRecords from the cluster log."""
         return self.log.batch_aligned_start if self.needs_aligned_start else self.log.start
 
     def open(self) -> None:
+        """Start or restart replication. Nothing is sent until the follower has responded."""
         self.sent = None
         self.generation += 1
         self.failure = ""
         self.channel.open(self)
 
     def on_opened(self, end: int) -> None:
-        """It has the same up to there."""
+        """Start sending at `end`, up to which the follower's log matches the leader's."""
         self.sent = end
         self.feed()
 
     def feed(self) -> None:
-        """Send what it lacks, as much as may be on its way."""
+        """Send the missing batches, as far as the send window allows."""
         while self.sent is not None and self.sent < self.log.end and not self.is_reading and self.channel.has_capacity():
             if self.sent < self.start:  # the follower starts over: a gap could hide a transaction marker or a tombstone
                 self.open()
@@ -87,13 +95,15 @@ class RemoteReplica:
             self._send(*found)
 
     def announce(self) -> None:
-        """Send the final log start offset and high watermark of a quiet partition: the follower's retention needs them, and
-        they otherwise travel only with records. Opening it again carries both."""
+        """Send the final log start offset and high watermark of an idle partition, by opening the replica again.
+
+        The follower's retention needs them, and they otherwise travel only with records.
+        """
         if self.sent == self.log.end and self.announced != (self.log.start, self.log.safe_end()):
             self.open()
 
     def on_read(self, generation: int, chunks: list[Buffer], end: int) -> None:
-        """This was read for it, the last time that it was opened or earlier."""
+        """Send batches that were read from disk, unless the replica was reopened during the read."""
         self.is_reading = False
         if chunks and generation == self.generation and self.sent is not None:
             self._send(chunks, end)

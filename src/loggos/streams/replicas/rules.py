@@ -1,13 +1,15 @@
-"""What the replicas of a partition decide, as functions and small states. Pure: the search in tests/streams/replicas goes through
-all orders of events with them, and the running broker calls the same ones.
+"""The safety-critical decisions of replication, as pure functions.
 
-Safety rules 23 and 24:
-- The watermark is the smallest flushed end over the *maximal* ISR: the members that the log names, and those that the leader has
-  proposed and not yet seen refused or taken.
-- In a new leader epoch it is not known before all of them have answered in that epoch and have all that the leader had at its
-  beginning. Until then nothing is acknowledged.
-- Who is not in sync is proposed only when its flushed end has reached the watermark and what the leader had at its beginning.
-- A removal counts only once the log has it.
+The broker calls the same functions that the exhaustive search in tests/streams/replicas checks against all orders of events. They
+implement safety rules 23 and 24:
+
+- The high watermark is the lowest durable end offset in the *maximal* ISR: the committed members, and the additions that the
+  leader has proposed and whose outcome it has not seen.
+- In a new leader epoch the high watermark does not advance until all of them have confirmed, in that epoch, everything that the
+  leader had at its election. Until then no acks=all write completes.
+- A follower is proposed for the ISR only when its durable end offset has reached both the high watermark and the start of the
+  leader's epoch.
+- A removal from the ISR takes effect only once it is committed.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from loggos.streams.topics.records import Replica
 
 
 class LeaderEpoch(NamedTuple):
-    """A leader's time: its number, and the first offset that was written in it."""
+    """A leader epoch's number, and the first offset that was written in it."""
 
     number: int
     start: int
@@ -31,8 +33,10 @@ def epoch_at(epochs: Sequence[LeaderEpoch], offset: int) -> int:
 
 
 def truncation_offset(own: Sequence[LeaderEpoch], own_end: int, leaders: Sequence[LeaderEpoch], leaders_end: int) -> int:
-    """How far a log has what its leader's has: up to there, in the newest epoch that both know, one begins with the other.
-    The follower cuts the rest."""
+    """Return the offset up to which a follower's log matches its leader's. The follower truncates the rest.
+
+    One leader writes all batches of an epoch. So within the latest epoch that both logs have, one log is a prefix of the other.
+    """
     known = {epoch.number: position for position, epoch in enumerate(leaders)}
     for position in reversed(range(len(own))):
         if own[position].number in known:
@@ -44,12 +48,15 @@ def truncation_offset(own: Sequence[LeaderEpoch], own_end: int, leaders: Sequenc
 
 
 def watermark(known: int, ends: Mapping[Replica, int], maximal: Sequence[Replica], epoch_start: int) -> int:
-    """How far all that is there is safe: what every member of the maximal ISR has on its disk. `known`: what it was. `ends`: of
-    those that have answered in this leader epoch. It never falls, and stays until all have what the leader began with."""
+    """Return the high watermark: the lowest durable end offset in the maximal ISR.
+
+    `known` is its previous value, and `ends` has the offsets that were confirmed in this leader epoch. It never decreases, and
+    does not advance until every member has reached `epoch_start`.
+    """
     reached = min([ends.get(replica, -1) for replica in maximal])
     return max(known, reached) if reached >= epoch_start else known
 
 
 def may_join(end: int, watermark: int, epoch_start: int) -> bool:
-    """May a follower with so much on its disk be proposed for the ISR?"""
+    """Return whether a follower with this durable end offset may be proposed for the ISR."""
     return end >= watermark and end >= epoch_start

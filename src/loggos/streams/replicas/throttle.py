@@ -1,7 +1,8 @@
-"""How fast replicas catch up that are not in sync, where somebody has set a rate for that. Pure: time is an argument.
+"""Replication throttling: limits the rate at which out-of-sync replicas catch up. The time is an argument, and there is no I/O.
 
-`kafka-reassign-partitions --throttle` sets a rate for all that a leader sends to them, and one for all that a follower gets, and
-names the replicas in the settings of their topics. A follower is fed by several leaders: each gives it its share of that rate.
+`kafka-reassign-partitions --throttle` sets one rate for all that a leader sends to such replicas and one for all that a follower
+receives, and lists the replicas in their topics' settings. Leaders push, so they enforce the follower's rate too: each one uses
+an equal share of it.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from loggos.streams.topics.rules import Topics
 from loggos.streams.topics.settings import TopicSettings
 
 LEADER_RATE, FOLLOWER_RATE = "leader.replication.throttled.rate", "follower.replication.throttled.rate"
-_ALL: Final = 0  # in the place of a node
+_ALL: Final = 0  # in place of a node id: all brokers
 
 
 class ThrottleRate(NamedTuple):
-    """`node`: whose it is."""
+    """One throttle: the name of its setting, the node that it belongs to, and its rate."""
 
     name: str
     node: int
@@ -28,7 +29,7 @@ class ThrottleRate(NamedTuple):
 
 
 def throttle_rates(topics: Topics, settings: TopicSettings, row: PartitionRow, follower: int) -> list[ThrottleRate]:
-    """Those that hold for what the leader of this partition sends to that node."""
+    """Return the throttles that apply to what this partition's leader sends to `follower`."""
     found = []
     for name, node, throttled in (
         (LEADER_RATE, row.leader, settings.leader_replication_throttled_replicas),
@@ -43,7 +44,7 @@ def throttle_rates(topics: Topics, settings: TopicSettings, row: PartitionRow, f
 
 
 def _configured_rate(broker_settings: Table[int, BrokerSettings], node: int, name: str) -> int:
-    """What one broker was told counts more than what all were."""
+    """Return a broker's configured rate. Its own setting overrides the one for all brokers."""
     for scope in (node, _ALL):
         for setting in broker_settings[scope].settings if scope in broker_settings else ():
             if setting.name == name:
@@ -52,19 +53,19 @@ def _configured_rate(broker_settings: Table[int, BrokerSettings], node: int, nam
 
 
 def _count_leaders(topics: Topics, follower: int) -> int:
-    """So many nodes lead partitions of which this one has replicas that are not in sync."""
+    """Return how many brokers lead partitions in which this follower is out of sync, and at least 1."""
     behind = [row.leader for row in topics.partitions if follower in row.replicas and follower not in row.in_sync]
     return max(len(set(behind)), 1)
 
 
 class ReplicationThrottle:
-    """Of one leading broker."""
+    """Enforces the replication throttles on one leading broker."""
 
     def __init__(self) -> None:
-        self._free_s: dict[tuple[str, int], float] = {}  # when what was sent before is forgiven
+        self._free_s: dict[tuple[str, int], float] = {}  # for each throttle, the time at which the bytes sent so far are paid off
 
     def wait_s(self, limits: Iterable[ThrottleRate], size: int, now_s: float) -> float:
-        """So many bytes were sent: how long to send nothing more of that kind."""
+        """Charge `size` bytes to these throttles, and return how many seconds to wait before sending more."""
         wait_s = 0.0
         for name, node, bytes_per_s in limits:
             free_s = max(self._free_s.get((name, node), now_s), now_s) + size / bytes_per_s

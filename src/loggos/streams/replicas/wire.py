@@ -1,17 +1,17 @@
-"""What brokers say to each other: frames as between nodes (node/wire.py), over a connection from each to each other one.
+"""The replication protocol between brokers. It uses the framing of node/wire.py, over one connection from each leader to each
+follower.
 
-    HELLO      JSON; first, from who leads partitions of which the other has replicas
-    WELCOME    JSON; the answer, and again whenever the follower's disk gets full or has room again, or its part
-               another epoch
-    OPEN       partition, the leader's log: start i64, end i64, how far it is safe i64, and its epochs (number i32, first offset
-               i64)
-    OPENED     partition, end i64: so far the follower has the same, on its disk; the rest of its own is cut
-    RECORDS    partition, the offset i64 that these follow, how far the log is safe i64, batches
-    FLUSHED    how many frames of RECORDS are on the follower's disk u64
-    REFUSED    partition, end i64: records came that the follower cannot take; none of them counts before it is opened anew
+    HELLO      leader    JSON; the first frame
+    WELCOME    follower  JSON; the response, sent again when its disk status or broker epoch changes
+    OPEN       leader    partition, log start offset i64, log end offset i64, high watermark i64, and the leader epochs
+                         (number i32, first offset i64)
+    OPENED     follower  partition, end i64: its log is durable and matches up to there, and the rest is truncated
+    RECORDS    leader    partition, the offset i64 that these follow, high watermark i64, batches
+    FLUSHED    follower  the number u64 of RECORDS frames that are durable
+    REFUSED    follower  partition: it cannot accept the records, and ignores all until the next OPEN
 
-A partition is its topic's id, its number i32 and the leader epoch i32 under which this is said. Whoever knows a newer one
-refuses; whoever knows only an older one waits until the log has told it.
+A partition is encoded as its topic id, its number (i32) and the leader epoch (i32). A follower that knows a newer epoch accepts
+nothing for it. One that knows only an older epoch waits until the cluster log has caught up.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ COUNT: Final = struct.Struct(">Q")
 
 
 class ReplicaFrame(IntEnum):
+    """The frame types of the replication protocol."""
+
     HELLO = 1
     WELCOME = 2
     OPEN = 3
@@ -48,9 +50,12 @@ class ReplicaFrame(IntEnum):
 
 
 class BrokerHello(msgspec.Struct, frozen=True):
-    """`directory`: what the sender's data lie in. `is_full`: it can write nothing there for the moment. `part`: the epoch of its
-    part, 0 while it has none. `starts_inside_batches`: its replicas accept a log start offset that is inside a batch; those of
-    release 0.1 do not."""
+    """The body of HELLO and WELCOME.
+
+    - `directory` is the id of the sender's data directory, and `is_full` means that it cannot write there at the moment.
+    - `part` is its broker epoch, or 0 while it is not registered.
+    - `starts_inside_batches` means that its replicas accept a log start offset inside a batch. Those of release 0.1 do not.
+    """
 
     protocol: int
     cell: str
@@ -68,11 +73,12 @@ class PartitionId(NamedTuple):
     epoch: int
 
     def packed(self) -> bytes:
+        """Return the encoded form."""
         return _PARTITION.pack(*self.key, self.epoch)
 
 
 class LeaderLog(NamedTuple):
-    """What the leader has. `safe`: its watermark."""
+    """The leader's log as OPEN describes it. `safe` is the high watermark."""
 
     start: int
     end: int
@@ -81,6 +87,7 @@ class LeaderLog(NamedTuple):
 
 
 def decode_hello(body: Buffer) -> BrokerHello:
+    """Decode the body of HELLO or WELCOME. Raises PeerError if it is malformed."""
     try:
         return msgspec.json.decode(body, type=BrokerHello)
     except msgspec.MsgspecError as error:
@@ -88,7 +95,7 @@ def decode_hello(body: Buffer) -> BrokerHello:
 
 
 def decode_partition(body: Buffer) -> tuple[PartitionId, memoryview]:
-    """The partition that a frame is about, and what follows."""
+    """Return the partition at the start of a frame, and the rest of the frame. Raises PeerError if it is too short."""
     if len(body) < _PARTITION.size:
         raise PeerError("a broker's frame without a partition")
     topic, number, epoch = _PARTITION.unpack_from(body)
@@ -96,28 +103,33 @@ def decode_partition(body: Buffer) -> tuple[PartitionId, memoryview]:
 
 
 def encode_end(end: int) -> bytes:
+    """Encode the end offset of OPENED."""
     return _END.pack(end)
 
 
 def decode_end(rest: Buffer) -> int:
+    """Decode the end offset of OPENED."""
     return int(_unpack(_END, rest)[0])
 
 
 def encode_follows(follows: int, safe: int) -> bytes:
+    """Encode the preceding offset and the high watermark of RECORDS."""
     return _FOLLOWS.pack(follows, safe)
 
 
 def decode_follows(rest: memoryview) -> tuple[int, int, memoryview]:
-    """What the batches follow, how far the log is safe, and the batches."""
+    """Return the preceding offset, the high watermark and the batches of RECORDS."""
     follows, safe = _unpack(_FOLLOWS, rest[: _FOLLOWS.size])
     return follows, safe, rest[_FOLLOWS.size :]
 
 
 def encode_leader_log(start: int, end: int, safe: int, epochs: Sequence[LeaderEpoch]) -> bytes:
+    """Encode the leader's log for OPEN."""
     return _RANGE.pack(start, end, safe) + b"".join([_EPOCH.pack(*epoch) for epoch in epochs])
 
 
 def decode_leader_log(rest: memoryview) -> LeaderLog:
+    """Decode the leader's log from OPEN."""
     start, end, safe = _unpack(_RANGE, rest[: _RANGE.size])
     epochs = rest[_RANGE.size :]
     if len(epochs) % _EPOCH.size:
@@ -126,6 +138,7 @@ def decode_leader_log(rest: memoryview) -> LeaderLog:
 
 
 def decode_count(body: Buffer) -> int:
+    """Decode the frame count of FLUSHED."""
     return int(_unpack(COUNT, body)[0])
 
 

@@ -1,1 +1,1 @@
-"""Topics on the log: which there are, who has their partitions, who leads and who is in sync."""
+"""Topic metadata in the state machine: topics, their settings, replica assignments, leaders and ISRs."""

@@ -1,7 +1,7 @@
-"""What brokers are told while they run, all of them or one: above all the defaults of topics. Pure.
+"""Dynamic broker settings, which are mostly the defaults for topics. This module does no I/O.
 
-Names are those that Apache Kafka has for brokers; topics have others for the same. What is said to one broker counts more than
-what is said to all, and what a topic was told itself counts most.
+The names are Apache Kafka's broker names, which differ from its topic names for the same settings. A topic's own setting
+overrides one for a single broker, which overrides one for all brokers.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from loggos.protocols.kafka.topic_config import FOREVER
 from loggos.streams.topics.records import BrokerSettings, Setting
 from loggos.streams.topics.settings import KNOWN, InvalidSettingError, Range, SettingDefinition, check_settings
 
-ALL_BROKERS: Final = 0  # in the place of a node
+ALL_BROKERS: Final = 0  # in place of a node id
 TOPIC_NAMES: Final[Mapping[str, str]] = {
     "compression.type": "compression.type",
     "log.cleaner.delete.retention.ms": "delete.retention.ms",
@@ -35,7 +35,8 @@ TOPIC_NAMES: Final[Mapping[str, str]] = {
     "unclean.leader.election.enable": "unclean.leader.election.enable",
 }
 BROKER_NAMES: Final[Mapping[str, str]] = {topic: broker for broker, topic in TOPIC_NAMES.items()}
-CLUSTER_WIDE: Final = ("min.insync.replicas", "unclean.leader.election.enable")  # they hold for a partition, whoever leads it
+# these must not depend on which broker leads a partition
+CLUSTER_WIDE: Final = ("min.insync.replicas", "unclean.leader.election.enable")
 _THROTTLE_DESCRIPTION: Final = "So many bytes a second, at the most, for replicas that catch up and that their topics name."
 BROKER_SETTINGS: Final[Mapping[str, SettingDefinition]] = {
     **{name: KNOWN[topic]._replace(name=name) for name, topic in TOPIC_NAMES.items()},
@@ -47,7 +48,10 @@ BROKER_SETTINGS: Final[Mapping[str, SettingDefinition]] = {
 
 
 def check_broker_settings(node: int, settings: Iterable[tuple[str, str | None]]) -> tuple[Setting, ...]:
-    """As the log has them, sorted. BadSetting: one of them is wrong, or not for one broker."""
+    """Validate settings for one broker or ALL_BROKERS, and return them normalised and sorted.
+
+    Raises InvalidSettingError if one is invalid, or can only be set for all brokers.
+    """
     found = check_settings(settings, BROKER_SETTINGS)
     alone = [setting.name for setting in found if setting.name in CLUSTER_WIDE] if node != ALL_BROKERS else ()
     if alone:
@@ -56,6 +60,6 @@ def check_broker_settings(node: int, settings: Iterable[tuple[str, str | None]])
 
 
 def topic_defaults(settings: Table[int, BrokerSettings], node: int) -> tuple[Setting, ...]:
-    """By the names of topics, for `settings_of`: of two with the same name the later one counts."""
+    """Return a broker's defaults under their topic names, for `settings_of`. Later entries override earlier ones."""
     found = [setting for scope in (ALL_BROKERS, node) if scope in settings for setting in settings[scope].settings]
     return tuple([Setting(TOPIC_NAMES[each.name], each.value) for each in found if each.name in TOPIC_NAMES])

@@ -1,7 +1,7 @@
-"""What people change about topics: more partitions, other settings, other replicas, another leader. A part of the machine on the
-log, beside rules.py. Pure.
+"""The state machine's commands that change existing topics: partitions, settings, reassignments and requested elections.
 
-Each command names what it changes as its sender knows it: if that has changed since, it is refused, and may be sent again.
+rules.py has the tables and the other commands. Each command names the state that its sender saw. If that has changed since, the
+command is rejected, and the sender may retry. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ STALLS_LEVEL: Final = 5  # the feature level from which ReportStalls may be prop
 
 
 class AddPartitions(Command, frozen=True, tag=6):
-    """`had`: how many there are. `assignment`: the nodes of each further one."""
+    """Add partitions to a topic that has `had` of them. `assignment` lists the replicas of each added partition."""
 
     topic: TopicId
     had: int
@@ -28,16 +28,19 @@ class AddPartitions(Command, frozen=True, tag=6):
 
 
 class ChangeSettings(Command, frozen=True, tag=7):
+    """Replace a topic's settings, if they still equal `was`."""
+
     topic: TopicId
     was: tuple[Setting, ...]
     settings: tuple[Setting, ...]
 
 
 class ReassignPartition(Command, frozen=True, tag=8):
-    """The partition's replicas are to be on these nodes, the preferred leader first; none: where they were before it moved.
+    """Move a partition's replicas to `nodes`, with the preferred leader first. No nodes cancels the reassignment in progress.
 
-    A node that comes begins a new leader epoch, though the leader stays: it may have had the partition before, and deleted it
-    since. So nothing counts that its leader has heard of it until then."""
+    Adding a node starts a new leader epoch, even though the leader stays. The node may have had the partition before and deleted
+    it since, so its earlier acknowledgements must not count.
+    """
 
     topic: TopicId
     number: int
@@ -46,13 +49,13 @@ class ReassignPartition(Command, frozen=True, tag=8):
 
 
 class ElectPreferred(Command, frozen=True, tag=9):
-    """Each partition that still has this epoch is led by its preferred leader, if that may lead. Gives how many changed."""
+    """Elect the preferred leader, where it is eligible, of each partition that still has this epoch. Returns how many changed."""
 
     partitions: tuple[tuple[TopicId, int, int], ...]
 
 
 class ElectUnclean(Command, frozen=True, tag=10):
-    """Nobody in sync is left: another replica leads, and what it lacks is lost."""
+    """Elect a replica outside the ISR for a partition without a leader. The records that it lacks are lost."""
 
     topic: TopicId
     number: int
@@ -60,7 +63,7 @@ class ElectUnclean(Command, frozen=True, tag=10):
 
 
 class DeleteBefore(Command, frozen=True, tag=11):
-    """What the partition has before this offset is to go. By its leader, who knows that the offset is there."""
+    """Advance a partition's log start offset. The leader proposes this, because it knows that the offset is committed."""
 
     topic: TopicId
     number: int
@@ -69,7 +72,7 @@ class DeleteBefore(Command, frozen=True, tag=11):
 
 
 class ChangeBrokerSettings(Command, frozen=True, tag=12):
-    """One broker has these settings in the place of others, or all of them: `node` is 0 then."""
+    """Replace the dynamic settings of one broker, or of all brokers if `node` is 0, if they still equal `was`."""
 
     node: int
     was: tuple[Setting, ...]
@@ -86,7 +89,7 @@ class ReportStalls(Command, frozen=True, tag=19):
 
 
 class TopicChanges:
-    """The rules."""
+    """The handlers of the commands in this module."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics

@@ -1,4 +1,6 @@
-"""Who decides about topics, where the cell leads: a partition whose leader has gone, or is about to, gets another one."""
+"""The controller: proposes leader elections for partitions whose leader has failed or is shutting down. It runs on the cluster's
+leader.
+"""
 
 from __future__ import annotations
 
@@ -14,28 +16,33 @@ from loggos.streams.topics.rules import ElectLeaders, Topics
 
 
 def elections(topics: Topics, changed: Sequence[Collection[Any]]) -> list[Command]:
-    """What to propose when these have changed: brokers, partitions, topics, and what brokers were told. By other settings a
-    partition without a leader may get one that lacks records."""
+    """Return the elections to propose. `changed` has the changed keys of brokers, partitions, topics and broker settings.
+
+    Settings matter because they may allow an unclean election.
+    """
     brokers, partitions, *settings = changed
     keys: dict[PartitionKey, None] = dict.fromkeys(partitions)
     for node in range(NODE_ID_MAX + 1) if brokers or any(settings) else ():
         is_steady = node not in brokers and node in topics.brokers and not topics.brokers[node].is_draining
         for key in topics.led_by.of(node):
-            if not is_steady or not topics.has_leader(topics.partitions[key]):  # who led last may be back without its records
+            if not is_steady or not topics.has_leader(topics.partitions[key]):  # the last leader may be back without its records
                 keys[key] = None
     known = [partition for partition in map(topics.partitions.get, keys) if partition is not None]
     return _batch_commands(ElectLeaders, [one for one in known if topics.elect(one) is not None])
 
 
 class LeaderBalancer:
-    """Brokers that came back lead again what they are to lead. That is looked at now and then: no partition is led by turns."""
+    """Moves leadership back to preferred leaders. It runs only periodically, so that leadership does not flap."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
         self._due_ms: int | None = None
 
     def steps(self, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int]:
-        """What to propose, and when to look again. Nothing at first: when the cell has another leader, much changes anyway."""
+        """Return the elections to propose, and the cluster time of the next check.
+
+        The first call proposes nothing, because much is still changing just after the cluster has elected a leader.
+        """
         is_due = self._due_ms is not None and cluster_ms >= self._due_ms
         if is_due or self._due_ms is None:
             self._due_ms = cluster_ms + LEADERS_REVIEW_MS

@@ -1,6 +1,6 @@
-"""What a wanted topic becomes: the commands that make it, or why it cannot be. Pure.
+"""Validates requests for new topics and partitions, and turns them into commands. This module does no I/O.
 
-One with many partitions takes several, and has fewer until the last of them is through.
+A topic with many partitions needs several commands, and has fewer partitions until the last one is applied.
 """
 
 from __future__ import annotations
@@ -21,8 +21,11 @@ Assignment = tuple[tuple[int, ...], ...]  # the nodes of each partition, the pre
 
 
 class TopicSpec(NamedTuple):
-    """A topic as somebody asks for it. `partitions`, `copies`: None for as many as the configuration says. `assignment`: where
-    its replicas are to be; () if that is left to us."""
+    """A requested topic.
+
+    `partitions` and `replication_factor` are None for the configured defaults. `assignment` is empty if the broker is to place
+    the replicas.
+    """
 
     name: str
     partitions: int | None = None
@@ -32,8 +35,10 @@ class TopicSpec(NamedTuple):
 
 
 def plan_topic(topics: Topics, racks: Mapping[int, str], spec: TopicSpec, topic: TopicId) -> list[Command]:
-    """Return the commands that create a topic, or raise Wrong. `racks` covers all brokers, live or not. `wanted` must have an
-    assignment, or both a partition count and a replication factor."""
+    """Return the commands that create a topic, or raise KafkaError.
+
+    `racks` covers all brokers, live or not. `spec` must have an assignment, or both a partition count and a replication factor.
+    """
     name, partitions, replication_factor, assignment, settings = spec
     if reason := topic_name_error(name):
         raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, reason)
@@ -60,7 +65,7 @@ def _add_partition_commands(topic: TopicId, had: int, assignment: Assignment) ->
 def plan_partitions(
     topics: Topics, racks: Mapping[int, str], topic: Topic, count: int, assignment: Assignment | None = None
 ) -> list[Command]:
-    """`count`: how many it is to have then. Wrong: it cannot."""
+    """Return the commands that extend a topic to `count` partitions, or raise KafkaError."""
     more = count - topic.partitions
     if more <= 0:
         raise KafkaError(
@@ -82,7 +87,7 @@ def plan_partitions(
 
 
 def _place(topics: Topics, racks: Mapping[int, str], partitions: int, replication_factor: int) -> Assignment:
-    """Choose the nodes of new partitions. The replication factor is never lowered. Raises Wrong if it cannot be met."""
+    """Choose the nodes of new partitions. The replication factor is never lowered. Raises KafkaError if it cannot be met."""
     if not 0 < replication_factor <= len(racks):
         reason = f"replication factor {replication_factor} is not possible: the cluster has {len(racks)} brokers, so choose 1 to {len(racks)}"
         raise KafkaError(Code.INVALID_REPLICATION_FACTOR, reason)

@@ -1,4 +1,4 @@
-"""Which nodes get the replicas of a topic's partitions. Pure."""
+"""Chooses the nodes for the replicas of new partitions. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ def place_replicas(
     replica_counts: Mapping[int, int],
     down: Container[int] = (),
 ) -> list[tuple[int, ...]]:
-    """The nodes of each partition, its first leader in front: each node gets about as many as the others, and leads as many;
-    replicas are in different racks if there are enough. `racks` has the rack of every node, and `had` its number of replicas.
+    """Return the nodes of each partition, with the preferred leader first.
 
-    A node that is `down` gets a replica only where the others are too few, and is never the first leader, as with Apache Kafka's
-    StripedReplicaPlacer."""
+    Replicas and leaders are spread evenly, and a partition's replicas are in different racks if there are enough. `racks` has the
+    rack of every node, and `replica_counts` its current number of replicas. A node that is `down` gets a replica only where the
+    others are too few, and is never the preferred leader, as with Apache Kafka's StripedReplicaPlacer.
+    """
     assert 0 < replication_factor <= len(racks)
     load = Counter({node: replica_counts.get(node, 0) for node in racks})
     leads: Counter[int] = Counter()
@@ -36,5 +37,5 @@ def place_replicas(
 
 
 def count_replicas(assignment: Sequence[tuple[int, ...]]) -> Counter[int]:
-    """How many replicas each node has."""
+    """Return the number of replicas on each node."""
     return Counter(node for nodes in assignment for node in nodes)

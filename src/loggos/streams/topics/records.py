@@ -1,4 +1,4 @@
-"""What the log says of brokers, topics and partitions."""
+"""The state machine's rows for brokers, topics and partitions."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ RECOVERED_PRODUCERS = "recovered producers"  # the Counter that holds the first 
 
 
 class BrokerRow(Record, frozen=True):
-    """A data process that serves streams. `epoch`: of its part (node/members). `directory`: what its data lie in; another one has
-    none of them."""
+    """A live broker.
+
+    `epoch` is the broker epoch, which is the epoch of its registration (node/members). `directory` is the id of its data
+    directory; a different id means that the data is gone.
+    """
 
     node: int
     epoch: int
@@ -21,18 +24,22 @@ class BrokerRow(Record, frozen=True):
 
 
 class Setting(Record, frozen=True):
+    """The name and value of a setting, as text."""
+
     name: str
     value: str
 
 
 class BrokerSettings(Record, frozen=True):
-    """What one broker was told while it ran, or all of them: `node` is 0 then."""
+    """The dynamic settings of one broker, or of all brokers if `node` is 0."""
 
     node: int
     settings: tuple[Setting, ...]
 
 
 class Topic(Record, frozen=True):
+    """A topic, with its partition count and the settings that override the defaults."""
+
     id: TopicId
     name: str
     partitions: int
@@ -40,8 +47,10 @@ class Topic(Record, frozen=True):
 
 
 class Replica(Record, frozen=True):
-    """A copy that is in sync: it has all that was acknowledged, as long as its directory is this one. `life`: and its part has
-    this epoch, for some of that may be in memory only; 0: no, it is on the disk."""
+    """A member of an ISR. It has all acknowledged records as long as its node uses this data directory.
+
+    For topics that acknowledge from memory, its broker epoch must also still equal `life`. For other topics `life` is 0.
+    """
 
     node: int
     directory: int
@@ -49,8 +58,11 @@ class Replica(Record, frozen=True):
 
 
 class ReportedLogEnd(Record, frozen=True):
-    """How far the log of a node goes that has lost what was in memory: its last record's leader epoch, and its end. `part`: the
-    epoch of the part that said so."""
+    """The log end that a replica reports after it has lost its unsynced records.
+
+    `last` is the leader epoch of its last batch, `end` is its log end offset, and `part` is the broker epoch in which it
+    reported.
+    """
 
     node: int
     part: int
@@ -66,14 +78,16 @@ class Stall(Record, frozen=True):
 
 
 class PartitionRow(Record, frozen=True):
-    """`replicas`: nodes, the preferred leader first. `leader`: 0 for none; it leads as long as its part has the epoch
-    `leader_part`. `leader_epoch` rises with each leader, `epoch` with each change.
+    """The replicas and leadership of a partition.
 
-    `start`: what is before it was deleted by somebody; each replica begins there or later.
-
-    `offered`: while nobody leads because all in sync have lost what was in memory.
-
-    While the partition moves it has old and new replicas: `adding` came for that, `removing` leave once those are in sync."""
+    - `replicas` are node ids, with the preferred leader first.
+    - `leader` is 0 if there is none. It leads only while its broker epoch equals `leader_part`.
+    - `leader_epoch` increases with each election, and `epoch` with each change of leader, replicas or ISR.
+    - During a reassignment, `replicas` has both the old and the new nodes. Those in `removing` are dropped once those in `adding`
+      are in sync.
+    - `start` is the offset set by DeleteRecords. Every replica's log starts there or later.
+    - `offered` collects the reported log ends while there is no leader because all ISR members have lost their unsynced records.
+    """
 
     topic: TopicId
     number: int
@@ -91,19 +105,22 @@ class PartitionRow(Record, frozen=True):
 
     @property
     def is_reassigning(self) -> bool:
+        """Whether a reassignment is in progress."""
         return bool(self.adding or self.removing)
 
     @property
     def key(self) -> PartitionKey:
+        """The row's key: topic id and partition number."""
         return self.topic, self.number
 
     @property
     def in_sync(self) -> tuple[int, ...]:
+        """The node ids of the ISR."""
         return tuple([replica.node for replica in self.isr])
 
 
 class Counter(Record, frozen=True):
-    """A number that only rises."""
+    """A named number that only increases."""
 
     name: str
     value: int

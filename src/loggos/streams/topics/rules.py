@@ -1,17 +1,17 @@
-"""The rules of topics and partitions, as a part of the machine on the log (streams/machine.py). Pure.
+"""The commands and tables of topics and partitions in the streams state machine (streams/machine.py). This module does no I/O.
 
-Who may lead (safety rule 23):
-- A partition is led by a member of its ISR whose part is live, and only as long as that part's epoch lasts. So a process that
-  starts again leads nothing before it is elected anew, and its next leadership has another leader epoch: no offset is given twice
-  in one.
-- A member keeps its place when its process starts again on the same directory; on another one it has lost it.
-- The last member never leaves: if it is away, the partition waits for it.
-- Only the leader changes the ISR, naming the partition's epoch as it knows it; who joins is named with its part's epoch. One that
-  leaves it itself, for its disk is full, gives the partition to another member.
-- A partition that moves keeps its old replicas until all new ones are in sync and one of those that stay can lead.
-- Where a topic is acknowledged from memory (loggos.durability), a member loses its place with its process. When all have, the
-  longest log of the newest leader epoch leads, once each of them has told how far its own goes.
-- Somebody who lacks acknowledged records leads only where the topic's settings allow it (unclean.leader.election.enable).
+These invariants decide which replica may lead (safety rule 23):
+
+- A partition is led by a live member of its ISR, and only while that broker's epoch lasts. A restarted broker therefore leads
+  nothing until it is elected again, in a new leader epoch, so no offset is assigned twice in one leader epoch.
+- A member stays in the ISR when its broker restarts with the same data directory, but not with another one.
+- The last member never leaves the ISR. If it is offline, the partition waits for it.
+- Only the leader changes the ISR. It names the partition epoch that it saw, and the broker epoch of each addition. A leader that
+  removes itself, because its disk is full, hands the partition to another member.
+- A reassigned partition keeps its old replicas until all new ones are in sync and one of the remaining ones can lead.
+- In a topic that acknowledges from memory (loggos.durability), a member stops being in sync when its broker restarts. If that
+  happens to all members, each reports its log end, and the longest log of the latest leader epoch leads.
+- A replica that lacks acknowledged records is elected only if unclean.leader.election.enable allows it.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ from loggos.streams.topics.records import (
     TopicId,
 )
 
-DATA: Final = "data"  # the kind of the parts that serve streams
+DATA: Final = "data"  # the kind of registration that brokers have
 UNCLEAN: Final = Setting("unclean.leader.election.enable", "true")
 IN_MEMORY: Final = Setting("loggos.durability", "replicated")
-PRODUCER_ID_BLOCK: Final = 1_000  # ids that a broker reserves at a time
+PRODUCER_ID_BLOCK: Final = 1_000  # how many producer ids a broker reserves at a time
 
 
 class CreateTopic(Command, frozen=True, tag=1):
-    """`assignment`: the nodes of each partition."""
+    """Create a topic. `assignment` lists the replicas of each partition."""
 
     id: TopicId
     name: str
@@ -55,17 +55,19 @@ class CreateTopic(Command, frozen=True, tag=1):
 
 
 class DropTopic(Command, frozen=True, tag=2):
+    """Delete a topic and its partitions."""
+
     id: TopicId
 
 
 class ElectLeaders(Command, frozen=True, tag=3):
-    """Each partition that still has this epoch gets a leader, if any may lead. Gives how many changed."""
+    """Elect a leader, if any is eligible, for each partition that still has this epoch. Returns how many changed."""
 
     partitions: tuple[tuple[TopicId, int, int], ...]
 
 
 class ChangeIsr(Command, frozen=True, tag=4):
-    """By the leader. `members`: node and the epoch of its part."""
+    """Replace a partition's ISR at its leader's request. `members` are (node id, broker epoch) pairs."""
 
     topic: TopicId
     number: int
@@ -75,11 +77,11 @@ class ChangeIsr(Command, frozen=True, tag=4):
 
 
 class ReserveProducerIds(Command, frozen=True, tag=5):
-    """Gives the first of PRODUCERS ids that nobody else gets."""
+    """Reserve PRODUCER_ID_BLOCK unused producer ids. Returns the first one."""
 
 
 class ReportLogEnd(Command, frozen=True, tag=13):
-    """By a node that was in sync and has lost what was in memory: how far its log goes (`ReportedLogEnd`)."""
+    """Report the log end of an ISR member that has lost its unsynced records (see `ReportedLogEnd`)."""
 
     topic: TopicId
     number: int
@@ -91,7 +93,7 @@ class ReportLogEnd(Command, frozen=True, tag=13):
 
 
 def topic_name_error(name: str) -> str:
-    """Why no topic can have this name; "" if one can."""
+    """Return why this is not a valid topic name, or "" if it is valid."""
     if not name or name in (".", ".."):
         return "a topic needs a name other than . and .."
     if len(name) > TOPIC_NAME_CHARACTERS_MAX:
@@ -101,7 +103,7 @@ def topic_name_error(name: str) -> str:
 
 
 def _complete_reassignment(partition: PartitionRow) -> PartitionRow:
-    """Without the replicas that are to leave, if all that came for them are in sync."""
+    """Return the partition without its departing replicas if all added ones are in sync, and otherwise unchanged."""
     staying = tuple([replica for replica in partition.isr if replica.node not in partition.removing])
     if not partition.is_reassigning or not staying or not set(partition.adding) <= set(partition.in_sync):
         return partition
@@ -110,7 +112,7 @@ def _complete_reassignment(partition: PartitionRow) -> PartitionRow:
 
 
 class Topics:
-    """Tables with their rules."""
+    """The tables and command handlers of brokers, topics and partitions."""
 
     def __init__(self) -> None:
         self.brokers: Table[int, BrokerRow] = Table(BrokerRow, lambda broker: broker.node)
@@ -129,24 +131,25 @@ class Topics:
             ReportLogEnd: self._report_log_end,
         }
 
-    # --- what the log says ---------------------------------------------------------------------------------------------------
+    # --- queries ----------------------------------------------------------------------------------------------------------------
 
     def named(self, name: str) -> Topic | None:
+        """Return the topic with this name, or None."""
         found = self._named.of(name)
         return self.topics[found[0]] if found else None
 
     def has_leader(self, partition: PartitionRow) -> bool:
-        """Has it a leader that may lead?"""
+        """Return whether the partition's leader is live in the broker epoch in which it was elected."""
         broker = self.brokers.get(partition.leader)
         return broker is not None and broker.epoch == partition.leader_part
 
     def is_replica_live(self, replica: Replica) -> bool:
-        """Is this replica there, with the data that made it one?"""
+        """Return whether an ISR member's broker is live and still has the data that put it in the ISR."""
         broker = self.brokers.get(replica.node)
         return broker is not None and broker.directory == replica.directory and replica.life in (0, broker.epoch)
 
     def live_replicas(self, topic: TopicId) -> dict[Replica, int]:
-        """What a replica on each live node is once it has all, and the epoch of that node's part."""
+        """Return the ISR entry that each live broker would have for this topic, mapped to its broker epoch."""
         found = self.topics.get(topic)
         if found is not None and IN_MEMORY in found.settings:
             return {Replica(broker.node, broker.directory, broker.epoch): broker.epoch for broker in self.brokers}
@@ -156,7 +159,7 @@ class Topics:
         return next(replica for replica in self.live_replicas(topic) if replica.node == node)
 
     def elect(self, partition: PartitionRow) -> PartitionRow | None:
-        """The partition with the leader that it should have, and moved if it can be; None: it should stay as it is."""
+        """Return the partition after any due election and the completion of its reassignment, or None if nothing changes."""
         for wanted in dict.fromkeys((_complete_reassignment(partition), partition)):
             found = self._with_clean_leader(wanted)
             if found is not None:
@@ -168,13 +171,13 @@ class Topics:
         return self.with_leader(partition, live[0], []) if live and self._allows_unclean(self.topics[partition.topic]) else None
 
     def _allows_unclean(self, topic: Topic) -> bool:
-        """By its own settings, or by those that all brokers were told."""
+        """Return whether the topic's settings, or else those of all brokers, allow an unclean election."""
         own = [setting for setting in topic.settings if setting.name == UNCLEAN.name]
         everywhere = self.broker_settings.get(0)
         return UNCLEAN in (own or (everywhere.settings if everywhere is not None else ()))
 
     def _longest_log(self, partition: PartitionRow) -> int:
-        """The node with the longest log of those in sync, who have all lost what was in memory; 0: that is not known."""
+        """Return the ISR member with the longest reported log, or 0 until every member has reported in its current broker epoch."""
         offered = {each.node: each for each in partition.offered}
         for replica in partition.isr:
             broker, offer = self.brokers.get(replica.node), offered.get(replica.node)
@@ -184,7 +187,10 @@ class Topics:
         return max(members, key=lambda each: (each.last, each.end)).node if members else 0
 
     def _with_clean_leader(self, partition: PartitionRow) -> PartitionRow | None:
-        """With a leader who may lead; None: there is nobody. Who drains leads only where nobody else can."""
+        """Return the partition with a leader from its ISR, or None if no member is eligible.
+
+        A broker that is shutting down leads only if no other can.
+        """
         present = [replica for replica in partition.isr if self.is_replica_live(replica)]
         staying = [replica.node for replica in present if not self.brokers[replica.node].is_draining]
         able = [node for node in partition.replicas if node in (staying or [replica.node for replica in present])]
@@ -193,7 +199,7 @@ class Topics:
         return self.with_leader(partition, able[0], present) if able else None
 
     def with_leader(self, partition: PartitionRow, node: int, isr: Sequence[Replica]) -> PartitionRow:
-        """In the next leader epoch. No `isr`: what only others have is given up."""
+        """Return the partition led by `node` in the next leader epoch. An empty `isr` makes that node the only member."""
         broker = self.brokers[node]
         return replace(
             partition,
@@ -207,17 +213,20 @@ class Topics:
         )
 
     def can_elect_preferred(self, partition: PartitionRow) -> bool:
-        """Does somebody else lead though the first of the replicas could?"""
+        """Return whether the preferred leader is eligible but does not lead."""
         first = partition.replicas[0]
         is_able = any(replica.node == first and self.is_replica_live(replica) for replica in partition.isr)
         leads = partition.leader == first and self.has_leader(partition)
         return is_able and not leads and not self.brokers[first].is_draining
 
-    # --- what other machines say ---------------------------------------------------------------------------------------------
+    # --- events from other state machines ---------------------------------------------------------------------------------------
 
     def hear(self, event: Event) -> bool:
-        """A broker came, drains or is gone. What it led is given to others by the controller, in bounded steps; until then nobody
-        leads it, for its leader's part has ended."""
+        """Track brokers as they register, drain and are fenced. Return whether the event was relevant.
+
+        A fenced broker's partitions have no leader from this index on. The controller then elects others, in commands of bounded
+        size.
+        """
         if isinstance(event, RegistrationLive) and event.part == DATA:
             self.brokers.put(BrokerRow(event.node, event.epoch, event.directory))
             return True
@@ -246,14 +255,14 @@ class Topics:
         return len(command.assignment)
 
     def check_assignment(self, assignment: Sequence[tuple[int, ...]]) -> None:
-        """Refused: partitions cannot begin on these nodes."""
+        """Reject the command unless every partition has distinct replicas, of which at least one is live."""
         if not assignment or not all(nodes and len(set(nodes)) == len(nodes) for nodes in assignment):
             raise CommandRejectedError("a topic has partitions, and each has replicas on nodes of its own")
         if not all(any(node in self.brokers for node in nodes) for nodes in assignment):
             raise CommandRejectedError("a partition begins with a live replica")
 
     def create_partitions(self, topic: TopicId, first: int, assignment: Sequence[tuple[int, ...]]) -> None:
-        """Partitions of a topic begin, the first of them with this number."""
+        """Create a topic's partitions from the number `first` on, and elect their leaders."""
         for number, nodes in enumerate(assignment, first):
             present = tuple([self._live_replica(topic, node) for node in nodes if node in self.brokers])
             partition = PartitionRow(topic, number, nodes, present)

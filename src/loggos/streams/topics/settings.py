@@ -1,6 +1,6 @@
-"""What a topic may be told: each setting with its type, its default, what is allowed and what it does. Pure.
+"""Topic settings: the type, default, allowed values and description of each. This module does no I/O.
 
-    settings = settings_of(topic.settings)        what was told, and the default of everything else
+    settings = settings_of(topic.settings)        the topic's overrides, and the defaults for everything else
     settings.retention_ms                         Kafka's name, with underscores for its dots
 
 Names, types and ranges are those of Apache Kafka 4, so that its tools and files work unchanged. A few have no effect here: they
@@ -26,11 +26,11 @@ PRODUCER, UNCOMPRESSED = "producer", "uncompressed"  # compression.type
 
 
 class InvalidSettingError(Exception):
-    """A name or a value that no topic can have; says which, what was given and what is allowed."""
+    """A setting is unknown or has an invalid value. The message names the setting, the value and what is allowed."""
 
 
 class Range(NamedTuple):
-    """Numbers from `low` to `high`, both allowed."""
+    """The numbers from `low` to `high`, inclusive."""
 
     low: float
     high: float
@@ -46,7 +46,7 @@ def _choice(default: Any, text: str, *allowed: str) -> Any:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicSettings:
-    """Every setting of one topic."""
+    """The effective settings of one topic."""
 
     cleanup_policy: tuple[str, ...] = _choice(
         (DELETE,),
@@ -128,7 +128,11 @@ class TopicSettings:
 
 
 class SettingDefinition(NamedTuple):
-    """One setting. `allowed`: a range of numbers, or words; no words: any. `default`: as text."""
+    """The definition of one setting.
+
+    `default` is in text form. `allowed` is a range of numbers or a tuple of words, which is empty for booleans and replica lists
+    that have no further restriction. `text` is the description.
+    """
 
     name: str
     kind: type
@@ -148,7 +152,7 @@ def _definitions() -> dict[str, SettingDefinition]:
 
 
 def format_value(value: Any) -> str:
-    """A value as Kafka's protocol has it."""
+    """Return a value in the text form of Kafka's protocol."""
     if isinstance(value, bool):
         return str(value).lower()
     return ",".join(value) if isinstance(value, tuple) else str(value)
@@ -158,7 +162,7 @@ KNOWN: Final[Mapping[str, SettingDefinition]] = _definitions()
 
 
 def parse_value(name: str, text: str | None, definitions: Mapping[str, SettingDefinition] = KNOWN) -> Any:
-    """The value that a setting gets by this text. BadSetting: there is no such setting, or it cannot have that."""
+    """Parse the value of a setting. Raises InvalidSettingError if the setting is unknown or the value is invalid."""
     definition = definitions.get(name)
     if definition is None:
         raise InvalidSettingError(f"there is no setting {name!r} for {'topics' if definitions is KNOWN else 'brokers that run'}")
@@ -169,7 +173,7 @@ def parse_value(name: str, text: str | None, definitions: Mapping[str, SettingDe
 
 
 def _value(definition: SettingDefinition, text: str) -> Any:
-    """None: it cannot be that."""
+    """Return the parsed value, or None if it is invalid."""
     if definition.kind is bool:
         is_allowed = not definition.allowed or text.lower() in definition.allowed
         return {"true": True, "false": False}.get(text.lower()) if is_allowed else None
@@ -212,8 +216,10 @@ def _allowed(definition: SettingDefinition) -> str:
 
 @lru_cache(maxsize=1_024)
 def settings_of(settings: tuple[Setting, ...]) -> TopicSettings:
-    """What a topic has that was told these; of two with the same name the later one counts. What another release has allowed, and
-    this one does not, has its default."""
+    """Return the effective settings for these overrides, of which later ones take precedence.
+
+    A value that another release accepted but this one does not is replaced by the default.
+    """
     values = {}
     for each in settings:
         with suppress(InvalidSettingError):
@@ -222,7 +228,7 @@ def settings_of(settings: tuple[Setting, ...]) -> TopicSettings:
 
 
 def check_topic_settings(wanted: Iterable[tuple[str, str | None]]) -> tuple[Setting, ...]:
-    """Return what `checked` does. Also raise BadSetting if the settings contradict each other."""
+    """Like `check_settings`, but also raise InvalidSettingError if the settings contradict each other."""
     found = check_settings(wanted)
     settings = settings_of(found)
     low, high = settings.min_compaction_lag_ms, settings.max_compaction_lag_ms
@@ -234,7 +240,7 @@ def check_topic_settings(wanted: Iterable[tuple[str, str | None]]) -> tuple[Sett
 def check_settings(
     settings: Iterable[tuple[str, str | None]], definitions: Mapping[str, SettingDefinition] = KNOWN
 ) -> tuple[Setting, ...]:
-    """The same as a topic's record has them, sorted. BadSetting: one of them is wrong, or there twice."""
+    """Validate settings, and return them normalised and sorted. Raises InvalidSettingError for an invalid or repeated one."""
     found: dict[str, Setting] = {}
     for name, text in settings:
         if name in found:

@@ -1,1 +1,1 @@
-"""Producers with a name of their own, and what they write to several partitions at once."""
+"""Transactions: producer ids, the transaction coordinator, and the markers that end transactions."""

@@ -1,8 +1,9 @@
-"""Transactional batches on their way into a partition: taken only if the log shows it as a part of an open transaction of their
-producer. Where this broker's copy of the log does not, it may be behind: they wait for a read barrier and are looked at again,
-each producer's in their order.
+"""Verifies that a transactional batch belongs to an open transaction before it is appended.
 
-From Produce version 12 on clients do not say beforehand where they write: the first batch lets the partition join.
+If the local state does not show the partition in the producer's transaction, that state may be stale. The batch then waits for a
+read barrier and is checked again. Each producer's batches keep their order.
+
+From Produce version 12, clients do not send AddPartitionsToTxn, and the first batch adds the partition instead.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _PRODUCER_AT: Final = 43
 
 Append = Callable[[], None]
 Waiting = deque[tuple[Append, AppendCallback]]
-_PRODUCE_ERRORS: Final = {  # what producers know, and how they go on: with another epoch, or once more
+_PRODUCE_ERRORS: Final = {  # codes that producers handle in a Produce response, by bumping the epoch or by retrying
     Code.PRODUCER_FENCED: Code.INVALID_PRODUCER_EPOCH,
     Code.CONCURRENT_TRANSACTIONS: Code.NOT_ENOUGH_REPLICAS,
     Code.COORDINATOR_NOT_AVAILABLE: Code.NOT_ENOUGH_REPLICAS,
@@ -35,12 +36,15 @@ _PRODUCE_ERRORS: Final = {  # what producers know, and how they go on: with anot
 
 
 def is_transactional(records: memoryview) -> bool:
+    """Return whether the batch's header has the transactional flag."""
     return len(records) >= HEADER_BYTES and bool(records[_ATTRIBUTES_AT] & TRANSACTIONAL)
 
 
 class TransactionVerifier:
-    """`barrier()`: waits until this broker's copy has all that the log held when it was asked. `join(name, identity, partition)`
-    asks the log to let the partition join."""
+    """Holds transactional batches back until their partition is known to be in the transaction.
+
+    `barrier()` waits for a read barrier. `join(name, identity, partition)` adds the partition to the transaction.
+    """
 
     def __init__(
         self,
@@ -55,8 +59,10 @@ class TransactionVerifier:
     def produce(
         self, partition: LocalReplica, records: memoryview, append: Append, on_done: AppendCallback, name: str, joins: bool
     ) -> None:
-        """Call `append` once the batch is admitted, or else `told` with the error. `name`: the transactional id. `joins`: the
-        client does not send AddPartitionsToTxn."""
+        """Call `append` once the batch is verified, or else `on_done` with the error.
+
+        `name` is the transactional id. `joins` means that the client does not send AddPartitionsToTxn.
+        """
         if not name:
             reason = "a transactional batch in a request without a transactional id"
             on_done(AppendResult(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason=reason))

@@ -1,4 +1,4 @@
-"""Who ends transactions that nobody ends, where the cell leads, and forgets transactional ids that nobody uses."""
+"""Aborts timed-out transactions and expires unused transactional ids. It runs on the cluster's leader."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from loggos.streams.transactions.rules import AbortTimedOut, ExpireTransactional
 
 
 def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int | None]:
-    """What to propose when these transactional ids have changed, and when to look at all of them again."""
+    """Return the commands that are due for the changed transactional ids, and the cluster time of their next deadline."""
     rows = [row for row in map(transactions.ids.get, changed[0]) if row is not None and not row.state.is_decided]
     due = [row for row in rows if _deadline_ms(row) <= cluster_ms]
     timed_out = [(row.name, row.number) for row in due if row.state is TransactionState.ONGOING]
@@ -24,5 +24,5 @@ def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], clus
 
 
 def _deadline_ms(row: TransactionRow) -> int:
-    """In cell time."""
+    """Return the cluster time at which the transaction times out, or at which the idle id expires."""
     return row.changed_ms + (row.timeout_ms if row.state is TransactionState.ONGOING else TRANSACTIONAL_ID_IDLE_MS)

@@ -1,4 +1,4 @@
-"""What a broker does for producers with a transactional id: any broker can, for all that matters is on the log."""
+"""The transaction coordinator. All its state is in the state machine, so any broker can serve any transactional id."""
 
 from __future__ import annotations
 
@@ -40,7 +40,10 @@ IdentityResult = ProducerIdentity | Code
 
 
 class TransactionCoordinator:
-    """`look()` after each batch of the log; `look_in(partition)` when the log says something of one."""
+    """Serves transactional producers on one broker.
+
+    Call `on_changes()` after each applied batch of the cluster log, and `check_partition(key)` when a partition's row changes.
+    """
 
     def __init__(self, broker: Broker) -> None:
         context = broker.context
@@ -55,12 +58,14 @@ class TransactionCoordinator:
         self._expired_s = self._loop.time()
         self._rebuilding: dict[PartitionLog, None] = {}
         self._changed = self.log.ids.watch()
-        self._waiting: dict[str, list[asyncio.Future[None]]] = {}  # for a transaction to be complete
-        self._connections: WeakKeyDictionary[KafkaConnection, set[str]] = WeakKeyDictionary()  # for which ids each has spoken
+        self._waiting: dict[str, list[asyncio.Future[None]]] = {}  # requests that wait for a transaction to complete
+        # the transactional ids that each connection has used
+        self._connections: WeakKeyDictionary[KafkaConnection, set[str]] = WeakKeyDictionary()
 
-    # --- the log -------------------------------------------------------------------------------------------------------------
+    # --- following the cluster log ----------------------------------------------------------------------------------------------
 
     def on_changes(self) -> None:
+        """Write the markers of transactions that were decided, and wake the requests that wait for completed ones."""
         changed = list(self._changed)
         self._changed.clear()
         for name in changed:
@@ -68,6 +73,7 @@ class TransactionCoordinator:
             self._wake(name)
 
     def on_restored(self) -> None:
+        """Wake the waiting requests after the state was restored from a snapshot."""
         self._changed.clear()
         for name in list(self._waiting):
             self._wake(name)
@@ -79,7 +85,7 @@ class TransactionCoordinator:
                     done.set_result(None)
 
     def tick(self) -> None:
-        """Now and then."""
+        """Retry marker reports, expire idle producers, and rebuild incomplete producer state. Call this periodically."""
         self._markers.tick()
         is_time, logs = (
             self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000,
@@ -102,7 +108,7 @@ class TransactionCoordinator:
         return row is not None and row.state.is_decided
 
     async def _await_completion(self, name: str, until: float) -> bool:
-        """Is what was decided complete, before this time of the loop?"""
+        """Wait until the id has no decided but incomplete transaction. Return False if the loop time `until` passes first."""
         while self._is_ending(name):
             done = self._loop.create_future()
             self._waiting.setdefault(name, []).append(done)
@@ -113,13 +119,13 @@ class TransactionCoordinator:
         return True
 
     async def barrier(self) -> Code:
-        """Have all that the log holds now."""
+        """Wait until all committed entries are applied locally. Return NONE, or the error code."""
         done: asyncio.Future[Index | None] = self._loop.create_future()
         self._context.log.read_barrier(lambda index: None if done.done() else done.set_result(index))
         return Code.COORDINATOR_NOT_AVAILABLE if await done is None else Code.NONE
 
     async def _execute(self, command: Command) -> int:
-        """What the rule gives (rules.py)."""
+        """Propose a command and return its result, which is a negated error code on failure (rules.py)."""
         try:
             outcome = await self._context.propose(command)
         except (NotReadyError, OverloadedError):
@@ -127,10 +133,11 @@ class TransactionCoordinator:
         if outcome is None:
             return -Code.COORDINATOR_NOT_AVAILABLE
         if outcome.marks == [STALE_CONNECTION]:
-            raise NotReadyError("a newer connection speaks for this transactional id")  # the door closes this one
+            raise NotReadyError("a newer connection speaks for this transactional id")  # the server closes this connection
         return outcome.marks[0] if outcome.is_done else -Code.INVALID_REQUEST
 
     def connection_id(self, connection: KafkaConnection, name: str) -> ConnectionId:
+        """Return the id of a connection, and record that it has used this transactional id."""
         names = self._connections.setdefault(connection, set())
         is_known = name in names
         names.add(name)
@@ -141,7 +148,7 @@ class TransactionCoordinator:
     async def init_producer(
         self, name: str, timeout_ms: int, expected: ProducerIdentity | None, connection_id: ConnectionId, token: int = 0
     ) -> IdentityResult:
-        """The identity of whoever writes under this name from now on."""
+        """Fence the id's previous producer. Return the identity of the next one, or the error code."""
         error = await self._bind(name.removeprefix(LOCK_PREFIX), token) if name.startswith(LOCK_PREFIX) else Code.NONE
         if error != Code.NONE:
             return error
@@ -155,7 +162,7 @@ class TransactionCoordinator:
         return Code.CONCURRENT_TRANSACTIONS
 
     async def _bind(self, path: str, token: int) -> Code:
-        """The log knows from now on when this lock is lost."""
+        """Bind a lock, so that the state machine is notified when it is lost."""
         done: asyncio.Future[bool | None] = self._loop.create_future()
         try:
             self._context.locks.bind(
@@ -173,6 +180,10 @@ class TransactionCoordinator:
         groups: tuple[str, ...],
         connection_id: ConnectionId | None,
     ) -> Code:
+        """Add partitions and groups to a producer's transaction, and return the error code.
+
+        If its previous transaction is still completing, this waits for up to TRANSACTION_END_WAIT_MS.
+        """
         if not name:
             return Code.INVALID_REQUEST
         until = self._loop.time() + TRANSACTION_END_WAIT_MS / 1000
@@ -183,7 +194,7 @@ class TransactionCoordinator:
         return Code.CONCURRENT_TRANSACTIONS
 
     async def commit_offsets(self, name: str, identity: ProducerIdentity, commit: OffsetCommit, joins: bool) -> Code:
-        """Offsets that a group gets if the transaction is committed."""
+        """Add offsets that are committed with the transaction, and return the error code."""
         if not name:
             return Code.INVALID_REQUEST
         return Code(-await self._execute(TxnOffsetCommit(name, identity, commit, joins)))
@@ -191,8 +202,11 @@ class TransactionCoordinator:
     async def end(
         self, name: str, identity: ProducerIdentity, is_commit: bool, connection_id: ConnectionId | None
     ) -> IdentityResult:
-        """`speaker`: None for clients that want another identity for each transaction. It waits until this one is complete, so
-        that readers have it when its producer hears of it; but not for ever."""
+        """Commit or abort a transaction. Return the producer's identity for the next one, or the error code.
+
+        `connection_id` is None for clients that get a new epoch with each transaction. This waits for the markers, for up to
+        TRANSACTION_END_WAIT_MS, so that consumers normally see the records by the time the producer gets the response.
+        """
         if not name:
             return Code.INVALID_REQUEST
         fresh = await self.ids.allocate() if connection_id is None else -1

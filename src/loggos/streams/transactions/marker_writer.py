@@ -1,11 +1,11 @@
 """Writes the markers that end transactions, in the partitions that this broker leads.
 
-The log says which are missing: of transactions that are decided, for partitions that still belong to them. Whoever leads such a
-partition writes the marker, or finds that an earlier leader did, and says so to the log once all that are in sync have it. What
-comes to nothing is done again: another leader finds the same on the log.
+A marker is due wherever the state machine shows a partition in a decided transaction. The partition's leader writes it, or finds
+that an earlier leader did, and proposes MarkersWritten once the whole ISR has it. A failed attempt needs no handover, because the
+next leader finds the same rows.
 
-After `loggos recover` a partition may be ahead of the log, and hold transactions of which the log knows nothing. Its leader
-aborts those, because they would block read_committed consumers for ever.
+After `loggos recover`, a partition may be ahead of the cluster log and hold transactions that the state machine does not know.
+Its leader aborts those, because they would block read_committed consumers for ever.
 """
 
 from __future__ import annotations
@@ -24,27 +24,32 @@ from loggos.streams.topics.records import PartitionKey, TopicId
 from loggos.streams.transactions.records import TransactionPartition, TransactionRow, TransactionState
 from loggos.streams.transactions.rules import MarkersWritten, Transactions
 
-MarkerKey = tuple[TopicId, int, int, int]  # topic, partition, producer, number of the transaction
+MarkerKey = tuple[TopicId, int, int, int]  # topic, partition, producer, transaction number
 
 
 class MarkerContext(Protocol):
-    """The broker."""
+    """What the marker writer needs from its broker."""
 
     @property
-    def partitions(self) -> Mapping[PartitionKey, LocalReplica]: ...
-    def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None: ...
+    def partitions(self) -> Mapping[PartitionKey, LocalReplica]:
+        """The local replicas, by partition."""
+
+    def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None:
+        """Propose a command. `answer` receives its outcome, or None if it was not accepted or the outcome is unknown."""
 
 
 class MarkerWriter:
+    """Writes the due transaction markers of one broker, and reports them to the cluster log."""
+
     def __init__(self, env: Environment, broker: MarkerContext, log: Transactions) -> None:
         self._env, self._broker, self._log = env, broker, log
-        self._in_flight: dict[MarkerKey, None] = {}  # written, and the log does not say so yet
-        self._replicated: list[MarkerKey] = []  # to be told to the log
-        self._failed: dict[PartitionKey, None] = {}  # the log did not take it, or nobody knows
+        self._in_flight: dict[MarkerKey, None] = {}  # markers that are written but not yet recorded in the cluster log
+        self._replicated: list[MarkerKey] = []  # markers that are waiting to be reported
+        self._failed: dict[PartitionKey, None] = {}  # partitions whose report failed or has an unknown outcome
         self._is_proposing = False
 
     def tick(self) -> None:
-        """Call it now and then."""
+        """Retry failed reports and abort orphaned transactions. Call this periodically."""
         failed, self._failed = self._failed, {}
         for partition in failed:
             self.check_partition(partition)
@@ -65,13 +70,13 @@ class MarkerWriter:
                 )  # if it is lost, the next leader finds the transaction open
 
     def check_transaction(self, name: str) -> None:
-        """A transaction may have been decided."""
+        """Write the due markers of a transactional id whose transaction may have been decided."""
         row = self._log.ids.get(name)
         for key in self._log.partitions_of.of(name) if row is not None and row.state.is_decided else ():
             self._write_if_needed(self._log.joined[key])
 
     def check_partition(self, partition: PartitionKey) -> None:
-        """It may have another leader."""
+        """Write the due markers of a partition whose leader may have changed."""
         for key in self._log.joined_in.of(partition):
             self._write_if_needed(self._log.joined[key])
 

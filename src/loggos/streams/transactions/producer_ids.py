@@ -1,4 +1,4 @@
-"""Ids for producers: each is given once in the whole cell, for the log hands them out in blocks."""
+"""Allocates producer ids. Each broker reserves a block of ids in the cluster log, so no id is issued twice."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from loggos.streams.topics.rules import PRODUCER_ID_BLOCK, ReserveProducerIds
 
 
 class ProducerIds:
-    """`ask(command)`: puts it to the streams machine; None: nobody knows what became of it."""
+    """One broker's supply of producer ids. `execute(command)` proposes a command, and returns None if its outcome is unknown."""
 
     def __init__(self, execute: Callable[[Command], Awaitable[Outcome | None]]) -> None:
         self._execute = execute
@@ -19,7 +19,7 @@ class ProducerIds:
         self._lock = asyncio.Lock()
 
     async def allocate(self) -> int:
-        """One that nobody else has. NotReadyError: the log has none to give at present."""
+        """Return an unused producer id. Raises NotReadyError if no block can be reserved at the moment."""
         async with self._lock:
             taken = next(self._ids, None)
             if taken is None:

@@ -1,4 +1,4 @@
-"""What the log says of transactions."""
+"""The state machine's rows for transactions."""
 
 from __future__ import annotations
 
@@ -12,24 +12,27 @@ PendingKey = tuple[int, str, TopicId, int]  # producer, group, topic, partition
 
 
 class TransactionState(IntEnum):
-    """Of the newest transaction of a transactional id."""
+    """The state of a transactional id's latest transaction."""
 
-    EMPTY = 0  # there is none
+    EMPTY = 0  # there is no transaction
     ONGOING = 1
-    COMMITTING = 2  # decided; some partitions lack its marker
+    COMMITTING = 2  # decided, but some partitions lack the marker
     ABORTING = 3
     COMMITTED = 4
     ABORTED = 5
 
     @property
     def is_decided(self) -> bool:
-        """And not complete."""
+        """Whether the transaction is decided but not yet complete."""
         return self in (TransactionState.COMMITTING, TransactionState.ABORTING)
 
 
 class ConnectionId(Record, frozen=True):
-    """A client's connection. `part`: the epoch of its broker's part. `number`: a newer connection of that broker has a higher
-    one. `is_known`: it has spoken for this transactional id before."""
+    """Identifies a client's connection.
+
+    `part` is the broker epoch, and `number` is higher for later connections to that broker. `is_known` means that the connection
+    has used this transactional id before.
+    """
 
     part: int
     number: int
@@ -37,16 +40,23 @@ class ConnectionId(Record, frozen=True):
 
 
 class ProducerIdentity(Record, frozen=True):
-    """What a producer's batches bear."""
+    """The producer id and epoch that a producer's batches carry."""
 
     producer: int
     epoch: int
 
 
 class TransactionRow(Record, frozen=True):
-    """One transactional id. `number`: of its newest transaction. `was`: the identity before, if whoever has it may ask once more
-    for what gave it the present one. `marker`: what the markers of the newest transaction bear. `groups`: that get offsets by it.
-    `changed_ms`: the cell's time when the transaction began, or when it ended. `token`: of the lock that it is bound to."""
+    """The state of one transactional id.
+
+    - `number` counts its transactions.
+    - `was` is the previous identity, if its holder may retry the request that replaced it.
+    - `marker` is the identity in the latest transaction's markers.
+    - `groups` are those whose offsets the transaction commits.
+    - `changed_ms` is the cluster time at which the transaction began or ended.
+    - `speaker` is the latest connection that used the id.
+    - `token` is the fencing token of the lock that the id is bound to.
+    """
 
     name: str
     identity: ProducerIdentity
@@ -63,7 +73,7 @@ class TransactionRow(Record, frozen=True):
 
 
 class TransactionPartition(Record, frozen=True):
-    """A partition that belongs to a producer's transaction, until that's marker is safe there."""
+    """A partition in a producer's transaction. The row is deleted once the marker is replicated there."""
 
     topic: TopicId
     partition: int
@@ -72,11 +82,12 @@ class TransactionPartition(Record, frozen=True):
 
     @property
     def key(self) -> JoinedKey:
+        """The row's key: topic id, partition and producer id."""
         return self.topic, self.partition, self.producer
 
 
 class PendingOffset(Record, frozen=True):
-    """An offset that a group gets if the transaction is committed."""
+    """An offset that takes effect if its transaction commits."""
 
     producer: int
     group: str
@@ -88,11 +99,12 @@ class PendingOffset(Record, frozen=True):
 
     @property
     def key(self) -> PendingKey:
+        """The row's key: producer id, group, topic id and partition."""
         return self.producer, self.group, self.topic, self.partition
 
 
 class BoundLock(Record, frozen=True):
-    """A lock of coordination that somebody holds, and by which producers may be fenced."""
+    """A held coordination lock whose loss fences the producer that is bound to it."""
 
     token: int
     path: str

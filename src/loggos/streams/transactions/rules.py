@@ -1,20 +1,23 @@
-"""The rules of transactions, as a part of the machine on the log (streams/machine.py). Pure.
+"""The commands and tables of transactions in the streams state machine (streams/machine.py). This module does no I/O.
 
     EMPTY → ONGOING → COMMITTING → COMMITTED → ONGOING → …
                     → ABORTING → ABORTED
 
-Safety rule 27:
-- A transactional id has one producer, and its transactions are numbered. Who initialises anew gets a higher epoch, and ends what
-  his predecessor began: that one is fenced.
-- One entry decides a transaction, and gives groups their offsets. It is complete once each partition has its marker on the disks
-  of its ISR; until then the next one cannot begin.
-- A partition that is deleted leaves its transactions at the same index.
-- Clients that keep their epoch after a transaction (EndTxn below version 5) are heard on their newest connection only: what comes
-  late on an older one was meant for an earlier transaction. OUTDATED is what such a request gives.
-- An id that is bound to a lock is fenced at the index at which the lock is gone.
+These invariants implement safety rule 27:
 
-What a rule gives is what a client hears: at least 0, or the negative code of what is wrong, and then nothing has changed.
-After Apache Kafka's coordinator (KIP-98, KIP-360, KIP-890).
+- A transactional id has one producer, and its transactions are numbered. InitProducer raises the epoch, which fences the previous
+  producer, and aborts that producer's open transaction.
+- One log entry decides a transaction and commits its offsets. The transaction is complete once every partition has its marker on
+  the disks of its ISR. The next one cannot begin before that.
+- A deleted partition is removed from its transactions at the same index.
+- Clients that keep their epoch across transactions (EndTxn below version 5) are served only on their latest connection. A late
+  request on an older one was meant for an earlier transaction, and its result is STALE_CONNECTION.
+- An id that is bound to a lock is fenced at the index at which the lock is lost.
+
+A command's result is passed on to the client. It is at least 0 on success. Otherwise it is a negated error code, and nothing has
+changed.
+
+The design follows Apache Kafka's coordinator (KIP-98, KIP-360, KIP-890).
 """
 
 from __future__ import annotations
@@ -45,18 +48,20 @@ from loggos.streams.transactions.records import (
     TransactionState,
 )
 
-LOCK_PREFIX: Final = "lock:"  # so begins a transactional id that is bound to the lock at the path that follows
-LOCK_HOLDER: Final = b"transactional id"  # for whom its lock is bound
-EPOCH_LAST: Final = (1 << 15) - 2  # the one after it is for markers alone
-STALE_CONNECTION: Final = -Code.NETWORK_EXCEPTION  # no client is told: its connection is closed
+LOCK_PREFIX: Final = "lock:"  # a transactional id with this prefix is bound to the lock at the path that follows
+LOCK_HOLDER: Final = b"transactional id"  # the holder under which such a lock is bound
+EPOCH_LAST: Final = (1 << 15) - 2  # the epoch after this one is reserved for markers
+STALE_CONNECTION: Final = -Code.NETWORK_EXCEPTION  # never sent: the client's connection is closed instead
 RESUMES_FROM_LEVEL: Final = 5  # the feature level from which a producer can continue after its transaction timed out
 ORDERED_FROM_LEVEL: Final = 5  # the feature level from which a plain offset commit supersedes earlier transactional ones
-ABORTED_FIRST: Final = 0  # what Initialise gives where it had to end a transaction: ask again once that is complete
+ABORTED_FIRST: Final = 0  # InitProducer had to abort a transaction; retry once that is complete
 
 
 class InitProducer(Command, frozen=True, tag=40):
-    """Gives the identity, packed, or ABORTED_FIRST. `fresh`: a producer's id that nobody has, if one is needed. `expected`: whose
-    wish it is, if he was a producer before."""
+    """Start a producer for a transactional id. The result is its packed identity, or ABORTED_FIRST.
+
+    `fresh` is an unused producer id, in case one is needed. `expected` is the client's current identity, if it has one.
+    """
 
     name: str
     timeout_ms: int
@@ -67,7 +72,7 @@ class InitProducer(Command, frozen=True, tag=40):
 
 
 class AddToTxn(Command, frozen=True, tag=41):
-    """Partitions and groups belong to the producer's transaction, which begins with the first of them."""
+    """Add partitions and groups to the producer's transaction, which begins if none is open."""
 
     name: str
     identity: ProducerIdentity
@@ -77,7 +82,7 @@ class AddToTxn(Command, frozen=True, tag=41):
 
 
 class TxnOffsetCommit(Command, frozen=True, tag=42):
-    """Offsets that the group gets if the transaction is committed. `joins`: the group joins it by this."""
+    """Add offsets that take effect if the transaction commits. With `joins`, this also adds the group to the transaction."""
 
     name: str
     identity: ProducerIdentity
@@ -86,7 +91,11 @@ class TxnOffsetCommit(Command, frozen=True, tag=42):
 
 
 class EndTxn(Command, frozen=True, tag=43):
-    """By its producer. `fresh`: not -1 where he wants another identity for the next one; then it gives that, packed."""
+    """Commit or abort a transaction at its producer's request.
+
+    `fresh` is an unused producer id if the client wants a new identity for its next transaction, and -1 otherwise. In the first
+    case the result is that identity, packed.
+    """
 
     name: str
     identity: ProducerIdentity
@@ -96,34 +105,35 @@ class EndTxn(Command, frozen=True, tag=43):
 
 
 class AbortTimedOut(Command, frozen=True, tag=44):
-    """These transactions took longer than they may: name, number."""
+    """Abort the transactions (transactional id, number) that have exceeded their timeout."""
 
     transactions: tuple[tuple[str, int], ...]
 
 
 class MarkersWritten(Command, frozen=True, tag=45):
-    """These partitions have the markers of these transactions: topic, partition, producer, number."""
+    """Record the markers (topic, partition, producer, transaction number) that are replicated."""
 
     partitions: tuple[tuple[TopicId, int, int, int], ...]
 
 
 class ExpireTransactionalIds(Command, frozen=True, tag=46):
-    """Transactional ids that have done nothing since: name, changed_ms."""
+    """Delete the transactional ids (name, changed_ms) that have been idle since that time."""
 
     names: tuple[tuple[str, int], ...]
 
 
 def pack_identity(identity: ProducerIdentity) -> int:
-    """At least 1."""
+    """Encode an identity as a command result, which is at least 1."""
     return ((identity.producer + 1) << 16) + identity.epoch
 
 
 def unpack_identity(mark: int) -> ProducerIdentity:
+    """Decode the result of `pack_identity`."""
     return ProducerIdentity((mark >> 16) - 1, mark & 0xFFFF)
 
 
 class Transactions:
-    """Tables with their rules."""
+    """The tables and command handlers of transactions."""
 
     def __init__(self, topics: Topics, groups: Groups) -> None:
         self._topics, self._groups = topics, groups
@@ -148,10 +158,10 @@ class Transactions:
             ExpireTransactionalIds: self._expire_ids,
         }
 
-    # --- what the log says ---------------------------------------------------------------------------------------------------
+    # --- queries ----------------------------------------------------------------------------------------------------------------
 
     def may_write(self, topic: TopicId, partition: int, identity: ProducerIdentity) -> bool:
-        """Does the partition belong to an open transaction of this producer?"""
+        """Return whether the partition is in an open transaction of this producer."""
         joined = self.joined.get((topic, partition, identity.producer))
         row = self.ids[joined.name] if joined is not None else None
         return row is not None and row.state is TransactionState.ONGOING and row.identity == identity
@@ -163,14 +173,18 @@ class Transactions:
         return 0 if counter is None else counter.value
 
     def error(self, name: str, identity: ProducerIdentity) -> Code:
-        """Is this still the id's producer?"""
+        """Return NONE if this is the id's current producer, or else the error code."""
         row = self.ids.get(name)
         if row is None or row.identity.producer != identity.producer:
             return Code.INVALID_PRODUCER_ID_MAPPING
         return Code.NONE if row.identity == identity else Code.PRODUCER_FENCED
 
     def _is_stale_connection(self, row: TransactionRow, speaker: ConnectionId | None) -> bool:
-        """Has a newer connection spoken for it, or has this one's broker gone?"""
+        """Return whether a later connection has used the id, or this connection's broker has been fenced.
+
+        Connections to different brokers cannot be ordered by number. One that has used the id before is then the older one,
+        because another has used it since.
+        """
         newest = row.speaker
         if speaker is None or newest is None:
             return False
@@ -178,7 +192,7 @@ class Transactions:
             return speaker.number < newest.number
         return speaker.is_known or all(broker.epoch != speaker.part for broker in self._topics.brokers)
 
-    # --- who writes ----------------------------------------------------------------------------------------------------------
+    # --- initialising producers -------------------------------------------------------------------------------------------------
 
     def _init_producer(self, command: InitProducer, index: Index, stamps: Stamps) -> int:
         if not self._holds_lock(command):
@@ -201,11 +215,11 @@ class Transactions:
         return pack_identity(row.identity)
 
     def _holds_lock(self, command: InitProducer) -> bool:
-        """Or needs none?"""
+        """Return whether the command holds the lock that its id is bound to, or needs no lock."""
         bound = self.bound.get(command.token)
         return not command.name.startswith(LOCK_PREFIX) or (bound is not None and LOCK_PREFIX + bound.path == command.name)
 
-    # --- a transaction grows -------------------------------------------------------------------------------------------------
+    # --- adding to a transaction ------------------------------------------------------------------------------------------------
 
     def _add_to_txn(self, command: AddToTxn, index: Index, stamps: Stamps) -> int:
         error = self.error(command.name, command.identity)
@@ -246,7 +260,7 @@ class Transactions:
             return -Code.INVALID_COMMIT_OFFSET_SIZE
         error = self._groups.commit_error(command.commit, is_transactional=True)
         if error == Code.STALE_MEMBER_EPOCH:
-            return -Code.ILLEGAL_GENERATION  # producers abort on this one, and give up on a code that they do not expect
+            return -Code.ILLEGAL_GENERATION  # producers abort on this code, but treat an unexpected one as fatal
         if error != Code.NONE:
             return -error
         if command.joins:
@@ -264,7 +278,7 @@ class Transactions:
                 row = self.pending[key]
                 self.pending.put(replace(row, offset=one.offset, leader_epoch=one.leader_epoch, metadata=one.metadata))
 
-    # --- it ends -------------------------------------------------------------------------------------------------------------
+    # --- ending a transaction ---------------------------------------------------------------------------------------------------
 
     def _end_txn(self, command: EndTxn, index: Index, stamps: Stamps) -> int:
         row, wants_next = self.ids.get(command.name), command.fresh >= 0
@@ -299,7 +313,7 @@ class Transactions:
         return pack_identity(row.identity) if wants_next else 0
 
     def _decide(self, row: TransactionRow, state: TransactionState, stamps: Stamps) -> None:
-        """Its groups have their offsets, or never get them."""
+        """Decide a transaction, and commit or discard its pending offsets."""
         marker = row.marker or row.identity
         by_group: dict[str, list[PartitionOffset]] = {}
         for key in self.offsets_of.of(marker.producer):
@@ -354,15 +368,16 @@ class Transactions:
                 forgotten += 1
         return forgotten
 
-    # --- what others say -----------------------------------------------------------------------------------------------------
+    # --- external events --------------------------------------------------------------------------------------------------------
 
     def topic_dropped(self, topic: TopicId, stamps: Stamps) -> None:
-        """Nobody waits for its markers."""
+        """Remove a deleted topic's partitions from their transactions, which may complete them."""
         keys = self.joined_with.of(topic)
         for name in dict.fromkeys([self.joined.drop(key).name for key in keys]):
             self._complete_if_marked(name, stamps)
 
     def hear(self, event: Event, stamps: Stamps) -> bool:
+        """Track bound locks, and fence the producer of a lock that is lost. Return whether the event was relevant."""
         if isinstance(event, LockBound) and event.holder == LOCK_HOLDER:
             self.bound.put(BoundLock(event.czxid, event.path.decode()))
             return True
@@ -382,6 +397,6 @@ def _next_identity(identity: ProducerIdentity, fresh: int) -> ProducerIdentity:
 
 
 def _fenced(row: TransactionRow, by: ProducerIdentity | None = None) -> TransactionRow:
-    """Nobody has its identity any more. `by`: who wants it himself, and asks again."""
+    """Return the row with its epoch raised. `by` is the identity that may retry and learn the new one."""
     fenced = ProducerIdentity(row.identity.producer, min(row.identity.epoch + 1, EPOCH_LAST + 1))
     return replace(row, identity=fenced, was=by, marker=None if row.state is TransactionState.ONGOING else row.marker)

@@ -1,1 +1,1 @@
-"""Groups whose partitions are shared out by their coordinator (KIP-848), not by one of their members."""
+"""Groups that use the consumer protocol (KIP-848), in which the coordinator assigns the partitions."""

@@ -1,6 +1,7 @@
-"""Who reads which partition. Pure, and the same for the same members and partitions, in whatever order they came.
+"""The server-side assignors, which decide which member reads which partition.
 
-An assignor is given the topics that each member wants, how many partitions each topic has, and who has each partition now.
+An assignor receives each member's subscribed topics, each topic's partition count, and each partition's current owner. It does no
+I/O, and its result does not depend on the order in which members or topics appeared.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from heapq import heapify, heappop, heappush
 
 from loggos.streams.topics.records import PartitionKey, TopicId
 
-Subscriptions = Mapping[str, Collection[TopicId]]  # by member, sorted
+Subscriptions = Mapping[str, Collection[TopicId]]  # topics by member id, sorted by member id
 Assignments = dict[str, list[PartitionKey]]
 Assignor = Callable[[Subscriptions, Mapping[TopicId, int], Mapping[PartitionKey, str]], Assignments]
 
@@ -18,7 +19,7 @@ Assignor = Callable[[Subscriptions, Mapping[TopicId, int], Mapping[PartitionKey,
 def assign_uniform(
     subscriptions: Subscriptions, partitions: Mapping[TopicId, int], owners: Mapping[PartitionKey, str]
 ) -> Assignments:
-    """Each member has as many as the others, as far as they want the same; who has a partition keeps it where that allows."""
+    """Balance the partitions evenly, as far as subscriptions allow. Owners keep their partitions where balance permits."""
     assigned: Assignments = {member: [] for member in subscriptions}
     readers = {topic: [member for member in subscriptions if topic in subscriptions[member]] for topic in partitions}
     every = [(topic, number) for topic, count in sorted(partitions.items()) for number in range(count) if readers[topic]]
@@ -31,13 +32,14 @@ def assign_uniform(
             assigned[owner].append(key)
         else:
             free.append(key)
-    _assign_unowned(sorted(free, key=lambda key: len(readers[key[0]])), assigned, subscriptions)  # those that few want come first
+    # partitions with few subscribers first
+    _assign_unowned(sorted(free, key=lambda key: len(readers[key[0]])), assigned, subscriptions)
     _rebalance(assigned, readers)
     return assigned
 
 
 def _assign_unowned(free: list[PartitionKey], assigned: Assignments, subscriptions: Subscriptions) -> None:
-    """Each to who has the fewest of those that want it."""
+    """Give each partition to the subscriber that has the fewest."""
     waiting = [(len(keys), member) for member, keys in assigned.items()]
     heapify(waiting)
     for key in free:
@@ -51,8 +53,10 @@ def _assign_unowned(free: list[PartitionKey], assigned: Assignments, subscriptio
 
 
 def _rebalance(assigned: Assignments, readers: Mapping[TopicId, list[str]]) -> None:
-    """Where members want different topics, a partition still goes to who has two fewer. Each move makes the sum of squares
-    smaller, so it ends."""
+    """Move partitions to subscribers that have at least two fewer, which matters when subscriptions differ.
+
+    Each move reduces the sum of the squared counts, so the loop terminates.
+    """
     counts = [len(keys) for keys in assigned.values()]
     moved = max(counts, default=0) - min(counts, default=0) > 1
     while moved:
@@ -69,8 +73,10 @@ def _rebalance(assigned: Assignments, readers: Mapping[TopicId, list[str]]) -> N
 def assign_range(
     subscriptions: Subscriptions, partitions: Mapping[TopicId, int], owners: Mapping[PartitionKey, str]
 ) -> Assignments:
-    """Each member has a range of each topic that it wants: the same one of all topics that the same members want, so that they
-    can be joined."""
+    """Give each member a contiguous range of every topic that it subscribes to.
+
+    Topics with the same subscribers and partition count are split in the same way, so that their records can be joined.
+    """
     assigned: Assignments = {member: [] for member in subscriptions}
     for topic, count in sorted(partitions.items()):
         readers = [member for member in subscriptions if topic in subscriptions[member]]

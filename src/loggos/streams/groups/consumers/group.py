@@ -1,8 +1,10 @@
-"""The coordinator's side of KIP-848, for one group: each heartbeat says what a member wants and reads, each answer what it should
-read. Nobody waits for the others.
+"""The coordinator's side of the consumer protocol (KIP-848), for one group.
 
-What the log says is all there is to know of a member, but for its clock: who is silent for too long, or does not stop reading
-what it should give away, is no member any more.
+Each heartbeat reports a member's subscription and owned partitions, and each response carries its assignment. No member waits for
+the others.
+
+All member state is in the state machine, apart from deadlines. A member is removed when its session expires, or when it does not
+revoke partitions in time.
 """
 
 from __future__ import annotations
@@ -25,14 +27,17 @@ from loggos.streams.groups.rules import Groups
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.topics.rules import Topics
 
-JOIN_EPOCH: Final = 0  # instead of an epoch
+JOIN_EPOCH: Final = 0  # special values of a heartbeat's member epoch
 LEAVE_EPOCH: Final = -1
 STATIC_LEAVE_EPOCH: Final = -2
 
 
 class ConsumerHeartbeat(NamedTuple):
-    """None, and -1 for `rebalance_ms`: as before. `topics`: by name. `owned`: what it reads. `pattern`: of names of more topics;
-    "": of none."""
+    """A ConsumerGroupHeartbeat request.
+
+    None (or -1 for `rebalance_ms`) means unchanged. `topics` are the subscribed topic names, and `pattern` is a regular
+    expression for further ones, or "" for none. `owned` are the partitions that the member reads.
+    """
 
     member: str
     epoch: int
@@ -48,13 +53,13 @@ class ConsumerHeartbeat(NamedTuple):
 
     @property
     def is_full(self) -> bool:
-        """It says everything, and wants to hear everything."""
+        """Whether this is a full heartbeat, whose response must carry the whole assignment."""
         has_topics = self.topics is not None or self.pattern is not None
         return self.epoch == JOIN_EPOCH or (self.rebalance_ms != -1 and has_topics and self.owned is not None)
 
 
 class HeartbeatResult(NamedTuple):
-    """`assignment`: all that it should read; None: as before."""
+    """The result of a heartbeat. `assignment` is the member's whole assignment, or None if it is unchanged."""
 
     error: Code
     reason: str = ""
@@ -64,40 +69,44 @@ class HeartbeatResult(NamedTuple):
 
 
 class ConsumerGroup(BaseGroup):
+    """A group that uses the consumer protocol."""
+
     def __init__(
         self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: PatternCache
     ) -> None:
         super().__init__(name, log, propose, now_ms)
         self._topics, self._patterns, self._rows = topics, patterns, log.consumers
-        self._session_deadlines: dict[str, int] = {}  # when sessions end
-        self._revoke_deadlines: dict[str, int] = {}  # when who should give something away must have done it
-        self._answer: Callable[[HeartbeatResult], None] | None = None  # to the event that waits for the log
+        self._session_deadlines: dict[str, int] = {}  # by member id
+        self._revoke_deadlines: dict[str, int] = {}  # for members that must revoke partitions
+        self._answer: Callable[[HeartbeatResult], None] | None = None  # of the heartbeat that waits for a command
         self._load_members()
 
-    # --- what happens --------------------------------------------------------------------------------------------------------
+    # --- events -----------------------------------------------------------------------------------------------------------------
 
     def heartbeat(self, now_ms: int, heartbeat: ConsumerHeartbeat, answer: Callable[[HeartbeatResult], None]) -> None:
+        """Handle a ConsumerGroupHeartbeat request. `answer` is called once."""
         self._enqueue(now_ms, lambda: self._heartbeat(heartbeat, answer), lambda error: answer(HeartbeatResult(error)))
 
     def record_activity(self, now_ms: int, member: str) -> None:
-        """It said something else, such as how far it has read."""
+        """Renew a member's session, because it sent another request such as an offset commit."""
         self._now_ms = max(self._now_ms, now_ms)
         if member in self._session_deadlines:
             self._renew_session(member)
 
     def topics_changed(self, now_ms: int) -> None:
+        """Recompute the target assignment if a subscribed topic was created, deleted or extended."""
         self._enqueue(now_ms, self._check_topics, lambda error: None)
 
     @property
     def patterns(self) -> set[str]:
-        """Of its members."""
+        """The regular expressions that the members subscribe to."""
         return {row.pattern for row in self._rows.members_in(self.name) if row.pattern}
 
     @property
     def has_members(self) -> bool:
         return bool(self._rows.members_of.count(self.name))
 
-    # --- the log -------------------------------------------------------------------------------------------------------------
+    # --- stored state -----------------------------------------------------------------------------------------------------------
 
     def _load_members(self) -> None:
         self._session_deadlines, self._revoke_deadlines = {}, {}
@@ -105,7 +114,7 @@ class ConsumerGroup(BaseGroup):
             self._renew_session(member.id)
 
     def _reload(self) -> None:
-        """Members ask again for what came to nothing; nobody tells twice of a topic."""
+        """Reload the group and check its topics. Members retry failed requests, but nothing else repeats a topic change."""
         super()._reload()
         self.topics_changed(self._now_ms)
 
@@ -168,7 +177,7 @@ class ConsumerGroup(BaseGroup):
         )
 
     def _update(self, heartbeat: ConsumerHeartbeat) -> None:
-        """What it wants, then what it gets."""
+        """Store the member's subscription if it has changed, and then reconcile its assignment."""
         self._renew_session(heartbeat.member)
         new = ConsumerMember(
             self.name,
@@ -192,7 +201,7 @@ class ConsumerGroup(BaseGroup):
             self._bump_epoch(reason, (wanted,), (), lambda: self._reconcile(heartbeat))
 
     def _reconcile(self, heartbeat: ConsumerHeartbeat) -> None:
-        """It gives away and takes what it should."""
+        """Move the member one step towards its target assignment, and respond."""
         row = self._rows.members[self.name, heartbeat.member]
         owned = () if heartbeat.epoch == JOIN_EPOCH else heartbeat.owned
         if self._rows.step(row, None if owned is None else partition_keys(owned)) is None:
@@ -211,7 +220,7 @@ class ConsumerGroup(BaseGroup):
         assignment = group_by_topic(self._rows.assigned_partitions(row)) if with_assignment else None
         self._respond(HeartbeatResult(Code.NONE, "", row.id, row.epoch, assignment))
 
-    # --- the next epoch ------------------------------------------------------------------------------------------------------
+    # --- group epochs -----------------------------------------------------------------------------------------------------------
 
     def _bump_epoch(
         self, reason: str, members: tuple[ConsumerMember, ...], gone: Collection[str], then: Callable[[], None]
@@ -238,12 +247,12 @@ class ConsumerGroup(BaseGroup):
         if not row.pattern:
             return named
         matching = self._patterns.topics_of(row.pattern)
-        if matching is None:  # another broker could match it, this one cannot: the member keeps what it has
+        if matching is None:  # this broker cannot evaluate the pattern, so the member keeps its topics
             matching = {share.topic for share in row.target if share.topic in self._topics.topics}
         return named | matching
 
     def _check_topics(self) -> None:
-        """Topics came, went or grew: who wants them has to hear of it."""
+        """Start the next group epoch if the subscribed partitions differ from the assigned ones."""
         rows = self._rows.members_in(self.name)
         wanted = {topic for row in rows for topic in self._subscribed_topics(row)}
         counts = {topic: self._topics.topics[topic].partitions for topic in wanted}
@@ -251,7 +260,7 @@ class ConsumerGroup(BaseGroup):
         if there != {key for row in rows for key in partition_keys(row.target)}:
             self._bump_epoch("the topics that it reads have changed", (), (), lambda: None)
 
-    # --- time ----------------------------------------------------------------------------------------------------------------
+    # --- deadlines --------------------------------------------------------------------------------------------------------------
 
     def _renew_session(self, member: str) -> None:
         self._session_deadlines[member] = self._now_ms + CONSUMER_SESSION_MS
@@ -262,7 +271,7 @@ class ConsumerGroup(BaseGroup):
         self._revoke_deadlines.pop(member, None)
 
     def _expire_deadlines(self) -> None:
-        if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was held up, not its members
+        if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was paused, which is not the members' fault
             self._load_members()
         silent = [name for name, until_ms in self._session_deadlines.items() if until_ms <= self._now_ms]
         holding = [name for name, until_ms in self._revoke_deadlines.items() if until_ms <= self._now_ms and name not in silent]
@@ -275,7 +284,7 @@ class ConsumerGroup(BaseGroup):
 
     @property
     def state(self) -> str:
-        """As Apache Kafka names it to its users."""
+        """The group's state, by the name that Apache Kafka reports."""
         if not self.has_members:
             return "Empty"
         return "Stable" if self._rows.is_stable(self._stored) else "Reconciling"

@@ -1,10 +1,10 @@
-"""Which topics match the patterns that members subscribe to.
+"""Matches topic names against the regular expressions that members subscribe to.
 
-Patterns are what people write, and brokers must stay fast whatever that is. So they are matched by RE2, whose syntax Apache Kafka
-has, too: the time that it takes grows with the length of a name, never with the ways to read the pattern. What a pattern may
-compile to is bounded, and so is how many names are looked at before others run again.
+Patterns are user input, and no pattern may slow a broker down. They are therefore matched by RE2, whose syntax Apache Kafka also
+uses, and whose running time is linear in the length of the name. The size of a compiled pattern is bounded, and so is the number
+of names that are matched before other tasks get to run.
 
-Pure.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from loggos.streams.topics.rules import Topics
 
 
 def compile_pattern(pattern: str) -> Callable[[str], bool]:
-    """Does a whole name match it? Wrong: nothing can, or nobody knows here."""
+    """Return a function that tests whether a whole name matches the pattern.
+
+    Raises KafkaError if the pattern is invalid or RE2 is not installed.
+    """
     try:
         import re2
     except ImportError:
@@ -38,7 +41,7 @@ def compile_pattern(pattern: str) -> Callable[[str], bool]:
 
 
 class _Pattern:
-    """`view`: of the topics, when all that were there had been matched."""
+    """A compiled pattern with its results by topic. `view` is the version of the topic list that has been matched completely."""
 
     def __init__(self, matches: Callable[[str], bool]) -> None:
         self.matches, self.view = matches, -1
@@ -46,18 +49,21 @@ class _Pattern:
 
 
 class PatternCache:
-    """Those that this broker's groups have, with what was found."""
+    """Caches the patterns of this broker's groups, and the topics that match them."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics, self._view = topics, 0
         self._known: dict[str, _Pattern] = {}
 
     def topics_changed(self) -> None:
-        """What came since has to be matched."""
+        """Mark the cached results as incomplete, because topics may have been added."""
         self._view += 1
 
     def match_new_topics(self, pattern: str) -> Iterator[None]:
-        """Match it with the topics that it does not know of, a few at each step. Wrong: that cannot be done."""
+        """Match a pattern against the topics that it has not seen, and yield after every few.
+
+        Raises KafkaError if the pattern cannot be compiled.
+        """
         known = self._known.get(pattern)
         if known is None:
             known = self._known[pattern] = _Pattern(compile_pattern(pattern))
@@ -74,7 +80,10 @@ class PatternCache:
         known.view = view
 
     def topics_of(self, pattern: str) -> set[TopicId] | None:
-        """Those that match it. At once, if it was learnt before. None: nobody can say that here."""
+        """Return the ids of the matching topics, or None if this broker cannot evaluate the pattern.
+
+        This is quick if `match_new_topics` has run since the last topic change.
+        """
         try:
             for _ in self.match_new_topics(pattern):
                 pass
@@ -83,5 +92,5 @@ class PatternCache:
         return {topic for topic, is_match in self._known[pattern].found.items() if is_match and topic in self._topics.topics}
 
     def retain(self, used: Collection[str]) -> None:
-        """Forget the others."""
+        """Drop all patterns except these."""
         self._known = {pattern: known for pattern, known in self._known.items() if pattern in used}

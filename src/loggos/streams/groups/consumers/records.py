@@ -1,4 +1,4 @@
-"""What the log says of members to whom the coordinator gives partitions."""
+"""The state machine's rows for groups that use the consumer protocol."""
 
 from __future__ import annotations
 
@@ -10,16 +10,21 @@ OwnedKey = tuple[str, TopicId, int]  # group, topic, partition
 
 
 class TopicPartitions(Record, frozen=True):
-    """Partitions of one topic."""
+    """Some partitions of one topic."""
 
     topic: TopicId
     partitions: tuple[int, ...]
 
 
 class ConsumerMember(Record, frozen=True):
-    """`epoch`: of the group, when this member last had nothing more to give away. `was_epoch`: the one before, which it names if
-    an answer was lost. `target`: what it should have. `is_away`: a static member that will be back. `topics`, `pattern`: it wants
-    those with these names, and those whose name matches."""
+    """A member of a group that uses the consumer protocol.
+
+    - `epoch` is the group epoch at which the member last had nothing left to revoke. `was_epoch` is the previous one, which the
+      member still sends if a response was lost.
+    - `target` is its target assignment.
+    - `is_away` marks a static member that has left temporarily.
+    - It subscribes to the topics named in `topics`, and to those that match `pattern`.
+    """
 
     group: str
     id: str
@@ -38,12 +43,15 @@ class ConsumerMember(Record, frozen=True):
 
     @property
     def key(self) -> MemberKey:
+        """The row's key: group and member id."""
         return self.group, self.id
 
 
 class OwnedPartition(Record, frozen=True):
-    """A partition that a member may read; nobody else gets it before this row is gone. `since`: in which epoch it got it.
-    `is_leaving`: it has been told to stop."""
+    """A partition that a member owns. No other member gets the partition while this row exists.
+
+    `since` is the epoch in which it was assigned. `is_leaving` means that the member was asked to revoke it.
+    """
 
     group: str
     topic: TopicId
@@ -54,16 +62,17 @@ class OwnedPartition(Record, frozen=True):
 
     @property
     def key(self) -> OwnedKey:
+        """The row's key: group, topic id and partition."""
         return self.group, self.topic, self.partition
 
 
 def partition_keys(shares: tuple[TopicPartitions, ...]) -> dict[PartitionKey, None]:
-    """One by one, in their order."""
+    """Return the individual partitions as an ordered set."""
     return {(share.topic, partition): None for share in shares for partition in share.partitions}
 
 
 def group_by_topic(partitions: list[PartitionKey]) -> tuple[TopicPartitions, ...]:
-    """By topic, sorted."""
+    """Return the partitions grouped by topic and sorted."""
     topics: dict[TopicId, list[int]] = {}
     for topic, partition in sorted(partitions):
         topics.setdefault(topic, []).append(partition)

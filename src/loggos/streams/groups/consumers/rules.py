@@ -1,9 +1,10 @@
-"""The rules of members to whom the coordinator gives partitions, as a part of those of groups. Pure.
+"""The state machine's commands and tables for groups that use the consumer protocol. This module does no I/O.
 
-- Each change of the group's members or of what they want makes a new epoch, with a target for every member.
-- A partition has one holder, for a row with the partition as its key says so: the next one gets it once that row is gone.
-- A member gives away before it takes: it is told what to stop reading, says that it has stopped, and only then comes to the
-  group's epoch and gets what is free.
+- Every change of membership or subscriptions starts a group epoch, with a target assignment for every member.
+- A partition has at most one owner, because ownership is a row keyed by the partition. The next owner gets it once that row is
+  deleted.
+- A member revokes before it acquires. It is asked to stop reading some partitions and confirms that. Only then does it advance to
+  the group epoch and receive the partitions that are free.
 """
 
 from __future__ import annotations
@@ -23,7 +24,11 @@ from loggos.streams.topics.records import PartitionKey
 
 
 class BumpGroupEpoch(Command, frozen=True, tag=30):
-    """The epoch after `was`. `members`: who came or wants something else. `targets`: what everybody should have."""
+    """Start the group epoch after `was`.
+
+    `members` are those that joined or changed their subscription, and `gone` those that left. `targets` has the target assignment
+    of every member.
+    """
 
     group: str
     was: int
@@ -35,7 +40,7 @@ class BumpGroupEpoch(Command, frozen=True, tag=30):
 
 
 class ReconcileMember(Command, frozen=True, tag=31):
-    """A member of this epoch gives away and takes what it should. `owned`: what it says it reads; None: as before."""
+    """Move a member that is in `epoch` one step towards its target. `owned` is what it reports to read, or None if unchanged."""
 
     group: str
     member: str
@@ -44,14 +49,14 @@ class ReconcileMember(Command, frozen=True, tag=31):
 
 
 class SuspendStaticMember(Command, frozen=True, tag=32):
-    """A static member stops, and will be back."""
+    """Mark a static member as temporarily away."""
 
     group: str
     member: str
 
 
 class ResumeStaticMember(Command, frozen=True, tag=33):
-    """A static member is back under another id, and has what it had."""
+    """Give a returning static member a new member id, with its previous assignment."""
 
     group: str
     old: str
@@ -59,7 +64,9 @@ class ResumeStaticMember(Command, frozen=True, tag=33):
 
 
 class ReconcileStep(NamedTuple):
-    """What a member gives away and takes. `leaving`: it is to stop reading these."""
+    """One step of a member's reconciliation: partitions that it must revoke (`leaving`), has revoked (`dropped`) and gets
+    (`taken`).
+    """
 
     leaving: list[OwnedKey]
     dropped: list[OwnedKey]
@@ -68,7 +75,7 @@ class ReconcileStep(NamedTuple):
 
 
 class ConsumerGroups:
-    """Tables with their rules. `groups`: of all kinds."""
+    """The tables and command handlers of consumer-protocol groups. The `groups` table is shared with classic groups."""
 
     def __init__(self, groups: Table[str, Group]) -> None:
         self._groups = groups
@@ -84,25 +91,28 @@ class ConsumerGroups:
             ResumeStaticMember: self._resume,
         }
 
-    # --- what the log says ---------------------------------------------------------------------------------------------------
+    # --- queries ----------------------------------------------------------------------------------------------------------------
 
     def members_in(self, group: str) -> list[ConsumerMember]:
-        """By their ids."""
+        """Return a group's members, sorted by id."""
         return [self.members[key] for key in self.members_of.of(group)]
 
     def assigned_partitions(self, member: ConsumerMember) -> list[PartitionKey]:
-        """What it may read from now on."""
+        """Return the partitions that a member owns and is not revoking."""
         held = [self.held[key] for key in self.owned_by.of(member.key)]
         return [(each.topic, each.partition) for each in held if not each.is_leaving]
 
     def is_stable(self, group: Group) -> bool:
-        """Has everybody what it should have?"""
+        """Return whether every member has reached the group epoch and its target assignment."""
         members = self.members_in(group.name)
         has_all = [partition_keys(member.target).keys() == set(self.assigned_partitions(member)) for member in members]
         return all(has_all) and all(member.epoch == group.generation for member in members)
 
     def member_error(self, group: str, member: str, epoch: int, partitions: Collection[PartitionKey] = ()) -> Code:
-        """What it says in an earlier epoch still counts for partitions that it has read ever since (KIP-1251)."""
+        """Return NONE if the member may act in this epoch, or else the error code.
+
+        An earlier epoch is accepted for partitions that the member has owned ever since (KIP-1251).
+        """
         row = self.members.get((group, member))
         if row is None:
             return Code.UNKNOWN_MEMBER_ID
@@ -111,7 +121,7 @@ class ConsumerGroups:
         return Code.NONE if epoch == row.epoch or (epoch < row.epoch and has_all) else Code.STALE_MEMBER_EPOCH
 
     def step(self, member: ConsumerMember, owned: Collection[PartitionKey] | None) -> ReconcileStep | None:
-        """What it gives away and takes, if it reads `owned`; None: nothing. None for `owned`: it has not said."""
+        """Return the member's next reconciliation step, or None if there is none. `owned` is None if it was not reported."""
         target, epoch = partition_keys(member.target), self._groups[member.group].generation
         held = [self.held[key] for key in self.owned_by.of(member.key)]
         away = [each for each in held if each.is_leaving or (each.topic, each.partition) not in target]
