@@ -1,10 +1,12 @@
-"""Benchmarks side by side with a peer on this machine: `loggos bench coordination` and `loggos bench failover`.
+"""The benchmarks of `loggos bench`, which compare Loggos with a reference system (the peer) on one machine.
 
-Both systems meet the same load generator (a process of its own), the same settings, the same file system, in one run, in turn.
-- `coordination`, `failover`: what is measured, `run(options) -> Report`;
-- `loadgen`, `writers`: the processes that make load; `wire`, `histogram`: what they are built of;
-- `peers`: a three-node Apache ZooKeeper and a three-node Loggos as processes; `links`: delay and cut between nodes;
-- `report`, `probe`: tables, JSON, the record in bench/RESULTS.md, and facts of the machine.
+Both systems are measured in turn in one run, with the same load generator, settings and file system.
 
-Nothing here may know how Loggos works inside: it is started by its command line and spoken to by public protocols only.
+- `coordination`, `failover`, `recovery`, `streams`, `files` and `jobs` are the benchmarks. Each has a `run` that returns a
+  `Report`.
+- `loadgen`, `failover_writers` and `population_worker` are the processes that generate load, built on `wire` and `histogram`.
+- `clusters`, `peers` and `hadoop` start the systems under test. `network_faults` delays or partitions their traffic.
+- `report` formats the results, and `host_probe` describes the machine.
+
+The benchmarks must not depend on the internals of Loggos. They start it by its command line, and use only public protocols.
 """

@@ -1,7 +1,7 @@
-"""Another process on the clusters' disk: it writes and syncs without a pause, as databases, builds and backups do.
+"""A noisy neighbour: a process that continuously writes and syncs on the clusters' disk, as a database or a backup does.
 
-`python -m loggos.bench.busy_disk FILE` does so until stdin reaches its end, then prints how often it synced and what the
-slowest took. It needs BLOCK_BYTES * BLOCKS of room.
+It runs as a subprocess with a file path as its argument. When stdin closes, it prints the number of syncs and the duration of the
+slowest. It needs BLOCK_BYTES * BLOCKS of free space.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ BLOCKS: Final = 8
 
 @contextmanager
 def busy_disk(directory: Path) -> Iterator[dict[str, float]]:
-    """One at work in this directory until the end of the block; gives, after that, what it says of itself."""
+    """Keep the disk of this directory busy during the block. The yielded dict is filled with the process's statistics afterwards."""
     file = directory / "neighbour"
     command = [sys.executable, "-m", "loggos.bench.busy_disk", str(file)]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
@@ -39,7 +39,7 @@ def busy_disk(directory: Path) -> Iterator[dict[str, float]]:
 
 
 def write_and_sync(path: str) -> dict[str, float]:
-    """Until stdin has ended, and once at least."""
+    """Write and sync blocks until stdin closes, and at least once. Returns the number of syncs and the slowest one's seconds."""
     block, syncs, slowest_s = os.urandom(BLOCK_BYTES), 0, 0.0
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:

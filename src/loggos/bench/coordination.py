@@ -1,8 +1,8 @@
-"""`loggos bench coordination`: setData, getData and create on three nodes, Loggos and Apache ZooKeeper in turn, in one run.
+"""`loggos bench coordination` measures setData, getData and create on three nodes of Loggos and of Apache ZooKeeper.
 
-What makes it fair: one generator with one set of settings for both; both clusters live on one file system; both are warmed by
-the same loads before anything counts (a JVM needs that); every repeat measures both, alternating who goes first; medians over
-repeats are compared. While one is measured, the other idles. A wrong or missing reply fails the run.
+For a fair comparison, both clusters get the same load generator and settings, and store their data on the same file system. Both
+get the same warm-up, which a JVM needs. Each repeat measures both systems in alternating order, with the other one idle, and the
+medians are compared. A wrong or missing reply fails the run.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Metrics = dict[str, float]
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """One row of the table. `goal`: Loggos's rate divided by the peer's, None where it is only reported."""
+    """One workload of the benchmark. `goal` is the target ratio of Loggos's throughput to the peer's, or None if there is none."""
 
     key: str
     title: str
@@ -39,7 +39,7 @@ class Workload:
     depth: int = 1
     goal: float | None = None
     delay_ms: float = 0.0
-    grows: bool = False  # the faster a system is, the more data it holds afterwards
+    grows: bool = False  # it adds data, so a faster system ends up holding more
 
 
 SCENARIOS: Final = (
@@ -51,18 +51,21 @@ SCENARIOS: Final = (
     Workload("delayed", "setData, 50 clients, 1 ms added between nodes", "setData", 50, delay_ms=1.0),
     Workload("delayed3", "setData, a client at each node, 1 ms added between nodes", "setData", 3, delay_ms=1.0),
 )
-# operation, clients, depth: what runs before anything is measured
+# The operation, client count and pipeline depth of each warm-up load.
 WARM_UP_LOADS: Final = (("setData", 50, 1), ("setData", 12, 64), ("getData", 50, 1))
 LATENCIES: Final = ("p50 ms", "p99 ms", "p99.9 ms", "max ms")
 LOAD_COLUMNS: Final = ("scenario", "system", "ops/s", "range", *LATENCIES, "CPU µs/op", "ratio", "goal")
-COLD_START_GOAL_S: Final = 1.0  # Loggos, on a quiet machine
+COLD_START_GOAL_S: Final = 1.0  # for Loggos, on an otherwise idle machine
 MEMORY_GOAL: Final = 3.0  # the peer's resident memory divided by Loggos's
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoordinationOptions:
-    """`only`: keys of SCENARIOS (empty: all). `seconds`: measured per repeat. `size`: znodes that there are
-    meanwhile. `say`: told of progress, line by line."""
+    """The settings of a run.
+
+    `only` selects keys of `SCENARIOS`, or all if it is empty. `seconds` is the measured time per repeat, and `size` is the number
+    of znodes to create first. `progress` is called with each progress line.
+    """
 
     peer: str = "zookeeper"
     loggos: bool = True
@@ -77,22 +80,23 @@ class CoordinationOptions:
 
 @dataclass(slots=True)
 class CoordinationResult:
-    """All that one system showed."""
+    """All measurements of one system."""
 
     cluster: Cluster
     cold_start_s: list[float] = field(default_factory=list)
     runs: dict[str, list[Metrics]] = field(default_factory=dict)
-    rss_bytes: list[int] = field(default_factory=list)  # both systems hold the same data
-    rss_grown_bytes: list[int] = field(default_factory=list)  # each holds what it has managed to create
+    rss_bytes: list[int] = field(default_factory=list)  # while both systems hold the same data
+    rss_grown_bytes: list[int] = field(default_factory=list)  # after the workloads that add data
     fdatasync: dict[str, float] | None = None
 
     def median(self, key: str, metric: str) -> float | None:
+        """Return the median of a metric over the repeats of a workload, or None if it was not measured."""
         values = [run[metric] for run in self.runs.get(key, []) if metric in run]
         return statistics.median(values) if values else None
 
 
 def run(options: CoordinationOptions) -> Report:
-    """Measure and report. ConfigError when it cannot start at all; what fails later is a problem in the report."""
+    """Run the benchmark. Raises ConfigError if it cannot start; later failures are listed in the report's problems."""
     chosen = select_workloads(options.only)
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
     report = Report(f"coordination: three nodes, 100-byte values{title_suffix(options.size)}")
@@ -111,6 +115,7 @@ def run(options: CoordinationOptions) -> Report:
 
 
 def select_workloads(only: tuple[str, ...]) -> list[Workload]:
+    """Return the workloads with these keys, or all if there are none. Raises ConfigError for an unknown key."""
     known = [scenario.key for scenario in SCENARIOS]
     unknown = [key for key in only if key not in known]
     if unknown:
@@ -121,7 +126,7 @@ def select_workloads(only: tuple[str, ...]) -> list[Workload]:
 def measure_loopback(
     measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report, home: Path
 ) -> None:
-    """All scenarios on the machine's own loopback, with one pair of clusters."""
+    """Start one cluster per system, and measure the workloads that have no added network delay."""
     clusters = [item.cluster for item in measured]
     report.facts |= host_probe.machine_facts(home)
     report.notes += host_probe.warnings()
@@ -136,6 +141,7 @@ def measure_loopback(
 def measure_warm(
     measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report
 ) -> None:
+    """Warm up the running clusters and measure them. Memory is sampled before and after the workloads that add data."""
     for item in measured:
         warm_up(item.cluster, options)
     measure_all(measured, [scenario for scenario in scenarios if not scenario.grows], options, report)
@@ -150,7 +156,7 @@ def measure_warm(
 
 
 def measure_cold_starts(item: CoordinationResult, options: CoordinationOptions) -> None:
-    """Start on empty directories `repeats` times; the last one stays up."""
+    """Time `repeats` starts on empty directories, and leave the last cluster running."""
     for repeat in range(options.repeats):
         if repeat:
             item.cluster.stop()
@@ -161,7 +167,7 @@ def measure_cold_starts(item: CoordinationResult, options: CoordinationOptions) 
 
 
 def warm_up(cluster: Cluster, options: CoordinationOptions) -> None:
-    """The same loads for every system, never counted."""
+    """Run the warm-up loads, whose results are discarded."""
     options.progress(f"{cluster.label}: warming up")
     for number, (operation, clients, depth) in enumerate(WARM_UP_LOADS):
         plan = LoadSpec(
@@ -179,7 +185,7 @@ def warm_up(cluster: Cluster, options: CoordinationOptions) -> None:
 def measure_all(
     measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report
 ) -> None:
-    """Every scenario, every repeat, every system; who goes first alternates."""
+    """Measure each workload `repeats` times on each system, alternating the order of the systems."""
     for scenario in scenarios:
         for repeat in range(options.repeats):
             for item in measured if repeat % 2 == 0 else reversed(measured):
@@ -187,6 +193,7 @@ def measure_all(
 
 
 def measure_once(item: CoordinationResult, scenario: Workload, repeat: int, options: CoordinationOptions, report: Report) -> None:
+    """Measure one repeat of a workload on one system. A failure is added to the report's problems."""
     plan = LoadSpec(
         addresses=item.cluster.addresses,
         operation=scenario.operation,
@@ -207,7 +214,10 @@ def measure_once(item: CoordinationResult, scenario: Workload, repeat: int, opti
 
 
 def run_load(cluster: Cluster, plan: LoadSpec) -> Metrics:
-    """One load in a process of its own; its figures, and the CPU time per operation over all nodes. LoadError when it failed."""
+    """Run the load generator in a subprocess, and return its metrics and the cluster's CPU time per operation.
+
+    Raises LoadError if the load fails.
+    """
     command = [sys.executable, "-m", "loggos.bench.loadgen"]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
     cpu: dict[str, float] = {}
@@ -241,7 +251,7 @@ def measure_delayed(
     report: Report,
     home: Path,
 ) -> None:
-    """The same load with a delay between nodes, on clusters of their own in a network of their own."""
+    """Measure a workload with added delay between the nodes, on fresh clusters in a private network namespace."""
     if reason := network_faults.unavailable_reason():
         report.notes.append(f"{scenario.title}: not measured ({reason})")
         return
@@ -262,7 +272,7 @@ def measure_delayed(
 def fill_report(
     report: Report, measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions
 ) -> None:
-    """Fill in the tables and the JSON data."""
+    """Add the tables and the JSON data to the report."""
     report.data["size"] = options.size
     report.facts["settings"] = (
         f"{options.seconds:g} s measured after {options.warmup_s:g} s warm-up, {options.repeats} repeats alternating, medians; "
@@ -288,6 +298,7 @@ def fill_report(
 
 
 def scenario_rows(scenario: Workload, measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
+    """Return one table row per system for a workload."""
     rates = [item.median(scenario.key, "ops_per_s") for item in measured]
     ratio, verdict = compare(rates, scenario.goal)
     rows: list[tuple[str, ...]] = []
@@ -306,7 +317,7 @@ def scenario_rows(scenario: Workload, measured: list[CoordinationResult]) -> lis
 
 
 def compare(values: list[float | None], goal: float | None) -> tuple[str, str]:
-    """(ratio of the first to the second, the goal and whether it is met); empty where there is nothing to compare."""
+    """Format the ratio of the first value to the second, and the goal with its outcome. The ratio is empty if a value is missing."""
     if len(values) < 2 or values[0] is None or not values[1]:
         return "", f"≥ {goal:g}×" if goal else ""
     ratio = values[0] / values[1]
@@ -314,7 +325,7 @@ def compare(values: list[float | None], goal: float | None) -> tuple[str, str]:
 
 
 def node_rows(measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
-    """Cold start, memory and disk."""
+    """Return the table rows for cold start time, memory and fsync latency."""
     starts = [statistics.median(item.cold_start_s) if item.cold_start_s else None for item in measured]
     memory = [mean_mib(item.rss_bytes) for item in measured]
     grown = [mean_mib(item.rss_grown_bytes) for item in measured]
@@ -334,21 +345,24 @@ def node_rows(measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
 
 
 def cold_start_verdict(measured: list[CoordinationResult], starts: list[float | None]) -> str:
-    """The goal for Loggos's cold start, and whether it is met."""
+    """Format the goal for Loggos's cold start, and whether it is met."""
     own = next((value for item, value in zip(measured, starts, strict=True) if item.cluster.name == "loggos"), None)
     goal = f"≤ {COLD_START_GOAL_S:g} s"
     return goal if own is None else f"{goal}: {'met' if own <= COLD_START_GOAL_S else 'MISSED'}"
 
 
 def mean_mib(sizes: list[int]) -> float | None:
+    """Return the mean of sizes in bytes as MiB, or None if there are none."""
     return statistics.mean(sizes) / 2**20 if sizes else None
 
 
 def format_value(value: float | None, form: str) -> str:
+    """Format a value for a table cell, or return "not measured" for None."""
     return "not measured" if value is None else format(value, form)
 
 
 def format_sync(metrics: dict[str, float] | None) -> str:
+    """Format a server's fsync latencies for a table cell."""
     if not metrics:
         return "not told"
     return ", ".join(f"{name.removesuffix('_ms')} {value:.2f} ms" for name, value in metrics.items() if name.endswith("_ms"))

@@ -1,9 +1,10 @@
-"""`loggos bench failover`: how long nobody is acknowledged when the leader is killed, paused or cut off, under load.
+"""`loggos bench failover` measures how long writes stall when the leader is killed, paused or partitioned under load.
 
-Eight writers write all the time (`writers`). Once per round the leader is found, left leading for a while, and hit; the figure is
-the longest gap between acknowledged writes, over all writers together, from the hit until things are well again. Before the next
-round the node is back, follows, and opens sessions. Each system is measured alone: the other one is not running.
-An acknowledged write that is lost, or one done twice, is a problem of the report, whatever the gaps.
+Eight writers run continuously (see `failover_writers`). Each round runs undisturbed for a moment, and then injects the fault into
+the leader. The result is the longest gap between acknowledged writes, across all writers, from the fault until recovery. The node
+must have caught up before the next round. Only one system runs at a time.
+
+A lost or duplicated write is reported as a problem, whatever the gaps are.
 """
 
 from __future__ import annotations
@@ -33,20 +34,24 @@ from loggos.bench.population import all_populated, title_suffix
 from loggos.bench.report import Report, Table
 from loggos.host.processes import child_environment
 
-STEADY_S: Final = 1.0  # of undisturbed load before each hit
-AFTER_KILL_S: Final = 2.0  # watched after a kill before the node is started again: longer than any good fail-over
+STEADY_S: Final = 1.0  # of undisturbed load before each fault
+AFTER_KILL_S: Final = 2.0  # delay before a killed node is restarted; longer than any acceptable failover
 FAULTS: Final = ("kill", "pause", "cut")
 FLOODED: Final = ", while producers saturate its brokers"
 FAULT_PARTICIPLES: Final = {"kill": "killed", "pause": "paused", "cut": "cut off"}
 COLUMNS: Final = ("system", "rounds", "median ms", "worst ms", "best ms", "writes", "lost", "twice", "sessions expired", "goal")
-COUNTS: Final = ("acknowledged", "acknowledged_writes_lost", "writes_done_twice", "sessions_expired")  # of the writers' tally
+# keys of the writers' result
+COUNTS: Final = ("acknowledged", "acknowledged_writes_lost", "writes_done_twice", "sessions_expired")
 GOALS_MS: Final = {"kill": (200.0, 500.0), "pause": (1500.0, 1500.0), "cut": (1500.0, 1500.0)}  # fault → median, worst
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailoverOptions:
-    """`rounds`: how often the leader is hit. `hold_s`: how long it stays paused or cut off. `size`: znodes that there are.
-    `is_flooded`: a producer sends to Loggos' Kafka, in the same nodes, as fast as they take it."""
+    """The settings of a run.
+
+    `rounds` is the number of faults, and `hold_s` is the duration of a pause or partition. `size` is the number of znodes to
+    create first. `is_flooded` adds a Kafka producer that saturates the same Loggos nodes.
+    """
 
     peer: str = "zookeeper"
     loggos: bool = True
@@ -62,7 +67,7 @@ class FailoverOptions:
 
 @dataclass(slots=True)
 class FailoverResult:
-    """What one system showed: the longest gap (ms) of each round, and the writers' final tally."""
+    """The measurements of one system: the longest gap of each round, and the writers' final counts."""
 
     cluster: Cluster
     gaps_ms: list[float] = field(default_factory=list)
@@ -71,13 +76,13 @@ class FailoverResult:
 
 
 class WritersProcess:
-    """The writers' process, and the gaps it has told of so far."""
+    """The subprocess that runs the writers, and the gaps that it has reported so far."""
 
     def __init__(self, plan: writers.WritersSpec) -> None:
         command = [sys.executable, "-m", "loggos.bench.failover_writers"]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
         self.gaps: list[tuple[float, float]] = []
-        self.acknowledged_at = 0.0  # of the last write that the writers told of
+        self.acknowledged_at = 0.0  # the time of the latest acknowledgement that was reported
         self.last: dict[str, Any] = {}
         self.ready = threading.Event()
         self.reader = threading.Thread(target=self.read, name="writers' output", daemon=True)
@@ -90,6 +95,7 @@ class WritersProcess:
             raise LoadError(f"the writers did not start: {self.last.get('why', 'no answer')}")
 
     def read(self) -> None:
+        """Process the subprocess's events until its output ends. This runs on the reader thread."""
         assert self.process.stdout is not None
         for line in self.process.stdout:
             event = json.loads(line)
@@ -102,13 +108,13 @@ class WritersProcess:
                 self.ready.set()
 
     def longest_gap(self, since: float, until: float) -> float:
-        """The longest gap (seconds) that touches this stretch of the monotonic clock; 0 if none was long enough to be told."""
+        """Return the longest reported gap, in seconds, that overlaps this period of the monotonic clock, or 0 if there is none."""
         return max((end - start for start, end in self.gaps if end >= since and start <= until), default=0.0)
 
     def wait_acknowledged(self, since: float) -> None:
-        """Wait for an acknowledgement after `since`: only then are all gaps that were open at `since` told.
+        """Wait for an acknowledgement after `since`. Only then has every gap that was open at `since` been reported.
 
-        LoadError after the deadline.
+        Raises LoadError on timeout, or if the subprocess has exited.
         """
         deadline = time.monotonic() + 3 * BENCH_REPLY_DEADLINE_S
         while self.acknowledged_at <= since:
@@ -117,7 +123,7 @@ class WritersProcess:
             time.sleep(0.05)
 
     def finish(self) -> dict[str, Any]:
-        """Stop the writers; their final tally."""
+        """Stop the writers, and return their final counts."""
         assert self.process.stdin is not None
         if not self.process.stdin.closed:
             self.process.stdin.close()
@@ -131,7 +137,7 @@ class WritersProcess:
 
 
 def run(options: FailoverOptions) -> Report:
-    """Measure and report. ConfigError when it cannot start at all; what fails later is a problem in the report."""
+    """Run the benchmark. Raises ConfigError if it cannot start; later failures are listed in the report's problems."""
     if options.fault not in FAULTS:
         raise ConfigError(f"unknown fault {options.fault!r}: choose among {', '.join(FAULTS)}")
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
@@ -154,7 +160,7 @@ def run(options: FailoverOptions) -> Report:
 
 
 def measure(item: FailoverResult, options: FailoverOptions, report: Report) -> None:
-    """All rounds of one system."""
+    """Start one system, and run all rounds on it."""
     cluster = item.cluster
     with (
         network_faults.PeerNetwork([cluster] if options.fault == "cut" else [], 0.0) as net,
@@ -178,6 +184,7 @@ def _flooded(cluster: Cluster) -> AbstractContextManager[dict[str, float]]:
 
 
 def run_rounds(item: FailoverResult, net: network_faults.PeerNetwork, options: FailoverOptions) -> None:
+    """Start the writers, and record the longest gap of each round."""
     load = WritersProcess(writers.WritersSpec(addresses=item.cluster.addresses, writers=options.writers))
     try:
         for number in range(options.rounds):
@@ -190,7 +197,7 @@ def run_rounds(item: FailoverResult, net: network_faults.PeerNetwork, options: F
 
 
 def run_round(cluster: Cluster, load: WritersProcess, net: network_faults.PeerNetwork, options: FailoverOptions) -> float:
-    """Hit the leader once, see it mended. Gives the longest gap in seconds."""
+    """Inject the fault into the leader, wait for recovery, and return the longest gap in seconds."""
     time.sleep(STEADY_S)
     leader = cluster.leader()
     injected_at = time.monotonic()
@@ -203,12 +210,14 @@ def run_round(cluster: Cluster, load: WritersProcess, net: network_faults.PeerNe
 
 
 def inject_kill(cluster: Cluster, leader: int, net: network_faults.PeerNetwork, hold_s: float) -> None:
+    """Kill the leader, and restart it after `AFTER_KILL_S` seconds."""
     cluster.kill(leader)
     time.sleep(AFTER_KILL_S)
     cluster.restart(leader)
 
 
 def inject_pause(cluster: Cluster, leader: int, net: network_faults.PeerNetwork, hold_s: float) -> None:
+    """Pause the leader's processes for `hold_s` seconds."""
     cluster.pause(leader)
     try:
         time.sleep(hold_s)
@@ -217,6 +226,7 @@ def inject_pause(cluster: Cluster, leader: int, net: network_faults.PeerNetwork,
 
 
 def inject_partition(cluster: Cluster, leader: int, net: network_faults.PeerNetwork, hold_s: float) -> None:
+    """Partition the leader from the other nodes for `hold_s` seconds."""
     net.cut(cluster, leader)
     try:
         time.sleep(hold_s)
@@ -229,7 +239,7 @@ INJECTORS: Final[dict[str, FaultInjector]] = {"kill": inject_kill, "pause": inje
 
 
 def fill_report(report: Report, measured: list[FailoverResult], options: FailoverOptions) -> None:
-    """Fill in the table, the JSON data, and the problems that the writers saw."""
+    """Add the table, the JSON data, and any lost or duplicated writes to the report."""
     held = "" if options.fault == "kill" else f", for {options.hold_s:g} s each time"
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
     report.facts["settings"] = (
@@ -252,6 +262,7 @@ def fill_report(report: Report, measured: list[FailoverResult], options: Failove
 
 
 def result_row(item: FailoverResult, options: FailoverOptions) -> tuple[str, ...]:
+    """Return the table row of one system."""
     counts = [str(item.tally.get(name, "")) for name in COUNTS]
     if not item.gaps_ms:
         return (item.cluster.label, "0", "not measured", "", "", *counts, "")

@@ -1,17 +1,21 @@
-"""The load of the fail-over benchmark: writers that never give up, and the gaps in what was acknowledged to any of them.
+"""The load of the failover benchmark: writers that retry forever, and report the gaps between their acknowledgements.
 
-`python -m loggos.bench.failover_writers` reads a `Plan` as JSON from stdin, writes until stdin is closed, and prints one JSON object
-per line: `ready`; `gap` (start and end on the monotonic clock, which all processes of a machine share) whenever no writer was
-acknowledged for longer than `gap_ms`; `beat` with the time of the last acknowledgement, some times a second; at the end `result`.
+It runs as a subprocess, reads a `WritersSpec` as JSON from stdin, and writes until stdin closes. It prints one JSON event per
+line:
 
-- Each writer does setData of its own znode, one at a time, on a session of its own.
-- A lost connection, a refusal, or silence for `silence_s`: it goes to the next server at once, with its session and the last
-  zxid it saw. A round over all servers that failed is followed by `PAUSE_S`. Of the writers that begin at one server half go
-  round one way and half the other, for ZooKeeper's clients have an order of their own each; with one order for all, every
-  fault drives them closer together, until all are at one server and next go to the one that hangs.
-- Each acknowledgement carries the znode's version. A version that is not above the last acknowledged one means that an
-  acknowledged write was lost; one that grew by more than the writes sent means that something was done twice. Both are
-  counted, never forgiven.
+- "ready" at the start, and "result" at the end;
+- "gap" when no writer was acknowledged for more than `gap_ms`, with times on the machine-wide monotonic clock;
+- "beat" several times per second, with the time of the latest acknowledgement.
+
+Each writer has its own session and znode, and sends one setData at a time. After a lost connection, an error or `silence_s`
+without a reply, it immediately moves to the next server with its session and last zxid. It sleeps for `PAUSE_S` after all servers
+have failed in a row.
+
+Half of the writers go through the servers in reverse order, because real ZooKeeper clients each have their own order. With a
+single order, every fault would bunch the writers together, until all of them moved to the hung server at once.
+
+Each acknowledgement carries the znode's version. A version that has not increased means a lost write. One that has increased by
+more than the number of writes sent means a duplicated write. Both are counted.
 """
 
 from __future__ import annotations
@@ -36,6 +40,8 @@ SESSION_MS: Final = 20_000
 
 
 class WritersSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """The parameters of the writers."""
+
     addresses: tuple[wire.Address, ...]
     writers: int = 8
     value_bytes: int = 100
@@ -45,7 +51,7 @@ class WritersSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Tally:
-    """What all writers share: the time of the last acknowledgement, and the counts of what went wrong."""
+    """The state that all writers share: the time of the latest acknowledgement, and the counts of successes and failures."""
 
     def __init__(self, spec: WritersSpec, emit: Callable[[dict[str, Any]], None]) -> None:
         self.emit, self.gap_s = emit, spec.gap_ms / 1000
@@ -54,15 +60,18 @@ class Tally:
         self.errors: dict[str, int] = {}
 
     def acknowledge(self, now: float) -> None:
+        """Count an acknowledgement, and emit a gap event if the previous one was too long ago."""
         if now - self.last > self.gap_s:
             self.emit({"event": "gap", "start": self.last, "end": now})
         self.last = now
         self.acknowledged += 1
 
     def error(self, code: int) -> None:
+        """Count a reply with this error code."""
         self.errors[str(code)] = self.errors.get(str(code), 0) + 1
 
     def result(self) -> dict[str, Any]:
+        """Return the result event with all counts."""
         return {
             "event": "result",
             "acknowledged": self.acknowledged,
@@ -75,7 +84,7 @@ class Tally:
 
 
 class WriterConnection(asyncio.Protocol):
-    """One connection of a writer: first the connect reply, then one write after another until it breaks."""
+    """One connection of a writer. It passes the connect reply, and then each write's reply, to the writer."""
 
     def __init__(self, writer: Writer) -> None:
         self.writer = writer
@@ -104,11 +113,11 @@ class WriterConnection(asyncio.Protocol):
 
 
 class Writer:
-    """One writer: its session, its znode, and what it knows of the znode's version."""
+    """One writer, with its own session and znode, and the znode's last acknowledged version."""
 
     def __init__(self, spec: WritersSpec, number: int, tally: Tally) -> None:
         self.spec, self.tally, self.server = spec, tally, number % len(spec.addresses)
-        self.step = 1 if number // len(spec.addresses) % 2 == 0 else -1  # the way round
+        self.step = 1 if number // len(spec.addresses) % 2 == 0 else -1  # its direction through the server list
         path = f"{spec.root}/w{number:02d}".encode()
         setup_session = wire.Session(spec.addresses[self.server])
         setup_session.ensure(spec.root.encode())
@@ -116,11 +125,11 @@ class Writer:
         setup_session.close()
         self.body = wire.set_data(path, make_value(spec.value_bytes))
         self.session, self.password, self.zxid = 0, wire.NO_PASSWORD, 0
-        self.xid = self.version = self.unacknowledged = 0  # unknown: writes sent since the last acknowledgement
+        self.xid = self.version = self.unacknowledged = 0  # unacknowledged: writes sent since the last acknowledgement
         self.last_sent_at = 0.0
 
     def on_connect_reply(self, link: WriterConnection, frame: bytes) -> bool:
-        """The connect reply: go on with the old session, or with a new one if the old has expired."""
+        """Handle the connect reply, and start writing. If the session has expired, close the connection and return False."""
         _, _, timeout_ms, session, _, password = wire.CONNECT_REPLY.unpack_from(frame)
         if timeout_ms <= 0:
             self.tally.expired += 1
@@ -132,13 +141,14 @@ class Writer:
         return True
 
     def write(self, link: WriterConnection) -> None:
+        """Send the next setData request."""
         self.xid += 1
         self.unacknowledged += 1
         self.last_sent_at = time.monotonic()
         link.transport.write(wire.request(self.xid, wire.OP_SET_DATA, self.body))
 
     def on_reply(self, link: WriterConnection, frame: bytes) -> None:
-        """One reply: count it, check it, write the next."""
+        """Check and count one reply, and send the next write. An error closes the connection."""
         _, xid, zxid, err = wire.REPLY_HEAD.unpack_from(frame)
         self.zxid = max(self.zxid, zxid)
         if xid != self.xid or err or len(frame) != wire.SET_DATA_REPLY_BYTES:
@@ -150,7 +160,7 @@ class Writer:
         self.write(link)
 
     def check_version(self, version: int) -> None:
-        """Every acknowledged write is still there, and none was done twice."""
+        """Count a lost or a duplicated write if the acknowledged version shows one."""
         if version <= self.version:
             self.tally.lost += 1
         elif version > self.version + self.unacknowledged:
@@ -158,7 +168,7 @@ class Writer:
         self.version, self.unacknowledged = version, 0
 
     async def run(self) -> None:
-        """Write until cancelled, on one server after another."""
+        """Write until cancelled, moving to the next server after each failure."""
         failures = 0
         while True:
             before = self.progress_mark()
@@ -170,11 +180,11 @@ class Writer:
                 await asyncio.sleep(PAUSE_S)
 
     def progress_mark(self) -> int:
-        """Changes with every acknowledgement to this writer."""
+        """Return a value that changes with every acknowledgement to this writer."""
         return self.version
 
     async def run_connection(self) -> None:
-        """Connect and write until the connection breaks or is silent for too long."""
+        """Connect and write until the connection breaks or a reply times out."""
         loop = asyncio.get_running_loop()
         host, port = self.spec.addresses[self.server]
         self.last_sent_at = time.monotonic()
@@ -194,14 +204,14 @@ class Writer:
 
 
 async def report_progress(tally: Tally) -> None:
-    """Tell the time of the last acknowledgement again and again."""
+    """Emit the time of the latest acknowledgement periodically, until cancelled."""
     while True:
         await asyncio.sleep(PROGRESS_INTERVAL_S)
         tally.emit({"event": "beat", "last": tally.last})
 
 
 async def write_until_closed(spec: WritersSpec, emit: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
-    """Run all writers until `closed` is set; tells `ready`, the gaps, and the result."""
+    """Run all writers until `closed` is set, and emit their events."""
     tally = Tally(spec, emit)
     writers = [Writer(spec, number, tally) for number in range(spec.writers)]
     tally.last = time.monotonic()
@@ -216,12 +226,13 @@ async def write_until_closed(spec: WritersSpec, emit: Callable[[dict[str, Any]],
 
 
 def print_event(event: dict[str, Any]) -> None:
+    """Write an event to stdout as one line of JSON."""
     sys.stdout.write(json.dumps(event) + "\n")
     sys.stdout.flush()
 
 
 async def serve_stdin(spec: WritersSpec) -> None:
-    """Write until stdin reaches its end."""
+    """Run the writers until stdin closes."""
     closed = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 4096) else closed.set())
@@ -230,6 +241,7 @@ async def serve_stdin(spec: WritersSpec) -> None:
 
 
 def main() -> int:
+    """Run the writers that stdin specifies, and return the exit code."""
     spec = msgspec.json.decode(sys.stdin.buffer.readline(), type=WritersSpec)
     try:
         uvloop.run(serve_stdin(spec))

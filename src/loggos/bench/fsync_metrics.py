@@ -1,7 +1,4 @@
-"""Reads what a server says of its own journal syncs: ZooKeeper's `mntr`, Loggos's OpenMetrics page.
-
-Pure: text in, figures in milliseconds out. A server that does not tell gives None.
-"""
+"""Parses a server's own fsync latency metrics, from ZooKeeper's `mntr` output or from Loggos's OpenMetrics page."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ EDGE: Final = re.compile(r'le="(?P<edge>[^"]+)"')
 
 
 def parse_mntr(text: str) -> dict[str, float] | None:
-    """Average and worst log sync in ms out of `mntr`; None if it says nothing of it."""
+    """Return the mean and maximum fsync latency in ms and the count, or None if `mntr` does not report them."""
     pairs = dict(line.split("\t", 1) for line in text.splitlines() if "\t" in line)
     keys = {"mean_ms": "zk_avg_fsynctime", "max_ms": "zk_max_fsynctime", "count": "zk_cnt_fsynctime"}
     if any(key not in pairs for key in keys.values()):
@@ -22,7 +19,7 @@ def parse_mntr(text: str) -> dict[str, float] | None:
 
 
 def parse_openmetrics(text: str) -> dict[str, float] | None:
-    """p50, p99 (upper bucket edges, ms) and count of the histogram of seconds whose name holds `fdatasync`; None without one."""
+    """Return p50 and p99 (as upper bucket bounds in ms) and the count of the fdatasync histogram, or None if there is none."""
     buckets: dict[float, float] = {}
     for line in text.splitlines():
         match, edge = BUCKET.match(line), EDGE.search(line)

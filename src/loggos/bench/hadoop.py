@@ -1,7 +1,7 @@
-"""Apache Hadoop on this machine, to compare with: its classes as commands, and an HDFS on loopback.
+"""Runs Apache Hadoop as the reference system: its main classes as commands, and an HDFS cluster on loopback.
 
-$HADOOP_HOME is a distribution, or a folder with the jars of hadoop-client and hadoop-hdfs. Nothing is tuned: its defaults and a
-heap of at most 1 GB. A DataNode acknowledges before it syncs to the disk.
+$HADOOP_HOME is a distribution, or a directory with the jars of hadoop-client and hadoop-hdfs. Hadoop runs with its defaults and a
+heap of at most 1 GB. A DataNode acknowledges a write before it syncs it to disk.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ log4j.appender.err.layout=org.apache.log4j.SimpleLayout
 
 
 class Hadoop:
-    """The jars at `home`; what they want beside them is made in `directory`. ConfigError: there are none, or no Java."""
+    """A Hadoop installation at `home`, with its configuration in `directory`. Raises ConfigError if the jars or Java are missing."""
 
     def __init__(self, home: str | None, directory: Path) -> None:
         if shutil.which("java") is None:
@@ -48,19 +48,19 @@ class Hadoop:
         self.version = common[0].stem.removeprefix("hadoop-common-")
         self.directory = directory.absolute()
         conf = self.directory / "conf"
-        for name in ("hdfs", "datanode"):  # the servers want folders for their web pages, which the jars lack
+        for name in ("hdfs", "datanode"):  # the servers need web app directories, which the jars lack
             (conf / "webapps" / name).mkdir(parents=True, exist_ok=True)
         (conf / "core-site.xml").write_text("<configuration/>\n")
         (conf / "log4j.properties").write_text(LOGGING)
         self.class_path = ":".join([str(conf), *[f"{jar_directory}/*" for jar_directory in jar_directories]])
 
     def command(self, main: str, *arguments: str, classes: Path | None = None, heap: str = HEAP) -> list[str]:
-        """What runs one of its main classes, or one in the folder `classes`."""
+        """Return the command that runs a main class from Hadoop's jars or from the directory `classes`."""
         return ["java", f"-Xmx{heap}", "-cp", f"{classes}:{self.class_path}" if classes else self.class_path, main, *arguments]
 
 
 class Hdfs:
-    """A NameNode and DataNodes, on 2 + 3·`datanodes` ports from `base_port`."""
+    """An HDFS cluster of one NameNode and several DataNodes, on 2 + 3·`datanodes` ports from `base_port`."""
 
     label = "Apache Hadoop"
 
@@ -71,7 +71,7 @@ class Hdfs:
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:
-        """Returns when it takes writes. Call `stop` also after ClusterError."""
+        """Start the cluster and wait until it accepts writes. Call `stop` even if this raises ClusterError."""
         home = self._hadoop.directory
         names = {"dfs.namenode.name.dir": (home / "name").as_uri(), "dfs.namenode.http-address": f"{HOST}:{self.base_port}"}
         self._spawn(NAMENODE, names, "-format", "-nonInteractive")
@@ -110,11 +110,11 @@ class Hdfs:
         return ClusterError(f"HDFS {what}; its last words: {self._log.read_text(errors='replace')[-1000:]}")
 
     def pids(self) -> list[int]:
-        """The NameNode's first."""
+        """Return the process ids, with the NameNode's first."""
         return [process.pid for process in self._processes]
 
     def stop(self) -> None:
-        """Its data is not wanted again."""
+        """Kill all processes. No clean shutdown is needed, because the data is discarded."""
         for process in self._processes:
             process.kill()
             process.wait()

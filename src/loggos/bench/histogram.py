@@ -1,7 +1,7 @@
-"""A latency histogram that costs well under a microsecond per value: log-linear buckets, as HdrHistogram has them.
+"""A latency histogram with log-linear buckets, like HdrHistogram. Recording a value takes well under a microsecond.
 
-Values are whole microseconds. Below 128 each value has its own bucket; above, each power of two is cut in 64, so a percentile is
-off by less than 1/64. The hot loop of the load generator repeats `bucket_of` inline; all others call the functions here.
+Values are whole microseconds. Each value below 128 has its own bucket. Above that, each power of two is split into 64 buckets, so
+a percentile is off by less than 1/64. The load generator's hot loop has an inlined copy of `bucket_of`.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ BUCKETS: Final = (64 - SUB_BITS) << SUB_BITS  # enough for 2**63 microseconds
 
 
 def bucket_of(value_us: int) -> int:
-    """The bucket that counts `value_us` (≥ 0)."""
+    """Return the index of the bucket for a non-negative value."""
     shift = value_us.bit_length() - SUB_BITS - 1
     return value_us if shift <= 0 else (shift << SUB_BITS) + (value_us >> shift)
 
 
 def bucket_upper_bound(bucket: int) -> int:
-    """The highest value (µs) that falls into a bucket."""
+    """Return the highest value in µs that falls into a bucket."""
     if bucket < 2 << SUB_BITS:
         return bucket
     shift = (bucket >> SUB_BITS) - 1
@@ -29,7 +29,7 @@ def bucket_upper_bound(bucket: int) -> int:
 
 
 def percentile(counts: Sequence[int], quantile: float) -> int:
-    """The smallest bucket top (µs) at or below which at least `quantile` (0..1] of the values lie; 0 of nothing."""
+    """Return the upper bound in µs of the bucket that contains `quantile` (above 0, up to 1), or 0 for an empty histogram."""
     assert 0.0 < quantile <= 1.0, quantile
     total = sum(counts)
     wanted = max(1, math.ceil(total * quantile))
@@ -42,6 +42,6 @@ def percentile(counts: Sequence[int], quantile: float) -> int:
 
 
 def summary(counts: Sequence[int]) -> dict[str, float]:
-    """p50, p99, p99.9 and max in milliseconds."""
+    """Return p50, p99, p99.9 and the maximum in milliseconds."""
     names = (("p50_ms", 0.5), ("p99_ms", 0.99), ("p999_ms", 0.999), ("max_ms", 1.0))
     return {name: percentile(counts, quantile) / 1000 for name, quantile in names}

@@ -1,4 +1,4 @@
-"""Facts of the machine that a figure is worth nothing without: cores, memory, kernel, file system, what one fdatasync costs."""
+"""Describes the host, so that results can be interpreted: cores, memory, kernel, file system and fdatasync latency."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from loggos.host.disk import data_sync
 
 SYNCS: Final = 400
 SYNC_BYTES: Final = 4096
-BUSY_SHARE: Final = 0.25  # of the cores in use before the run; above it figures are doubtful
+BUSY_SHARE: Final = 0.25  # a warning is added if the load average per core exceeds this before the run
 
 
 def fdatasync_us(
@@ -28,8 +28,10 @@ def fdatasync_us(
     clock: Callable[[], float] = time.perf_counter,
     sync: Callable[[int], None] = data_sync,
 ) -> list[int]:
-    """A histogram of `count` times: write 4 KiB into a preallocated file of this directory and sync it as a node does: by
-    fdatasync, or by the nearest that the platform has."""
+    """Return a latency histogram of `count` synced 4 KiB writes to a preallocated file in this directory.
+
+    It syncs as a node does, with fdatasync or the platform's closest equivalent.
+    """
     path = directory / "fdatasync.probe"
     counts = [0] * histogram.BUCKETS
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -49,14 +51,14 @@ def fdatasync_us(
 
 
 def file_system(directory: Path) -> str:
-    """The type of the file system that holds a directory."""
+    """Return the type of the file system that holds a directory."""
     target = directory.resolve()
     mounts = sorted(psutil.disk_partitions(all=True), key=lambda part: len(part.mountpoint), reverse=True)
     return next((part.fstype for part in mounts if target.is_relative_to(part.mountpoint)), "unknown")
 
 
 def first_line(*command: str) -> str:
-    """The first line a program prints; empty if it is not there."""
+    """Return the first line that a command prints, or an empty string if the program is not installed."""
     if shutil.which(command[0]) is None:
         return ""
     done = subprocess.run(command, capture_output=True, text=True, timeout=20, check=False)
@@ -64,7 +66,7 @@ def first_line(*command: str) -> str:
 
 
 def warnings() -> list[str]:
-    """What makes figures taken now doubtful."""
+    """Return a warning if the host is already busy, which makes results unreliable."""
     load, cores = os.getloadavg()[0], os.cpu_count() or 1
     if load <= BUSY_SHARE * cores:
         return []
@@ -72,7 +74,7 @@ def warnings() -> list[str]:
 
 
 def machine_facts(directory: Path) -> dict[str, str]:
-    """What to print above every table."""
+    """Return the description of the host that is printed above the results."""
     sync = histogram.summary(fdatasync_us(directory))
     load, memory = os.getloadavg(), psutil.virtual_memory().total / 2**30
     kernel = f"{platform.system()} {platform.release()} {platform.machine()}"
@@ -84,7 +86,10 @@ def machine_facts(directory: Path) -> dict[str, str]:
 
 
 def wait_until_idle(cpu_s: Callable[[], float], interval_s: float = 0.25, checks_max: int = 20) -> None:
-    """Until servers use less than half a processor: a JVM goes on compiling after its round, at the cost of whoever is next."""
+    """Wait, for a limited time, until the servers use less than half a core.
+
+    A JVM keeps compiling after its round, which would slow the system that is measured next.
+    """
     for _ in range(checks_max):
         before_s = cpu_s()
         time.sleep(interval_s)

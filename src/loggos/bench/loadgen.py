@@ -1,14 +1,13 @@
-"""The load generator: one process, one uvloop, many ZooKeeper clients, a few microseconds per operation.
+"""A closed-loop ZooKeeper load generator: many clients on one uvloop, at a few microseconds per operation.
 
-`python -m loggos.bench.loadgen` reads a `Plan` as JSON from stdin and prints one JSON object per line: `{"event": "begin"}`
-when the warm-up is over, `{"event": "end"}` when the measured time is, then `{"event": "result", …}` or
-`{"event": "failed", "why": …}`.
+It runs as a subprocess, reads a `LoadSpec` as JSON from stdin, and prints one JSON event per line. The events are "begin" after
+the warm-up, "end" after the measured time, and finally "result" or "failed".
 
-- A client keeps `depth` requests in flight (1: one at a time) on a znode of its own; clients are spread over all servers.
-- setData and getData requests are encoded before the clock starts, as a ring of frames; sending is a slice of it.
-- Replies have a fixed size, so one `iter_unpack` per arrival checks them all: frame length, xid in order, err 0, and the content
-  (setData: the version grows by exactly one; getData: the value; create: the path). The first wrong reply fails the run.
-- Only operations that complete inside the measured time count.
+- Each client keeps `depth` requests in flight on its own znode. The clients are spread over all servers.
+- setData and getData requests are encoded in advance as a ring of frames, so sending only takes a slice.
+- Replies have a fixed size, so one `iter_unpack` checks a whole batch: length, xid order, error code and content. The first wrong
+  reply fails the run.
+- Only operations that complete within the measured time are counted.
 """
 
 from __future__ import annotations
@@ -29,13 +28,13 @@ import uvloop
 from loggos.base.limits import BENCH_REPLY_DEADLINE_S
 from loggos.bench import histogram, wire
 
-RING: Final = 1024  # frames encoded ahead per client; more than any depth, so xids in flight are distinct
+RING: Final = 1024  # frames encoded per client; larger than any depth, so the xids in flight are distinct
 SUB_BITS: Final = histogram.SUB_BITS
 VALUE_SEED: Final = b"loggos-benchmark-value."
 
 
 class LoadSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One load. Times in seconds."""
+    """The parameters of one load."""
 
     addresses: tuple[wire.Address, ...]
     operation: str  # a key of CLIENTS
@@ -44,39 +43,41 @@ class LoadSpec(msgspec.Struct, frozen=True, kw_only=True):
     value_bytes: int = 100
     warmup_s: float = 2.0
     seconds: float = 5.0
-    root: str = "/bench"  # a parent znode for this run; created if absent
+    root: str = "/bench"  # the parent znode of this run, created if it is missing
 
 
 class LoadError(Exception):
-    """A wrong reply, a lost connection, or no reply at all: the load has failed and no figure of it may be used."""
+    """The load failed because of a wrong reply, a lost connection or a timeout. Its results must not be used."""
 
 
 class LoadState:
-    """What the clients of one load share: the histogram in use, and whether to go on."""
+    """The state that all clients of a load share: the current histogram, and whether to keep sending."""
 
     def __init__(self) -> None:
-        self.counts = [0] * histogram.BUCKETS  # of the warm-up; replaced when the measured time begins and ends
+        self.counts = [0] * histogram.BUCKETS  # replaced at the start and at the end of the measured time
         self.sending = True
         self.in_flight = 0
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def fail(self, reason: str) -> None:
+        """Stop sending, and fail the load with a LoadError."""
         self.sending = False
         if not self.done.done():
             self.done.set_exception(LoadError(reason))
 
     def drained(self) -> None:
+        """Mark the load as finished, after the last reply has arrived."""
         if not self.done.done():
             self.done.set_result(None)
 
     def swap_histogram(self) -> list[int]:
-        """Start a fresh histogram; gives the finished one."""
+        """Start a new histogram, and return the previous one."""
         finished, self.counts = self.counts, [0] * histogram.BUCKETS
         return finished
 
 
 class LoadClient(asyncio.Protocol, ABC):
-    """One client: sends as many requests as replies arrive. What a request and a reply look like is the subclass's."""
+    """A client that sends one new request for each reply. Subclasses define the requests and the replies."""
 
     layout: struct.Struct
 
@@ -84,21 +85,21 @@ class LoadClient(asyncio.Protocol, ABC):
         self.state, self.path, self.depth = state, path, spec.depth
         self.value = make_value(spec.value_bytes)
         self.rest = b""
-        self.position = 0  # in the ring: the next frame to send
-        self.sent: deque[list[Any]] = deque()  # [time, how many] per write, oldest first
+        self.position = 0  # the index of the next frame to send
+        self.sent: deque[list[Any]] = deque()  # [send time, request count] per write, oldest first
         self.name = path.decode()
 
     def prepare(self, session: wire.Session) -> None:
-        """Make the znode this client works on, and all frames, before the clock starts."""
+        """Create this client's znode and encode its requests, before the measurement starts."""
         session.ensure(self.path, self.value)
 
     @abstractmethod
     def frames(self, count: int) -> bytes:
-        """The next `count` requests."""
+        """Return the next `count` encoded requests."""
 
     @abstractmethod
     def verify(self, data: bytes) -> None:
-        """Check whole replies; LoadError if one is not what was asked for."""
+        """Check a batch of complete replies. Raises LoadError if one is wrong."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -108,9 +109,11 @@ class LoadClient(asyncio.Protocol, ABC):
             self.state.fail(f"{self.name}: connection lost with requests in flight ({exc})")
 
     def start(self) -> None:
+        """Send the first `depth` requests."""
         self.send(self.depth, time.perf_counter())
 
     def send(self, count: int, now: float) -> None:
+        """Send `count` requests, and record their send time."""
         self.sent.append([now, count])
         self.state.in_flight += count
         self.transport.write(self.frames(count))
@@ -136,7 +139,7 @@ class LoadClient(asyncio.Protocol, ABC):
         self.count(count, time.perf_counter())
 
     def check_length(self, partial: bytes) -> None:
-        """An error reply is shorter than a good one: notice it before waiting for the missing bytes for ever."""
+        """Fail the load if a partial reply announces another length. Error replies are shorter, so the rest would never arrive."""
         if wire.FRAME_HEAD.unpack_from(partial)[0] == self.layout.size - 4:
             return
         whole_head = len(partial) >= wire.REPLY_HEAD_BYTES
@@ -144,7 +147,7 @@ class LoadClient(asyncio.Protocol, ABC):
         self.state.fail(f"{self.name}: expected a reply of {self.layout.size} bytes, got {reason}")
 
     def count(self, count: int, now: float) -> None:
-        """Put the latencies of `count` replies into the histogram and send as many requests anew."""
+        """Record the latencies of `count` replies, and send the same number of new requests."""
         state, sent, left = self.state, self.sent, count
         while left:
             if not sent:
@@ -168,13 +171,13 @@ class LoadClient(asyncio.Protocol, ABC):
 
 
 class RingClient(LoadClient):
-    """A client whose requests repeat: frames with xids 1..RING, encoded once."""
+    """A client that repeats one request, encoded in advance with the xids 1 to `RING`."""
 
     operation: int
 
     @abstractmethod
     def body(self) -> bytes:
-        """The body that every request repeats."""
+        """Return the body of the repeated request."""
 
     def prepare(self, session: wire.Session) -> None:
         super().prepare(session)
@@ -194,7 +197,7 @@ class RingClient(LoadClient):
 
 
 class SetDataClient(RingClient):
-    """setData of a znode that nobody else writes: its version counts this client's writes."""
+    """A client that repeats setData. It is the znode's only writer, so each write must raise the version by exactly 1."""
 
     operation = wire.OP_SET_DATA
     layout = wire.SET_DATA_REPLY
@@ -221,7 +224,7 @@ class SetDataClient(RingClient):
 
 
 class GetDataClient(RingClient):
-    """getData of a znode whose value never changes."""
+    """A client that repeats getData on a znode whose value never changes."""
 
     operation = wire.OP_GET_DATA
 
@@ -242,7 +245,7 @@ class GetDataClient(RingClient):
 
 
 class CreateClient(LoadClient):
-    """create of one new child after another, each with a name of its own."""
+    """A client that creates consecutively numbered children of its znode."""
 
     def __init__(self, state: LoadState, spec: LoadSpec, path: bytes) -> None:
         super().__init__(state, spec, path)
@@ -251,6 +254,7 @@ class CreateClient(LoadClient):
         self.replied = 0
 
     def child(self, number: int) -> bytes:
+        """Return the path of the child with this number."""
         return b"%s/%010d" % (self.path, number)
 
     def frames(self, count: int) -> bytes:
@@ -273,12 +277,12 @@ CLIENTS: Final[dict[str, type[LoadClient]]] = {"setData": SetDataClient, "getDat
 
 
 def make_value(size: int) -> bytes:
-    """The value every client writes: `size` bytes that are neither zero nor all the same."""
+    """Return the value that every client writes: `size` bytes of a repeated text."""
     return (VALUE_SEED * (size // len(VALUE_SEED) + 1))[:size]
 
 
 async def connect_clients(spec: LoadSpec, state: LoadState) -> list[LoadClient]:
-    """All clients, prepared and connected, spread over the servers."""
+    """Prepare and connect all clients, spread over the servers."""
     loop = asyncio.get_running_loop()
     clients = []
     for number in range(spec.clients):
@@ -292,7 +296,7 @@ async def connect_clients(spec: LoadSpec, state: LoadState) -> list[LoadClient]:
 
 
 async def wait(state: LoadState, seconds: float) -> None:
-    """Let the load run; LoadError as soon as it fails, or when nothing is answered for too long."""
+    """Let the load run for up to `seconds`. Raises LoadError as soon as it fails or stops getting replies."""
     until = time.perf_counter() + seconds
     seen, seen_at = -1, time.perf_counter()
     while (left := until - time.perf_counter()) > 0:
@@ -308,7 +312,7 @@ async def wait(state: LoadState, seconds: float) -> None:
 
 
 async def run_load(spec: LoadSpec, emit: Callable[[dict[str, Any]], None]) -> None:
-    """Run one load and tell its events, the result last. LoadError, WireError or OSError when it failed."""
+    """Run one load and emit its events, ending with the result. Raises LoadError, WireError or OSError if it fails."""
     state = LoadState()
     clients = await connect_clients(spec, state)
     for client in clients:
@@ -331,7 +335,7 @@ async def run_load(spec: LoadSpec, emit: Callable[[dict[str, Any]], None]) -> No
 
 
 def result_event(counts: Sequence[int], elapsed_s: float, cpu_s: float) -> dict[str, Any]:
-    """The result line: operations, rate, latencies, and the generator's own CPU per operation."""
+    """Return the result event: operation count, throughput, latencies, and the generator's own CPU time per operation."""
     operations = sum(counts)
     if not operations:
         raise LoadError("nothing was answered within the measured time")
@@ -347,11 +351,13 @@ def result_event(counts: Sequence[int], elapsed_s: float, cpu_s: float) -> dict[
 
 
 def print_event(event: dict[str, Any]) -> None:
+    """Write an event to stdout as one line of JSON."""
     sys.stdout.write(json.dumps(event) + "\n")
     sys.stdout.flush()
 
 
 def main() -> int:
+    """Run the load that stdin specifies, and return the exit code."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=LoadSpec)
     try:
         uvloop.run(run_load(spec, print_event))

@@ -1,8 +1,8 @@
-"""The network between the nodes, under control: a delay on it, or one node cut off from the others, though not from its clients.
+"""Injects network faults between nodes: a delay, or a partition that isolates one node but keeps its clients connected.
 
-How: a private network name space (nothing of the machine's own network is touched, and it vanishes with its last process), in it
-a redirect rule for the nodes' peer ports, and behind that a `relay`. So no system has to be configured for it, and both get the
-same treatment. It needs Linux, root, `ip` and `nft`; `unavailable()` says what is missing; benchmarks then say "not measured".
+The clusters run in a private network namespace, which leaves the host's network untouched and disappears with its last process.
+An nftables rule there redirects the peer ports to a `relay`, so both systems are treated alike and need no configuration for it.
+This requires Linux, root, `ip` and `nft`. Without them, the benchmarks report "not measured".
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from loggos.bench.clusters import Cluster, ClusterError
 from loggos.host.processes import child_environment, process_tree
 
 CLONE_NEWNET: Final = 0x40000000
-RELAY_PORT: Final = 19_999  # in the private network, where nobody else listens
+RELAY_PORT: Final = 19_999  # always free in the private namespace
 RULES: Final = """
 table ip loggos_bench {{
   chain out {{
@@ -36,7 +36,7 @@ table ip loggos_bench {{
 
 
 def unavailable_reason() -> str:
-    """Why a private network cannot be had here; empty if it can."""
+    """Return why a private network namespace cannot be used here, or an empty string if it can."""
     if not sys.platform.startswith("linux") or os.geteuid() != 0:
         return "it needs root on Linux"
     missing = [program for program in ("ip", "nft", "unshare") if shutil.which(program) is None]
@@ -50,9 +50,9 @@ def unavailable_reason() -> str:
 
 
 class PeerNetwork:
-    """While entered, this thread and what it starts live in a private network; the clusters' peer traffic goes through a relay.
+    """A context manager that moves this thread and its new subprocesses into a private network with relayed peer traffic.
 
-    With no clusters it does nothing. Must be entered before the clusters are started, and left after they are stopped.
+    Enter it before the clusters start, and leave it after they stop. It does nothing if there are no clusters.
     """
 
     def __init__(self, clusters: list[Cluster], delay_ms: float) -> None:
@@ -77,10 +77,12 @@ class PeerNetwork:
             self.tear_down()
 
     def check(self, result: int, call: str) -> None:
+        """Raise ClusterError if a libc call has failed."""
         if result:
             raise ClusterError(f"{call}: {os.strerror(ctypes.get_errno())}")
 
     def set_up(self) -> None:
+        """Bring up loopback, install the redirect rule and start the relay."""
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True, capture_output=True)
         nodes = [(cluster, node) for cluster in self.clusters for node in range(1, len(cluster.addresses) + 1)]
         ports = [str(port) for cluster, node in nodes for port in cluster.peer_ports(node)]
@@ -91,6 +93,7 @@ class PeerNetwork:
         self.send_command(msgspec.json.encode(relay.RelaySpec(port=RELAY_PORT, delay_ms=self.delay_ms)), "ready")
 
     def tear_down(self) -> None:
+        """Stop the relay and return to the original network namespace."""
         if self.process is not None:
             assert self.process.stdin is not None and self.process.stdout is not None
             self.process.stdin.close()
@@ -104,7 +107,7 @@ class PeerNetwork:
         os.close(self.outside)
 
     def send_command(self, line: bytes, wanted: str) -> None:
-        """Tell the relay, and wait until it has done it."""
+        """Send a line to the relay, and wait for the event `wanted`. Raises ClusterError if it does not come."""
         assert self.process is not None and self.process.stdin is not None and self.process.stdout is not None
         self.process.stdin.write(line + b"\n")
         self.process.stdin.flush()
@@ -113,9 +116,10 @@ class PeerNetwork:
             raise ClusterError("the relay between the nodes has failed")
 
     def cut(self, cluster: Cluster, node: int) -> None:
-        """Hold back all bytes between this node and the others; its clients still reach it."""
+        """Hold back all traffic between this node and the others. Its clients can still reach it."""
         pids = [process.pid for process in process_tree(cluster.pid_of(node))]
         self.send_command(json.dumps({"cut": pids, "ports": list(cluster.peer_ports(node))}).encode(), "done")
 
     def heal(self) -> None:
+        """End the partition, and deliver the traffic that was held back."""
         self.send_command(b'{"heal": true}', "done")

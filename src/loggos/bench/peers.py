@@ -1,7 +1,7 @@
-"""The two systems side by side: Loggos by its command line, Apache ZooKeeper as Debian ships it, or the one in $ZOOKEEPER_HOME.
+"""Starts the two systems that the coordination benchmarks compare: Loggos and Apache ZooKeeper.
 
-ZooKeeper runs with Debian's JVM flags (its zkServer.sh and environment file), its data on the same file system as Loggos's,
-forceSync on.
+ZooKeeper comes from $ZOOKEEPER_HOME, or else from Debian's package. It runs with Debian's JVM flags and with forceSync on, and
+stores its data on the same file system as Loggos.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ ZOOKEEPER_JVM_FLAGS: Final = (
 
 
 def zookeeper_class_path(home: str | None) -> str:
-    """The jars of a distribution that was unpacked at `home`, or of Debian's package. ConfigError: there are none."""
+    """Return the class path of the distribution at `home`, or of Debian's package. Raises ConfigError if there are no jars."""
     if home is None:
         if not ZOOKEEPER_JAR.exists():
             raise ConfigError("there is no Apache ZooKeeper: `apt install zookeeper`, set ZOOKEEPER_HOME, or use --peer none")
@@ -50,7 +50,7 @@ def zookeeper_class_path(home: str | None) -> str:
 
 
 class ZooKeeperCluster(ProcessPerNode):
-    """Apache ZooKeeper: one JVM per node."""
+    """An Apache ZooKeeper ensemble with one JVM per node."""
 
     name = "zookeeper"
     label = "Apache ZooKeeper"
@@ -65,7 +65,9 @@ class ZooKeeperCluster(ProcessPerNode):
         return self.directory / f"node-{node}"
 
     def config(self, node: int) -> str:
-        """The zoo.cfg of one node: Debian's defaults, an ensemble, all four-letter words, no admin server (all want one port)."""
+        """Return a node's zoo.cfg: Debian's defaults, all four-letter words, and no admin server, since the nodes would share its
+        port.
+        """
         peers = [(other, *self.peer_ports(other)) for other in range(1, NODES + 1)]
         lines = [
             "tickTime=2000",
@@ -89,6 +91,7 @@ class ZooKeeperCluster(ProcessPerNode):
             self.restart(node)
 
     def make_home(self, node: int) -> None:
+        """Create a node's directory with its myid and zoo.cfg."""
         home = self.node_directory(node)
         home.mkdir(parents=True)
         (home / "myid").write_text(f"{node}\n")
@@ -116,14 +119,14 @@ class ZooKeeperCluster(ProcessPerNode):
         )
 
     def version(self) -> str:
-        """What the leader says, as far as it is a number."""
+        """Return the leader's version number, without the build suffix."""
         return self.state(self.leader()).get("Zookeeper version", "unknown").split("-")[0]
 
     def peer_ports(self, node: int) -> tuple[int, ...]:
         return self.client_port(node) + 1, self.client_port(node) + 2
 
     def fdatasync(self) -> dict[str, float] | None:
-        """ZooKeeper keeps average, minimum and maximum of its log syncs, no percentiles."""
+        """Return the leader's mean and maximum fsync latency. ZooKeeper reports no percentiles."""
         try:
             text = wire.four_letter_word(self.addresses[self.leader() - 1], b"mntr")
         except OSError:
@@ -136,7 +139,7 @@ class ZooKeeperCluster(ProcessPerNode):
 
 
 class LoggosCluster(Cluster):
-    """Loggos by `loggos up`, as any user starts it. `revive`: with --restart, so that a killed node comes back by itself."""
+    """A Loggos cluster started with `loggos up`. `revive` adds --restart, which restarts killed nodes automatically."""
 
     name = "loggos"
     label = "Loggos"
@@ -148,6 +151,7 @@ class LoggosCluster(Cluster):
         self.line = directory / "up.json"
 
     def command(self) -> list[str]:
+        """Return the command line that starts the cluster."""
         up = ["up", "--nodes", str(NODES), "--data", str(self.directory / "data"), "--base-port", str(self.base_port), "--json"]
         return [sys.executable, "-m", "loggos.cli.main", *up, *(["--restart"] if self.revive else [])]
 
@@ -163,7 +167,7 @@ class LoggosCluster(Cluster):
             raise ClusterError(f"`loggos up` ended with {self.process.returncode}; {self.last_output()}")
 
     def nodes(self) -> list[dict[str, Any]]:
-        """The nodes as `up --json` printed them; empty until it has."""
+        """Return the nodes that `loggos up --json` printed, or an empty list if it has not printed them yet."""
         text = self.line.read_text()
         if not text.endswith("\n"):
             return []
@@ -171,7 +175,7 @@ class LoggosCluster(Cluster):
         return nodes
 
     def root_pid(self, node: int) -> int | None:
-        """The pid that `up` printed while it lives; else the child of `up` that listens on the node's port (it was restarted)."""
+        """Return a node's pid: the one that `loggos up` printed or, after a restart, that of the child that listens on its port."""
         if self.process is None or self.process.poll() is not None:
             return None
         children = [child for child in psutil.Process(self.process.pid).children() if is_running(child)]
@@ -182,7 +186,7 @@ class LoggosCluster(Cluster):
         return next((child.pid for child in children if any(listens(process, port) for process in process_tree(child.pid))), None)
 
     def restart(self, node: int) -> None:
-        """`up --restart` does it by itself; without that a killed node stays dead."""
+        """Do nothing, because `loggos up --restart` restarts the node. Raises ClusterError if `revive` is not set."""
         if not self.revive:
             raise ClusterError("a Loggos node comes back only in a cluster that was started with revive=True")
 

@@ -1,6 +1,6 @@
-"""The state that a benchmark's cluster holds while it is measured: --size znodes, with open sessions and waiters in proportion.
+"""Fills a cluster with `--size` znodes, and a proportional number of sessions and lock waiters, while it is measured.
 
-The process that makes and holds it is `populate`; this is how a benchmark starts and ends one, and what it tells of it.
+This module starts and stops the `population_worker` subprocess, and adds its statistics to the report.
 """
 
 from __future__ import annotations
@@ -25,21 +25,23 @@ from loggos.host.processes import child_environment
 
 ZNODES_PER_SESSION: Final = 100
 ZNODES_PER_WAITER: Final = 2000
-POLL_S: Final = 0.5  # how often it is seen who leads
+POLL_S: Final = 0.5  # the interval between checks for a leader change
 TITLE: Final = "How the znodes and sessions were made"
 COLUMNS: Final = ("system", "znodes", "creates/s", "changes of the leader", "sessions", "opened/s", "expired")
 
 
 def title_suffix(size: int) -> str:
-    """For the title of what is measured in a cluster of this size."""
+    """Return the text to append to a report's title for a cluster with `size` znodes."""
     return f", with {size:,} znodes" if size else ""
 
 
 @contextmanager
 def populated(cluster: Cluster, size: int, children: int = ZNODES_PER_PARENT) -> Iterator[dict[str, Any]]:
-    """`size` znodes, `children` below each parent, and a hundredth as many open sessions until the end of the block. Gives how
-    long they took to make, how often a connection broke and the leader changed meanwhile and, after the block, how many sessions
-    expired. LoadError: they could not be made."""
+    """Create `size` znodes, `children` per parent, and keep one session per 100 znodes open during the block.
+
+    The yielded dict has the creation times and the numbers of reconnects and leader changes. The number of expired sessions is
+    added after the block. Raises LoadError if the creation fails.
+    """
     sessions, waiters = size // ZNODES_PER_SESSION, size // ZNODES_PER_WAITER
     spec = PopulationSpec(addresses=cluster.addresses, znodes=size, children=children, sessions=sessions, waiters=waiters)
     command = [sys.executable, "-m", "loggos.bench.population_worker"]
@@ -68,7 +70,7 @@ def populated(cluster: Cluster, size: int, children: int = ZNODES_PER_PARENT) ->
 
 
 def count_leader_changes(current_leader: Callable[[], int], pipe: IO[bytes], interval_s: float = POLL_S) -> int:
-    """How often another node was seen to lead, until something is said."""
+    """Count the leader changes that polling observes until `pipe` becomes readable."""
     changes, before = 0, current_leader()
     while not select.select([pipe], [], [], interval_s)[0]:
         now = current_leader()
@@ -78,7 +80,7 @@ def count_leader_changes(current_leader: Callable[[], int], pipe: IO[bytes], int
 
 
 def current_leader(cluster: Cluster) -> int:
-    """The node that says so now; 0: none does."""
+    """Return the node that currently reports itself as the leader, or 0 if none does."""
     return next((node for node in range(1, len(cluster.addresses) + 1) if cluster.state(node).get("Mode") == "leader"), 0)
 
 
@@ -86,7 +88,7 @@ def current_leader(cluster: Cluster) -> int:
 def all_populated(
     clusters: Iterable[Cluster], size: int, report: Report, progress: Callable[[str], None], title: str = TITLE
 ) -> Iterator[None]:
-    """The same of each cluster, one after the other; none if `size` is 0. The report gets a table of this title."""
+    """Populate each cluster in turn for the duration of the block, and add a table to the report. It does nothing if `size` is 0."""
     all_made: list[tuple[Cluster, dict[str, Any]]] = []
     with ExitStack() as stack:
         for cluster in clusters if size else ():
@@ -98,12 +100,13 @@ def all_populated(
 
 
 def progress_line(cluster: Cluster, made: dict[str, Any]) -> str:
+    """Return the progress line for a populated cluster."""
     changes = f"; its leader changed {made['leader_changes']} times" if made["leader_changes"] else ""
     return f"{cluster.label}: {made['znodes']:,} znodes in {made['znodes_s']:.0f} s{changes}"
 
 
 def fill_report(report: Report, all_made: Iterable[tuple[Cluster, dict[str, Any]]], title: str = TITLE) -> None:
-    """A row for each cluster that was populated; no table where none was."""
+    """Add a row per populated cluster to the table with this title, creating the table if needed."""
     rows: list[tuple[str, ...]] = []
     for cluster, made in all_made:
         rates = [f"{made[what] / max(made[f'{what}_s'], 0.001):,.0f}" for what in ("znodes", "sessions")]

@@ -1,11 +1,11 @@
-"""Makes a cluster as large as a plan says, and keeps it so: znodes, then open sessions, some of which wait in a row.
+"""The subprocess that fills a cluster with znodes and sessions, and keeps the sessions open until stdin closes.
 
-`python -m loggos.bench.population_worker` reads a `Plan` as JSON from stdin and prints one JSON object per line: `{"event": "made",
-…}` once everything is there, or `{"event": "failed", "why": …}`. It holds the sessions until stdin is closed.
+It reads a `PopulationSpec` as JSON from stdin, and prints one JSON event per line: "made" when everything exists and "result" at
+the end, or else "failed".
 
-- Znodes are created by a few connections that keep many requests in flight. A connection that breaks is opened anew and what
-  it had not heard of is sent again: a node that exists then is the one that it made.
-- A session only stays alive. The first few wait as for a lock: each owns an ephemeral znode and watches the one before.
+- A few connections create the znodes with pipelined requests. After a reconnect, unanswered requests are sent again, and a "node
+  exists" error counts as success.
+- Most sessions only send pings. The first few queue as if for a lock: each owns an ephemeral znode and watches the previous one.
 """
 
 from __future__ import annotations
@@ -33,45 +33,49 @@ DEPTH: Final = 64
 RETRY_S: Final = 0.05
 SESSION_MS: Final = 40_000
 PINGS_EVERY_S: Final = 10.0
-SESSION_BATCH: Final = 200  # sessions opened at a time
+SESSION_BATCH: Final = 200  # sessions that are opened concurrently
 
 
 class PopulationSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """The numbers of znodes and sessions to create. `children` is the number of znodes per parent."""
+
     addresses: tuple[wire.Address, ...]
     znodes: int
     children: int = ZNODES_PER_PARENT
     sessions: int = 0
-    waiters: int = 0  # of the sessions
+    waiters: int = 0  # the number of sessions that join the lock queue
     value_bytes: int = 100
     root: str = "/size"
 
 
 class PopulateError(Exception):
-    """A create was refused, or nothing was answered for too long."""
+    """A request failed, or the cluster stopped replying."""
 
 
 def waiter_path(root: bytes, number: int) -> bytes:
-    """Of a waiter in the row."""
+    """Return the path of a waiter's znode in the lock queue."""
     return b"%s/row/%09d" % (root, number)
 
 
 def znode_path(spec: PopulationSpec, number: int) -> bytes:
+    """Return the path of the znode with this number."""
     return b"%s/%06d/%09d" % (spec.root.encode(), number // spec.children, number)
 
 
 class ZnodeCreator(asyncio.Protocol):
-    """Creates the znodes first, first + MAKERS, … below `end`, over one connection after another."""
+    """Creates the znodes first, first + CREATORS, and so on, reconnecting whenever its connection breaks."""
 
     def __init__(self, spec: PopulationSpec, first: int) -> None:
         self.spec, self.server = spec, first % len(spec.addresses)
         self.value = make_value(spec.value_bytes)
-        self.next = self.oldest = first  # to be sent; not yet answered
+        self.next = self.oldest = first  # the next znode to send, and the oldest unanswered one
         self.reconnects = 0
         self.rest = b""
         self.transport: asyncio.Transport
-        self.closed = asyncio.get_running_loop().create_future()  # of this connection
+        self.closed = asyncio.get_running_loop().create_future()  # completes when the current connection ends
 
     async def run(self) -> None:
+        """Create all of this creator's znodes, moving to the next server after each failure."""
         while self.oldest < self.spec.znodes:
             self.rest, self.next = b"", self.oldest
             self.closed = asyncio.get_running_loop().create_future()
@@ -96,7 +100,7 @@ class ZnodeCreator(asyncio.Protocol):
         self._send(DEPTH)
 
     def _send(self, count: int) -> None:
-        """So many more requests, while there are any."""
+        """Send up to `count` more create requests."""
         frames = []
         while count and self.next < self.spec.znodes:
             path = znode_path(self.spec, self.next)
@@ -135,7 +139,7 @@ class ZnodeCreator(asyncio.Protocol):
 
 
 class IdleSession(asyncio.Protocol):
-    """One session that only stays alive, on one server after another."""
+    """A session that only stays alive, moving to the next server when its connection breaks."""
 
     def __init__(self, spec: PopulationSpec, number: int) -> None:
         self.spec, self.number, self.server = spec, number, number % len(spec.addresses)
@@ -144,7 +148,7 @@ class IdleSession(asyncio.Protocol):
         self.is_open = False
 
     async def open(self) -> None:
-        """Connect, with the session if there is one. OSError, PopulateError."""
+        """Connect, resuming the session if there is one. Raises OSError or PopulateError on failure."""
         host, port = self.spec.addresses[self.server]
         self.attached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         await asyncio.get_running_loop().create_connection(lambda: self, host, port)
@@ -156,7 +160,7 @@ class IdleSession(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.is_open:
-            return  # pings are answered, and what a waiter asked for
+            return  # replies to pings and to a waiter's requests are ignored
         _, _, timeout_ms, self.session, _, self.password = wire.CONNECT_REPLY.unpack_from(data)
         if timeout_ms <= 0:
             self.expired += 1
@@ -168,7 +172,7 @@ class IdleSession(asyncio.Protocol):
                 self.join_lock_queue()
 
     def join_lock_queue(self) -> None:
-        """The watch ended with the connection before; the znode is still there if the session is the same."""
+        """Create this session's ephemeral znode and watch the previous one. Watches must be set again on each connection."""
         root = self.spec.root.encode()
         self.transport.write(
             wire.request(1, wire.OP_CREATE, wire.create(waiter_path(root, self.number), b"", wire.EPHEMERAL))
@@ -182,6 +186,7 @@ class IdleSession(asyncio.Protocol):
             self.attached.set_exception(PopulateError("a server closed a new connection"))
 
     async def stay_alive(self) -> None:
+        """Send a ping, or try to reconnect if the connection is closed."""
         if self.is_open:
             self.transport.write(wire.request(wire.XID_PING, wire.OP_PING, b""))
         else:
@@ -190,7 +195,7 @@ class IdleSession(asyncio.Protocol):
 
 
 def make_parents(spec: PopulationSpec) -> None:
-    """Before the clock starts."""
+    """Create the parent znodes, before the measurement starts."""
     session = wire.Session(spec.addresses[0])
     root = spec.root.encode()
     session.ensure(root)
@@ -201,7 +206,7 @@ def make_parents(spec: PopulationSpec) -> None:
 
 
 async def watch_progress(creators: list[ZnodeCreator]) -> None:
-    """PopulateError when nothing is answered for too long."""
+    """Raise PopulateError as soon as the creators stop making progress."""
     seen = -1
     while (now := sum(creator.oldest for creator in creators)) != seen:
         seen = now
@@ -210,6 +215,7 @@ async def watch_progress(creators: list[ZnodeCreator]) -> None:
 
 
 async def make_znodes(spec: PopulationSpec) -> dict[str, float]:
+    """Create all znodes. Returns the elapsed seconds and the number of reconnects."""
     await asyncio.to_thread(make_parents, spec)
     creators, began = [ZnodeCreator(spec, first) for first in range(CREATORS)], time.perf_counter()
     async with asyncio.TaskGroup() as group:
@@ -220,7 +226,7 @@ async def make_znodes(spec: PopulationSpec) -> dict[str, float]:
 
 
 async def open_sessions(spec: PopulationSpec) -> tuple[list[IdleSession], float]:
-    """Some at a time, spread over the servers. Gives them, and the seconds that it took."""
+    """Open the sessions in batches, spread over the servers. Returns them and the elapsed seconds."""
     idle_sessions, began = [IdleSession(spec, number) for number in range(spec.sessions)], time.perf_counter()
     for first in range(0, spec.sessions, SESSION_BATCH):
         await asyncio.gather(*[idle_session.open() for idle_session in idle_sessions[first : first + SESSION_BATCH]])
@@ -228,7 +234,7 @@ async def open_sessions(spec: PopulationSpec) -> tuple[list[IdleSession], float]
 
 
 async def keep_alive(idle_sessions: list[IdleSession]) -> None:
-    """Pings, spread over the time between two."""
+    """Ping all sessions until cancelled, spreading the pings evenly over each interval."""
     while idle_sessions:
         for first in range(0, len(idle_sessions), SESSION_BATCH):
             await asyncio.gather(*[idle_session.stay_alive() for idle_session in idle_sessions[first : first + SESSION_BATCH]])
@@ -236,6 +242,7 @@ async def keep_alive(idle_sessions: list[IdleSession]) -> None:
 
 
 async def populate(spec: PopulationSpec, emit: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
+    """Create the znodes and sessions, and keep the sessions alive until `closed` is set."""
     made = await make_znodes(spec)
     idle_sessions, sessions_s = await open_sessions(spec)
     emit({"event": "made", "znodes": spec.znodes, "sessions": spec.sessions, "sessions_s": sessions_s, **made})
@@ -247,12 +254,13 @@ async def populate(spec: PopulationSpec, emit: Callable[[dict[str, Any]], None],
 
 
 def print_event(event: dict[str, Any]) -> None:
+    """Write an event to stdout as one line of JSON."""
     sys.stdout.write(json.dumps(event) + "\n")
     sys.stdout.flush()
 
 
 async def serve_stdin(spec: PopulationSpec) -> None:
-    """Populate, then hold what is held until stdin reaches its end."""
+    """Populate the cluster, and keep the sessions alive until stdin closes."""
     closed, loop = asyncio.Event(), asyncio.get_running_loop()
     loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 4096) else closed.set())
     await populate(spec, print_event, closed)
@@ -260,6 +268,7 @@ async def serve_stdin(spec: PopulationSpec) -> None:
 
 
 def main() -> int:
+    """Create the population that stdin specifies, and return the exit code."""
     raise_descriptor_limit()
     spec = msgspec.json.decode(sys.stdin.buffer.readline(), type=PopulationSpec)
     failed: list[str] = []

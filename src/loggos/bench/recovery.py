@@ -1,12 +1,13 @@
-"""`loggos bench recovery`: what a node needs to come back, in seconds and in memory, beside what it had while it ran.
+"""`loggos bench recovery` measures the time and the peak memory that a follower needs to recover.
 
-One cluster after the other is made as large as --size says. Then one follower is, in turn:
-- restarted: killed, and started again on its data;
-- wiped: killed, and started again on an empty directory, so that it gets all from the others;
-- left behind: paused until the others no longer have what it missed in their memory, and let go on.
+Each cluster in turn is filled with `--size` znodes. One follower then goes through three disruptions:
 
-Memory is what the system says was the most that the process ever had in use (VmHWM), counted anew for each of the three. On
-request another process keeps the clusters' disk busy all the while.
+- restarted: it is killed, and restarted on its data;
+- wiped: it is killed, and restarted on an empty directory, so it must fetch everything from the others;
+- left behind: it is paused until the entries that it missed have left the others' memory, and then resumed.
+
+Peak memory is the kernel's high-water mark (VmHWM), measured separately for each disruption. `--busy-disk` adds a process that
+keeps the disk busy throughout.
 """
 
 from __future__ import annotations
@@ -33,17 +34,20 @@ from loggos.host.processes import peak_bytes, reset_peak, rss_bytes
 from loggos.tour.processes import NodeProcesses
 
 COLUMNS: Final = ("system", "what", "seconds", "memory before MiB", "peak MiB", "ratio", "goal")
-PEAK_GOAL: Final = 1.3  # of the memory that the running node had
-SIZE: Final = 100_000  # unless told otherwise
+PEAK_GOAL: Final = 1.3  # the target for peak memory, relative to that of the running node
+SIZE: Final = 100_000  # the default number of znodes
 RECOVERY_DEADLINE_S: Final = 600.0
-BEHIND_VALUE: Final = b"." * 100_000  # of the writes that a paused node misses
+BEHIND_VALUE: Final = b"." * 100_000  # the value of each write that a paused node misses
 BEHIND_WRITES: Final = 4 * LOG_TAIL_BYTES // len(BEHIND_VALUE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveryOptions:
-    """`size`: znodes, `children` of them below each parent. `busy_disk`: beside a process that writes and syncs on the same disk.
-    `say`: told of progress, line by line."""
+    """The settings of a run.
+
+    `size` is the number of znodes, with `children` per parent. `busy_disk` adds a process that writes and syncs on the same disk.
+    `progress` is called with each progress line.
+    """
 
     peer: str = "none"
     loggos: bool = True
@@ -56,7 +60,7 @@ class RecoveryOptions:
 
 @dataclass(slots=True)
 class Recovery:
-    """How a node came back. Memory in bytes: in use before, and the most in use until it was back."""
+    """One recovery: its duration, the resident memory before it, and the peak memory during it."""
 
     what: str
     seconds: float
@@ -66,6 +70,8 @@ class Recovery:
 
 @dataclass(slots=True)
 class RecoveryResult:
+    """All measurements of one system."""
+
     cluster: ProcessPerNode
     made: dict[str, Any] = field(default_factory=dict)
     recoveries: list[Recovery] = field(default_factory=list)
@@ -73,7 +79,7 @@ class RecoveryResult:
 
 
 def run(options: RecoveryOptions) -> Report:
-    """Measure and report. ConfigError when it cannot start at all; what fails later is a problem in the report."""
+    """Run the benchmark. Raises ConfigError if it cannot start; later failures are listed in the report's problems."""
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
     busy = ", on a busy disk" if options.busy_disk else ""
     report = Report(f"recovery: a follower comes back to {options.size:,} znodes{busy}")
@@ -91,6 +97,7 @@ def run(options: RecoveryOptions) -> Report:
 
 
 def measure_all(measured: list[RecoveryResult], options: RecoveryOptions, report: Report) -> None:
+    """Measure each system in turn. A failure is added to the report's problems."""
     for item in measured:
         try:
             measure(item, options)
@@ -99,7 +106,7 @@ def measure_all(measured: list[RecoveryResult], options: RecoveryOptions, report
 
 
 def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
-    """Those that take part. Each node is a process of its own, so that its directory can be taken from it."""
+    """Return the clusters to measure. Each node is a separately started process, so that its directory can be wiped."""
     found: list[ProcessPerNode] = [NodeProcesses(home / "loggos")] if options.loggos else []
     if options.peer == "zookeeper":
         found.append(ZooKeeperCluster(home / "zookeeper", base_port=free_base_port([one.base_port for one in found])))
@@ -109,6 +116,7 @@ def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
 
 
 def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
+    """Start and populate one cluster, and measure a follower's recovery from each disruption."""
     cluster = item.cluster
     with workspace.cleanup_on_exit([cluster]):
         cluster.start()
@@ -123,6 +131,7 @@ def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
 
 
 def measure_recovery(cluster: ProcessPerNode, node: int, what: str, disrupt: Callable[[ProcessPerNode, int], None]) -> Recovery:
+    """Disrupt a node that has caught up, and measure it until it has caught up again."""
     wait_caught_up(cluster, node)
     before = rss_bytes(process_of(cluster, node))
     began = time.monotonic()
@@ -132,11 +141,12 @@ def measure_recovery(cluster: ProcessPerNode, node: int, what: str, disrupt: Cal
 
 
 def process_of(cluster: ProcessPerNode, node: int) -> psutil.Process:
+    """Return a node's process."""
     return psutil.Process(cluster.pid_of(node))
 
 
 def wait_caught_up(cluster: ProcessPerNode, node: int) -> None:
-    """Until the node serves, and has applied all that its leader has by now. ClusterError after the deadline."""
+    """Wait until a node serves clients and has applied the leader's current zxid. Raises ClusterError on timeout."""
     deadline, zxid = time.monotonic() + RECOVERY_DEADLINE_S, zxid_of(cluster, cluster.leader())
     while time.monotonic() < deadline:
         if zxid_of(cluster, node) >= zxid and cluster.is_serving(node):
@@ -147,22 +157,25 @@ def wait_caught_up(cluster: ProcessPerNode, node: int) -> None:
 
 
 def zxid_of(cluster: ProcessPerNode, node: int) -> int:
+    """Return the last zxid that a node reports, or -1 if it reports none."""
     return int(cluster.state(node).get("Zxid", "-1"), 0)
 
 
 def restart(cluster: ProcessPerNode, node: int) -> None:
+    """Kill a node, and restart it on its data."""
     cluster.kill(node)
     cluster.restart(node)
 
 
 def wipe(cluster: ProcessPerNode, node: int) -> None:
+    """Kill a node, and restart it on an empty directory."""
     cluster.kill(node)
     cluster.wipe(node)
     cluster.restart(node)
 
 
 def leave_behind(cluster: ProcessPerNode, node: int) -> None:
-    """It misses more than the others keep in memory."""
+    """Pause a node while the others commit more than they keep in memory, and then resume it."""
     reset_peak(process_of(cluster, node))
     cluster.pause(node)
     try:
@@ -179,11 +192,12 @@ DISRUPTIONS: Final = {"restarted": restart, "wiped": wipe, "left behind": leave_
 
 
 def mib(size_bytes: float) -> str:
+    """Format a size in bytes as whole MiB."""
     return f"{size_bytes / (1 << 20):,.0f}"
 
 
 def fill_report(report: Report, measured: list[RecoveryResult], options: RecoveryOptions) -> None:
-    """Fill in the table and the JSON data."""
+    """Add the tables and the JSON data to the report."""
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
     population.fill_report(report, [(item.cluster, item.made) for item in measured if item.made])
     rows: list[tuple[str, ...]] = []

@@ -1,11 +1,12 @@
-"""A TCP relay that delays what nodes say to each other, or holds it back: the network between the nodes of a benchmark.
+"""A TCP relay that delays or holds back the traffic between the nodes of a benchmark.
 
-`python -m loggos.bench.relay` reads its `Plan` as JSON from the first line of stdin, prints `{"event": "ready"}`, then obeys
-one JSON object per line: `{"cut": [pids], "ports": [ports]}` holds all bytes to and from these processes back, in both
-directions and on new connections too; `{"heal": true}` lets them go on. It ends when stdin does.
+It runs as a subprocess, reads a `RelaySpec` as JSON from the first line of stdin, and prints `{"event": "ready"}`. It then
+executes one JSON command per line until stdin closes. `{"cut": [pids], "ports": [ports]}` holds back all traffic to and from
+these processes, including that of new connections. `{"heal": true}` releases it.
 
-Connections reach it by a redirect rule (`links`); it learns where they were going from SO_ORIGINAL_DST and marks its own, which
-the rule lets pass. It runs on a `select` loop, whose timers are exact to some 50 µs where epoll's are to a millisecond.
+A redirect rule (see `network_faults`) sends connections here. The relay reads their destination from SO_ORIGINAL_DST, and marks
+its own connections so that the rule ignores them. It uses a `select` loop, whose timers are accurate to about 50 µs, compared
+with 1 ms for epoll.
 """
 
 from __future__ import annotations
@@ -26,18 +27,20 @@ import psutil
 from loggos.base.limits import BENCH_RELAY_BYTES_MAX
 from loggos.bench import wire
 
-MARK: Final = 0x1066  # on the relay's own connections (SO_MARK)
+MARK: Final = 0x1066  # the SO_MARK of the relay's own connections
 SO_MARK: Final = 36
 SO_ORIGINAL_DST: Final = 80
 
 
 class RelaySpec(msgspec.Struct, frozen=True, kw_only=True):
+    """The port to listen on, and the delay to add in each direction."""
+
     port: int
     delay_ms: float
 
 
 class Switch:
-    """Which processes and ports are cut off now, and every open link."""
+    """The relay's state: the partitioned processes and ports, and all open connections."""
 
     def __init__(self, delay_s: float) -> None:
         self.delay_s = delay_s
@@ -46,19 +49,20 @@ class Switch:
         self.links: list[RelayedConnection] = []
 
     def is_cut(self, source_port: int, target_port: int) -> bool:
+        """Return whether a connection between these ports crosses the partition."""
         if target_port in self.ports:
             return True
         return any(source_port in local_ports(pid) for pid in self.pids)
 
     def set(self, pids: list[int], ports: list[int]) -> None:
-        """Cut these off and nothing else; what was held and no longer is goes out at once."""
+        """Replace the partitioned processes and ports. Traffic that is no longer blocked is delivered immediately."""
         self.pids, self.ports = pids, ports
         for link in self.links:
             link.hold(self.is_cut(link.source_port, link.target[1]))
 
 
 def local_ports(pid: int) -> list[int]:
-    """The local ports of a process's TCP sockets."""
+    """Return the local ports of a process's TCP sockets."""
     try:
         return [item.laddr.port for item in psutil.Process(pid).net_connections("tcp") if item.laddr]
     except psutil.NoSuchProcess:
@@ -66,7 +70,10 @@ def local_ports(pid: int) -> list[int]:
 
 
 class Pipe:
-    """One direction of one link: bytes with the time they are due. Empty bytes are the end of a stream, None of a connection."""
+    """One direction of a connection: a queue of chunks with their delivery times.
+
+    An empty chunk stands for the end of the stream, and None for a closed connection.
+    """
 
     def __init__(self, switch: Switch) -> None:
         self.switch = switch
@@ -79,6 +86,7 @@ class Pipe:
         self.reverse: Pipe | None = None  # the other direction
 
     def put(self, data: bytes | None) -> None:
+        """Queue a chunk for delivery after the delay. Reading pauses while too much is queued."""
         self.queue.append((time.monotonic() + self.switch.delay_s, data))
         self.queued_bytes += len(data or b"")
         if self.queued_bytes > BENCH_RELAY_BYTES_MAX and self.source is not None:
@@ -86,11 +94,12 @@ class Pipe:
         self.schedule_flush()
 
     def schedule_flush(self) -> None:
-        """Wake up when the first piece is due, if it may go at all."""
+        """Set a timer for the first queued chunk, unless delivery is blocked."""
         if self.queue and self.timer is None and self.target is not None and not self.held:
             self.timer = asyncio.get_running_loop().call_at(self.queue[0][0], self.flush)
 
     def flush(self) -> None:
+        """Deliver the chunks that are due, and resume reading."""
         self.timer = None
         now = time.monotonic()
         while self.queue and not self.held and self.target is not None and self.queue[0][0] <= now:
@@ -107,11 +116,11 @@ class Pipe:
         self.schedule_flush()
 
     def end(self) -> None:
-        """Nothing more comes this way; when nothing comes the other way either, the connection is over."""
+        """Half-close this direction. If the other direction has ended too, close the connection."""
         assert self.target is not None
         try:
             self.target.write_eof()
-        except OSError:  # the other side has gone already
+        except OSError:  # the other side has already closed
             self.target.abort()
         self.ended = True
         if self.reverse is not None and self.reverse.ended:
@@ -121,7 +130,7 @@ class Pipe:
 
 
 class Endpoint(asyncio.Protocol):
-    """One end of a link: puts what it reads into its pipe."""
+    """One socket of a relayed connection, which puts what it receives into its pipe."""
 
     def __init__(self, pipe: Pipe) -> None:
         self.pipe = pipe
@@ -131,14 +140,14 @@ class Endpoint(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         self.pipe.put(b"")
-        return True  # the other direction goes on
+        return True  # keep the other direction open
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.pipe.put(None)
 
 
 class RelayedConnection(Endpoint):
-    """A connection that a node opened, its twin to where that node wanted to go, and the pipes between them."""
+    """A connection from a node, the relay's connection to its original destination, and the two pipes between them."""
 
     def __init__(self, switch: Switch) -> None:
         self.switch = switch
@@ -158,18 +167,18 @@ class RelayedConnection(Endpoint):
         self.dialling = asyncio.get_running_loop().create_task(self.dial(), name=f"dial {self.target[1]}")
 
     def destination(self, sock: socket.socket) -> wire.Address:
-        """Where the node wanted to go before it was redirected here."""
+        """Return the address that the node connected to before it was redirected."""
         port, packed = struct.unpack("!2xH4s8x", sock.getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16))
         return socket.inet_ntoa(packed), port
 
     def outgoing(self) -> socket.socket:
-        """A socket that the redirect rule lets pass. Its protocol is named, for else asyncio would leave Nagle's algorithm on."""
+        """Return a socket that the redirect rule ignores. asyncio disables Nagle's algorithm only if the protocol is explicit."""
         sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         sock.setsockopt(socket.SOL_SOCKET, SO_MARK, MARK)
         return sock
 
     async def dial(self) -> None:
-        """Connect to where the node wanted to go; close the node's connection if that cannot be reached."""
+        """Connect to the original destination, or close the node's connection if that fails."""
         loop = asyncio.get_running_loop()
         sock = self.outgoing()
         sock.setblocking(False)
@@ -188,19 +197,21 @@ class RelayedConnection(Endpoint):
         self.switch.links.remove(self)
 
     def hold(self, held: bool) -> None:
+        """Block or unblock delivery in both directions."""
         for pipe in (self.forward, self.backward):
             pipe.held = held
             pipe.schedule_flush()
 
 
 def apply_command(switch: Switch, line: bytes) -> None:
+    """Apply one command from stdin, and confirm it on stdout."""
     command: dict[str, Any] = json.loads(line)
     switch.set(command.get("cut", []), command.get("ports", []))
     print(json.dumps({"event": "done"}), flush=True)
 
 
 async def relay(spec: RelaySpec) -> None:
-    """Serve until stdin ends."""
+    """Relay connections and apply commands until stdin closes."""
     loop = asyncio.get_running_loop()
     switch = Switch(spec.delay_ms / 1000)
     server = await loop.create_server(lambda: RelayedConnection(switch), "127.0.0.1", spec.port)
@@ -213,7 +224,8 @@ async def relay(spec: RelaySpec) -> None:
 
 
 def main() -> int:
-    with open(sys.stdin.fileno(), "rb", buffering=0, closefd=False) as raw:  # unbuffered: the rest of stdin belongs to the loop
+    """Run the relay that stdin specifies, and return the exit code."""
+    with open(sys.stdin.fileno(), "rb", buffering=0, closefd=False) as raw:  # unbuffered, because the event loop reads the rest
         spec = msgspec.json.decode(raw.readline(), type=RelaySpec)
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
         runner.run(relay(spec))

@@ -1,6 +1,6 @@
-"""What a benchmark hands back, and its three forms: a table for people, JSON for programs, a section of bench/RESULTS.md.
+"""The result of a benchmark, and its three formats: terminal tables, JSON, and a section of bench/RESULTS.md.
 
-Knows nothing of what was measured: only titles, facts, tables of strings, and the raw data for JSON.
+This module handles only titles, facts, tables of strings and raw data. It is the same for every benchmark.
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ HEADER: Final = """# Results
 What the benchmarks show: one section for each command, which `--record` writes anew. Both systems run on one machine, in
 one run, in turn, under one load generator; `bench/README.md` says how. A load average well above zero means that the machine
 had other work: then read the ratios, which share that burden, rather than the rates.
-"""  # of a file that is not there yet
+"""  # the start of a new results file
 PATH_OPTIONS: Final = ("--record", "--data")
 DURATION_OPTIONS: Final = ("--seconds", "--warmup", "--repeats", "--rounds")
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
+    """A titled table of formatted cells."""
+
     title: str
     columns: tuple[str, ...]
     rows: list[tuple[str, ...]]
@@ -36,7 +38,7 @@ class Table:
 
 @dataclass(slots=True)
 class Report:
-    """One benchmark's outcome. `problems`: what failed; the exit code is 1 if there is any."""
+    """The result of one benchmark. `problems` lists failures, and `data` holds the raw measurements for JSON."""
 
     title: str
     facts: dict[str, str] = field(default_factory=dict)
@@ -47,17 +49,18 @@ class Report:
 
     @property
     def exit_code(self) -> int:
+        """The exit code of the command: 1 if there are problems, otherwise 0."""
         return 1 if self.problems else 0
 
 
 def to_json(report: Report) -> str:
-    """One JSON object: facts, raw data, notes, problems."""
+    """Return the report as one JSON object with facts, raw data, notes and problems."""
     value = {"benchmark": report.title, "facts": report.facts, **report.data, "notes": report.notes, "problems": report.problems}
     return json.dumps(value, indent=2)
 
 
 def plain_table(table: Table) -> str:
-    """Columns lined up with spaces, for pipes and logs."""
+    """Format a table with space-aligned columns, for pipes and logs."""
     lines = [table.columns, *table.rows]
     widths = [max(len(line[column]) for line in lines) for column in range(len(table.columns))]
     text = ["  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() for line in lines]
@@ -65,7 +68,7 @@ def plain_table(table: Table) -> str:
 
 
 def write(report: Report, out: IO[str] | None = None) -> None:
-    """Print for people: with rich on a terminal, plain text elsewhere."""
+    """Print the report, with rich tables on a terminal and as plain text otherwise."""
     out = out or sys.stdout
     rich = Console(file=out) if out.isatty() else None
     out.write(f"{report.title}\n" + "".join(f"  {key}: {value}\n" for key, value in report.facts.items()))
@@ -85,7 +88,7 @@ def write(report: Report, out: IO[str] | None = None) -> None:
 
 
 def to_markdown(report: Report, command: str, today: date) -> str:
-    """A section for bench/RESULTS.md."""
+    """Return the report as a section for bench/RESULTS.md."""
     parts = [f"## {report.title}", "", f"`{command}`", "", f"- measured: {today.isoformat()}"]
     parts += [f"- {key}: {value}" for key, value in report.facts.items()]
     for table in report.tables:
@@ -97,11 +100,12 @@ def to_markdown(report: Report, command: str, today: date) -> str:
 
 
 def markdown_row(cells: Sequence[str]) -> str:
+    """Format one row of a Markdown table."""
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"
 
 
 def without_options(arguments: Sequence[str], options: tuple[str, ...]) -> list[str]:
-    """The words but for these options and their values."""
+    """Return the arguments without these options and their values."""
     kept, skip = [], False
     for word in arguments:
         if skip or word in options:
@@ -112,17 +116,17 @@ def without_options(arguments: Sequence[str], options: tuple[str, ...]) -> list[
 
 
 def replay_command(arguments: Sequence[str]) -> list[str]:
-    """The command that gives the figures again, without where they were recorded or kept."""
+    """Return the command that reproduces the results, without the options that name local paths."""
     return ["loggos", "bench", *without_options(arguments, PATH_OPTIONS)]
 
 
 def section_key(command: Sequence[str]) -> list[str]:
-    """What a command measures, however long it takes: two commands of one subject give the same figures."""
+    """Return a key that is equal for commands that measure the same thing, whatever their duration options."""
     return sorted(without_options(command, DURATION_OPTIONS))
 
 
 def record(report: Report, path: Path, command: Sequence[str], today: date | None = None) -> None:
-    """Write a section of a RESULTS.md, in the place of those with its subject. `command`: the words that give it again."""
+    """Write the report into a results file, replacing the sections whose command has the same `section_key`."""
     section = to_markdown(report, " ".join(command), today or date.today())
     text = path.read_text(encoding="utf-8") if path.exists() else HEADER
     opening, *sections = re.split(r"^(?=## )", text, flags=re.MULTILINE)
@@ -134,6 +138,6 @@ def record(report: Report, path: Path, command: Sequence[str], today: date | Non
 
 
 def command_of(section: str) -> list[str]:
-    """The words of the first line that is a command; none if there is no such line."""
+    """Return the command of a section, which is its first line in backticks, or an empty list if it has none."""
     found = re.search(r"^`([^`]+)`$", section, flags=re.MULTILINE)
     return found[1].split() if found else []

@@ -1,7 +1,7 @@
-"""The little of the ZooKeeper protocol that a load generator needs: encoders, reply layouts, a blocking session.
+"""The subset of the ZooKeeper protocol that the load generators need: encoders, reply layouts and a blocking session.
 
-Rules: requests are encoded once and sent many times; replies have a fixed size per operation, so that a batch of them is checked
-with one `iter_unpack`. The blocking `Session` is for preparation, probing and tests, never for load.
+Requests are encoded once and sent many times. Replies have a fixed size per operation, so one `iter_unpack` checks a whole batch.
+The blocking `Session` is for setup, probes and tests, not for generating load.
 
 Source: zookeeper.jute (ConnectRequest, RequestHeader, ReplyHeader, Stat).
 """
@@ -35,58 +35,61 @@ CONNECT_REPLY: Final = struct.Struct(">iiiqi16s")  # length, protocol, timeout m
 NO_PASSWORD: Final = bytes(16)
 OPEN_ACL: Final = struct.pack(">iii5si6s", 1, 31, 5, b"world", 6, b"anyone")
 
-SET_DATA_REPLY: Final = struct.Struct(">iiqi32xi32x")  # head, then Stat.version out of the Stat
+SET_DATA_REPLY: Final = struct.Struct(">iiqi32xi32x")  # the reply header and Stat.version
 SET_DATA_REPLY_BYTES: Final = REPLY_HEAD_BYTES + STAT_BYTES
 
 
 class WireError(Exception):
-    """A server answered what the protocol does not allow, or not what was asked for."""
+    """A server's reply violates the protocol, or is not the expected one."""
 
 
 def connect_request(timeout_ms: int, session: int = 0, password: bytes = NO_PASSWORD, last_zxid: int = 0) -> bytes:
+    """Encode a framed ConnectRequest. A `session` of 0 requests a new session."""
     return CONNECT.pack(CONNECT.size - 4, 0, last_zxid, timeout_ms, session, 16, password, False)
 
 
 def buffer(data: bytes) -> bytes:
+    """Encode bytes with a length prefix."""
     return FRAME_HEAD.pack(len(data)) + data
 
 
 def request(xid: int, operation: int, body: bytes) -> bytes:
+    """Encode a framed request."""
     return REQUEST_HEAD.pack(8 + len(body), xid, operation) + body
 
 
 def set_data(path: bytes, value: bytes) -> bytes:
-    """The body of a setData that accepts any version."""
+    """Encode the body of a setData that accepts any version."""
     return buffer(path) + buffer(value) + b"\xff\xff\xff\xff"
 
 
 def get_data(path: bytes) -> bytes:
-    """The body of a getData without a watch."""
+    """Encode the body of a getData without a watch."""
     return buffer(path) + b"\x00"
 
 
 def create(path: bytes, value: bytes, flags: int = 0) -> bytes:
-    """The body of a create: open to everyone, and persistent unless the flags say otherwise."""
+    """Encode the body of a create with an open ACL. The znode is persistent by default."""
     return buffer(path) + buffer(value) + OPEN_ACL + FRAME_HEAD.pack(flags)
 
 
 def exists(path: bytes) -> bytes:
-    """The body of an exists that leaves a watch."""
+    """Encode the body of an exists that sets a watch."""
     return buffer(path) + b"\x01"
 
 
 def get_data_reply(value_bytes: int) -> struct.Struct:
-    """Head, length of the value, the value, version (out of the Stat)."""
+    """Return the layout of a getData reply: the header, the value's length, the value and Stat.version."""
     return struct.Struct(f">iiqii{value_bytes}s32xi32x")
 
 
 def create_reply(path_bytes: int) -> struct.Struct:
-    """Head, length of the path, the path."""
+    """Return the layout of a create reply: the header, the path's length and the path."""
     return struct.Struct(f">iiqii{path_bytes}s")
 
 
 def four_letter_word(address: Address, word: bytes, timeout_s: float = 2.0) -> str:
-    """The server's answer to a four-letter word. OSError when it does not answer."""
+    """Send a four-letter word and return the response. Raises OSError if the server does not respond."""
     with socket.create_connection(address, timeout_s) as sock:
         sock.sendall(word)
         chunks = []
@@ -96,7 +99,7 @@ def four_letter_word(address: Address, word: bytes, timeout_s: float = 2.0) -> s
 
 
 class Session:
-    """One blocking session on one server. OSError or WireError when it cannot be had."""
+    """A blocking session on one server. Raises OSError or WireError if it cannot be opened."""
 
     def __init__(self, address: Address, *, session_ms: int = 30_000, timeout_s: float = 10.0) -> None:
         self.address = address
@@ -132,7 +135,7 @@ class Session:
         return head + self._exactly(length)
 
     def call(self, operation: int, body: bytes) -> tuple[int, bytes]:
-        """(error code, reply body)."""
+        """Send a request, and return the reply's error code and body."""
         self.xid += 1
         self.sock.sendall(request(self.xid, operation, body))
         reply = self._frame()
@@ -142,18 +145,18 @@ class Session:
         return err, reply[REPLY_HEAD_BYTES:]
 
     def ensure(self, path: bytes, value: bytes = b"") -> None:
-        """Create a znode unless it is there."""
+        """Create a znode if it does not exist."""
         err, _ = self.call(OP_CREATE, create(path, value))
         if err not in (0, ERR_NODE_EXISTS):
             raise WireError(f"{self.address}: create {path.decode()} failed with {err}")
 
     def detach(self) -> socket.socket:
-        """The socket, for an event loop to take over; this object is then done."""
+        """Return the socket for an event loop to take over. This object must not be used afterwards."""
         self.sock.settimeout(None)
         return self.sock
 
     def close(self) -> None:
-        """End the session at the server, then close."""
+        """End the session on the server, and close the socket."""
         try:
             self.call(OP_CLOSE, b"")
         except (OSError, WireError):

@@ -1,4 +1,4 @@
-"""Where a benchmark's clusters keep their data, and how many of them are started: shared by `coordination` and `failover`."""
+"""Setup that the benchmarks share: a data directory on a real disk, and the creation and cleanup of clusters."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ MEMORY_FILE_SYSTEMS: Final = ("tmpfs", "ramfs")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Systems:
-    """Which systems take part, and where their data goes (None: the temporary directory, if that is a real disk)."""
+    """The systems to measure, and the parent of their data directory.
+
+    If `data` is None, the temporary directory is used, or the current directory if the temporary one is in memory.
+    """
 
     peer: str = "zookeeper"
     loggos: bool = True
@@ -29,7 +32,7 @@ class Systems:
 
 @dataclass(frozen=True, slots=True)
 class SuiteOptions:
-    """Of the benchmarks of files and jobs. `only`: one of its parts. `share`: of its usual sizes."""
+    """The settings of the files and jobs benchmarks. `only` selects one part, and `share` scales the default data sizes."""
 
     has_peers: bool
     only: str | None
@@ -40,14 +43,14 @@ class SuiteOptions:
 
 
 def check_disk(parent: Path, kind: str) -> None:
-    """ConfigError if a directory lies in memory: figures from there would be worth nothing."""
+    """Raise ConfigError if the file system type `kind` is memory-backed, because results from it would be meaningless."""
     if kind in MEMORY_FILE_SYSTEMS:
         raise ConfigError(f"{parent} lies in memory, so its fdatasync costs nothing: name a directory on a disk with --data")
 
 
 @contextmanager
 def directory(systems: Systems) -> Iterator[Path]:
-    """A fresh directory on a real disk, removed afterwards. ConfigError on a memory file system: fdatasync is free there."""
+    """Create a temporary directory on a real disk for the block. Raises ConfigError on a memory-backed file system."""
     parent = systems.data or Path(tempfile.gettempdir())
     if systems.data is None and host_probe.file_system(parent) in MEMORY_FILE_SYSTEMS:
         parent = Path.cwd()
@@ -58,7 +61,7 @@ def directory(systems: Systems) -> Iterator[Path]:
 
 
 def make_clusters(systems: Systems, home: Path, *, revive: bool = False) -> list[Cluster]:
-    """The clusters that take part, Loggos first, none started yet."""
+    """Return the clusters to measure, Loggos first, without starting them."""
     if systems.peer not in PEERS:
         raise ConfigError(f"unknown peer {systems.peer!r}: choose one of {', '.join(PEERS)}")
     clusters: list[Cluster] = [LoggosCluster(home / "loggos", revive=revive)] if systems.loggos else []
@@ -72,7 +75,7 @@ def make_clusters(systems: Systems, home: Path, *, revive: bool = False) -> list
 
 @contextmanager
 def cleanup_on_exit(clusters: list[Cluster]) -> Iterator[None]:
-    """Whatever happens, every process that these clusters started is ended and their data removed."""
+    """Stop the clusters and remove their data at the end of the block, even after an exception."""
     with ExitStack() as stack:
         for cluster in clusters:
             stack.callback(cluster.remove)
@@ -81,7 +84,7 @@ def cleanup_on_exit(clusters: list[Cluster]) -> Iterator[None]:
 
 
 def version_lines(clusters: list[Cluster]) -> list[str]:
-    """One line per running system; for a JVM peer with its Java."""
+    """Return the version of each running system, including the Java version for ZooKeeper."""
     lines = []
     for cluster in clusters:
         java = f", {host_probe.first_line('java', '-version')}" if isinstance(cluster, ZooKeeperCluster) else ""

@@ -1,12 +1,12 @@
-"""Capacity planning: how many machines, of what size, and why.
+"""Capacity planning: how many machines of which size a load needs, and why.
 
-    maths/        operational laws, bounds, queueing formulas, mean value analysis, scalability law, availability; pure
-    observe/      measurements from CSV and Prometheus
-    fit/          models from measurements, with their intervals, their goodness and the range in which they hold
-    forecast/     what the load will be, judged against the seasonal naive forecast
-    plan/         intent and prices to numbers and sizes of nodes; alternatives; sizing rules of well-known systems
-    advise/       what an application needs to the services and configuration that fit, and what is given up
-    report/       a plan as one HTML page or as Markdown
+    maths/      operational laws, bounds, queueing formulas, mean value analysis, scalability law, availability
+    observe/    readers for measurements: CSV, Prometheus, access logs, load generators, sar, CloudWatch
+    fit/        regression models with confidence intervals, goodness of fit and a valid range
+    forecast/   load forecasts, backtested against the seasonal naive forecast
+    plan/       node counts and types from an intent and prices, with alternatives and cross-checks
+    advise/     which services and configuration suit an application, and their trade-offs
+    report/     plans and advice as HTML, Markdown or JSON
 
-Must not know: the log, other services.
+This package must not import the replicated log or any service.
 """

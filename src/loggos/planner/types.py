@@ -1,7 +1,4 @@
-"""What every part of capacity planning speaks of: numbers with their intervals, and series of measurements.
-
-Pure values over numpy.
-"""
+"""Value types that all parts of the planner share: estimates with intervals, and time series."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ Floats = NDArray[np.float64]
 
 
 class Estimate(NamedTuple):
-    """A number that was inferred: never without the interval that holds it with probability `level`."""
+    """An estimated value with an interval that contains the true value with probability `level`."""
 
     value: float
     low: float
@@ -28,7 +25,7 @@ class Estimate(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """One measured quantity over time. `times_s`: seconds since the epoch, strictly increasing; `values` of the same length."""
+    """A time series. `times_s` holds strictly increasing seconds since the epoch, and `values` has the same length."""
 
     name: str
     unit: str

@@ -1,1 +1,1 @@
-"""`loggos bench files`."""
+"""`loggos bench files` compares Loggos with Apache HDFS over WebHDFS."""

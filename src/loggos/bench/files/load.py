@@ -1,4 +1,8 @@
-"""Load on any WebHDFS: a kept connection for the first step, and another each time for the second, as a DataNode demands."""
+"""A load generator for any WebHDFS server.
+
+Each client keeps one connection for the first step of a request. By default it opens a new connection for each redirected second
+step, because a DataNode requires that.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ async def _connect(port: int) -> StreamPair:
 
 
 async def _request(streams: StreamPair, port: int, method: str, target: str, size: int, status: int) -> str:
-    """Sends so many bytes, and gives the head of the reply."""
+    """Send a request with a body of `size` bytes, and return the response head. Raises ClusterError on an unexpected status."""
     reader, writer = streams
     head = f"{method} {target} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nContent-Length: {size}\r\n\r\n".encode()
     writer.write(head + _BYTES[:size])
@@ -40,8 +44,10 @@ def _target(path: str, op: str) -> str:
 
 
 async def transfer(port: int, op: str, paths: list[str], size: int, clients: int, reuse_connection: bool = False) -> None:
-    """CREATE or OPEN; every byte that is read is compared. `keeps`: a redirect to the same port is followed on the same
-    connection, as the `hdfs` package and fsspec do."""
+    """Write (CREATE) or read (OPEN) the files with concurrent clients, verifying every byte that is read.
+
+    With `reuse_connection`, a redirect to the same port is followed on the same connection, as the `hdfs` package and fsspec do.
+    """
     left, method = iter(paths), "PUT" if op == "CREATE" else "GET"
 
     async def client() -> None:
@@ -63,6 +69,7 @@ async def transfer(port: int, op: str, paths: list[str], size: int, clients: int
 
 
 async def delete(port: int, path: str) -> None:
+    """Delete a path recursively."""
     streams = await _connect(port)
     await _request(streams, port, "DELETE", _target(path, "DELETE&recursive=true"), 0, 200)
     streams[1].close()

@@ -1,4 +1,4 @@
-"""What is measured of files, and the table of it. Both sides take every round in turns, after warm-up rounds that a JVM needs."""
+"""Runs the files benchmark and builds its table. The systems alternate in every round, after warm-up rounds for the JVM."""
 
 from __future__ import annotations
 
@@ -24,21 +24,24 @@ from loggos.host import loop
 from loggos.host.processes import cpu_seconds, process_tree, tree_bytes
 
 WARM_UPS: Final = 2
-DELETING_S: Final = 5  # that both take to let go of a large file
+DELETING_S: Final = 5  # the time that both systems need to delete a large file
 
 
 class Operation(NamedTuple):
-    """`floor`: the times that Hadoop must take, if there is one."""
+    """One measured operation. `floor` is the target ratio of Hadoop's CPU time to Loggos's, or 0 if there is none."""
 
     op: str
     floor: int = 0
     reuse_connection: bool = False
 
     def name(self, kind: FileWorkload) -> str:
+        """Return the label of this operation's table row."""
         return f"{self.op} {kind.name}{', connections kept' * self.reuse_connection}"
 
 
 class FileWorkload(NamedTuple):
+    """A file size, with the numbers of files and clients and the operations to measure."""
+
     name: str
     size: int
     files: int
@@ -48,7 +51,11 @@ class FileWorkload(NamedTuple):
 
 @dataclass
 class MeasuredSystem:
-    """`one_node`: the processes that a machine of it needs. `rounds`: by row, CPU and wall seconds for each file."""
+    """A running system and its measurements.
+
+    `one_node` lists the processes that one machine would run. `rounds` maps a row label to the CPU and wall seconds per file in
+    each round.
+    """
 
     label: str
     port: int
@@ -57,20 +64,23 @@ class MeasuredSystem:
     rounds: dict[str, list[tuple[float, float]]] = field(default_factory=lambda: defaultdict(list))
 
     def cpu_s(self) -> float:
+        """Return the CPU seconds that all server processes have used so far."""
         return sum([cpu_seconds(process) for pid in self.pids for process in process_tree(pid)])
 
     def median(self, row: str, which: int) -> float:
+        """Return a row's median CPU seconds (`which` is 0) or wall seconds (1) per file, excluding the warm-up rounds."""
         return statistics.median([each[which] for each in self.rounds[row][WARM_UPS:]])
 
 
 def run(options: workspace.SuiteOptions) -> Report:
+    """Run the benchmark. Failures during the measurement are listed in the report's problems."""
     report, size = Report("files: three nodes, three replicas, WebHDFS in two steps"), int(1_000 * options.share)
     small = Operation("CREATE", 20), Operation("OPEN", 20), Operation("OPEN", reuse_connection=True)
     both = {
         "small": FileWorkload("10 KB, 32 clients", 10_000, int(1_500 * options.share), 32, small),
         "large": FileWorkload(f"{size:,} MB", size * load.MB, 1, 1, (Operation("CREATE", 2), Operation("OPEN", 5))),
     }
-    loop.tune_malloc()  # or this client is slower than either server
+    loop.tune_malloc()  # otherwise this client is slower than either server
     kinds = [kind for name, kind in both.items() if options.only in (None, name)]
     with workspace.directory(workspace.Systems(data=options.data)) as home, ExitStack() as stack:
         hadoop = Hadoop(os.environ.get("HADOOP_HOME"), home / "hadoop") if options.has_peers else None

@@ -1,4 +1,4 @@
-"""What jobs are measured on, and what their results are compared by."""
+"""Generates the input data of the jobs benchmark, and summarises job outputs so that they can be compared."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _sources() -> Iterator[bytes]:
 
 
 def write_text_corpus(path: Path, size: int) -> Path:
-    """Python's library, then that of a JDK if it is here, and again if that is too little."""
+    """Write `size` bytes of source code: Python's standard library and a JDK's if one is installed, repeated as needed."""
     with path.open("wb") as file:
         for source in itertools.cycle(_sources()):
             if not (size := size - file.write(source.translate(_PRINTABLE)[:size])):
@@ -34,7 +34,7 @@ def write_text_corpus(path: Path, size: int) -> Path:
 
 
 def write_sort_records(path: Path, size: int) -> Path:
-    """Lines of 100 bytes that begin with 10 random ones, as in the sort benchmark."""
+    """Write `size` bytes of 100-byte lines with random 10-byte keys, as in the sort benchmark."""
     rng = random.Random(1)
     with path.open("wb") as file:
         file.writelines(b"%b  %032X  %b\n" % (rng.randbytes(10).translate(_KEYS), at, b"." * 53) for at in range(size // 100))
@@ -42,13 +42,13 @@ def write_sort_records(path: Path, size: int) -> Path:
 
 
 def count_words(directory: Path) -> tuple[int, int]:
-    """Different words, and all."""
+    """Return the number of distinct words and the total count in a word count's output."""
     counts = [int(line.rpartition(b"\t")[2]) for part in directory.glob("part-*") for line in part.read_bytes().splitlines()]
     return len(counts), sum(counts)
 
 
 def checksum_parts(directory: Path) -> tuple[int, int]:
-    """Size and checksum of the parts in order."""
+    """Return the total size and the checksum of the output files, in order."""
     size = crc = 0
     for part in sorted(directory.glob("part-*")):
         with part.open("rb") as file:

@@ -1,4 +1,7 @@
-"""Word count by others: `others.py NAME IN OUT`. It imports nothing of Loggos, for Spark has an interpreter of its own."""
+"""Word count in the reference systems, run as `others.py NAME IN OUT`.
+
+This script must not import Loggos, because Spark runs it in another interpreter.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from collections.abc import Iterable, Iterator
 
 
 def plain(source: str, target: str) -> None:
+    """Count words with a `Counter` in one process."""
     words = Counter[str]()
     with open(source) as file:
         for line in file:
@@ -20,6 +24,7 @@ def plain(source: str, target: str) -> None:
 
 
 def spark(source: str, target: str) -> None:
+    """Count words with Spark's RDD API on two local cores."""
     from pyspark import SparkConf, SparkContext
 
     os.environ.update(PYSPARK_PYTHON=sys.executable, SPARK_LOCAL_IP="127.0.0.1")
@@ -29,6 +34,7 @@ def spark(source: str, target: str) -> None:
 
 
 def bag(source: str, target: str) -> None:
+    """Count words with a Dask bag on two workers."""
     import dask.bag
     import distributed
 
@@ -38,6 +44,7 @@ def bag(source: str, target: str) -> None:
 
 
 def mrjob(source: str, target: str) -> None:
+    """Count words with mrjob's inline runner."""
     from mrjob.job import MRJob
 
     class Words(MRJob):  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""Word count, in the three ways in which a user may write it."""
+"""Word count as a Loggos job, in the three styles that the job API supports."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from loggos.jobs.model import job
 
 @job
 class records:
+    """Word count with a map function per record."""
+
     combine = sum
 
     def map(self, line: str) -> Iterator[tuple[str, int]]:
@@ -20,11 +22,15 @@ class records:
 
 @job
 class keys:
+    """Word count with a map function that returns only keys."""
+
     map_keys = staticmethod(str.split)
 
 
 @job
 class batches:
+    """Word count with a map function per block, using pyarrow."""
+
     combine = sum
 
     def map_block(self, block: bytes) -> Any:

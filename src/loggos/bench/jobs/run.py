@@ -1,6 +1,6 @@
-"""What is measured of jobs: whole commands from start to end, on local files, each with two workers, and results compared.
+"""Runs the jobs benchmark: it times whole commands on local files with two workers each, and compares their outputs.
 
-Ours and the plain programs take turns in every round. The slow peers run once, and mrjob on a twentieth of the text.
+Loggos and the plain programs alternate in every round. The slow reference systems run only once, and mrjob gets 5 % of the text.
 """
 
 from __future__ import annotations
@@ -34,6 +34,8 @@ Commands = dict[str, list[str]]
 
 
 class Usage(NamedTuple):
+    """The CPU time, wall time and peak memory of one command."""
+
     cpu_s: float
     wall_s: float
     peak_mb: float
@@ -49,7 +51,11 @@ def _peer_command(name: str, python: str = sys.executable) -> list[str]:
 
 
 def _run_timed(command: list[str], home: Path) -> Usage:
-    """CPU as the system counts it for processes that were waited for; or as was seen, where more outlive their parents."""
+    """Run a command and return its resource usage. Raises ClusterError if it fails.
+
+    The CPU time is the larger of the kernel's count and a sampled one, because the kernel's count misses processes that outlive
+    their parents.
+    """
     environment = {name: value for name, value in child_environment().items() if not name.startswith("LOGGOS_")}
     before, began_s, peak, seen = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic(), 0, dict[int, float]()
     with (home / "log").open("wb") as log:
@@ -149,6 +155,7 @@ class _JobBenchmark:
 
 
 def run(options: workspace.SuiteOptions) -> Report:
+    """Run the benchmark. Failed commands and differing outputs are listed in the report's problems."""
     report = Report("jobs: word count and sort on local files, two workers")
     with workspace.directory(workspace.Systems(data=options.data)) as home:
         report.facts |= host_probe.machine_facts(home)
@@ -156,7 +163,7 @@ def run(options: workspace.SuiteOptions) -> Report:
             f"whole commands; medians of {options.repeats} rounds in turns; Hadoop, Spark, Dask and mrjob once"
         )
         report.notes += host_probe.warnings()
-        compileall.compile_dir(HERE.parents[2], quiet=2)  # as pip does, and a checkout may not have
+        compileall.compile_dir(HERE.parents[2], quiet=2)  # pip precompiles modules, but a checkout may not have
         bench = _JobBenchmark(options, home.absolute(), report)
         try:
             for part in (bench.words, bench.sort):

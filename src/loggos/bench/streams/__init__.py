@@ -1,1 +1,1 @@
-"""`loggos bench streams`: Loggos beside Apache Kafka, by one Kafka client with one set of settings."""
+"""`loggos bench streams` compares Loggos with Apache Kafka, using the same client and settings for both."""

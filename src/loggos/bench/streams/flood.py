@@ -1,7 +1,7 @@
-"""A producer that sends as fast as the brokers take it, beside what is measured: as a neighbour in the same nodes.
+"""A producer that saturates the brokers, as background load for another benchmark on the same nodes.
 
-`python -m loggos.bench.streams.flood SERVERS` does so until stdin reaches its end, then prints how much was acknowledged. The
-topic keeps some hundred megabytes.
+It runs as a subprocess with the bootstrap servers as its argument. When stdin closes, it prints how many records were
+acknowledged. Retention keeps the topic at a few hundred megabytes.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from loggos.bench.streams.peers import BROKERS
 from loggos.host.processes import child_environment
 
 RECORD_BYTES: Final = 1_024
-RETENTION: Final = {"retention.bytes": str(32 << 20), "segment.bytes": str(16 << 20)}  # of each partition
+RETENTION: Final = {"retention.bytes": str(32 << 20), "segment.bytes": str(16 << 20)}  # per partition
 
 
 @contextmanager
 def flooded(servers: str) -> Iterator[dict[str, float]]:
-    """One at work until the end of the block; gives, after that, what it says of itself. LoadError: it could not go on."""
+    """Run the producer during the block. The yielded dict is filled with its statistics afterwards. Raises LoadError if it fails."""
     command = [sys.executable, "-m", "loggos.bench.streams.flood", servers]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
     result: dict[str, float] = {}
     try:
         assert process.stdout is not None
-        process.stdout.readline()  # it has begun
+        process.stdout.readline()  # wait until it has started
         yield result
     finally:
         out, _ = process.communicate()
@@ -54,7 +54,7 @@ def _make_topic(servers: str) -> str:
 
 
 def flood(servers: str) -> dict[str, float]:
-    """Until stdin has ended."""
+    """Produce as fast as possible until stdin closes. Returns the number of records and the elapsed seconds."""
     name, value, failed = _make_topic(servers), os.urandom(RECORD_BYTES), list[object]()
     callbacks = {"delivery.report.only.error": True, "on_delivery": lambda error, _: failed.append(error)}
     settings = {"bootstrap.servers": servers, "log_level": 2, "acks": "all", "enable.idempotence": True, "linger.ms": 5}

@@ -1,4 +1,4 @@
-"""Load on three brokers by confluent-kafka, the same for everybody: acks=all, idempotent, no compression, six partitions."""
+"""Generates load on three brokers with confluent-kafka: acks=all, idempotent, uncompressed, on six partitions."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ except ImportError:
     raise ConfigError("loggos bench streams needs a Kafka client: pip install 'loggos[streams]'") from None
 
 PARTITIONS: Final = range(6)
-ROUND_BYTES_MAX: Final = 512 << 20  # a round ends here at the latest, so that a fast server cannot fill the disk
+ROUND_BYTES_MAX: Final = 512 << 20  # limits a round, so that a fast server cannot fill the disk
 CONNECTIONS: Final = 50
 TIMEOUT_S: Final = 60.0
-SEND_INTERVAL_S: Final = 0.01  # between two records to each partition, while a broker is killed
+SEND_INTERVAL_S: Final = 0.01  # between records to each partition in the failover measurement
 QUEUE: Final = {"queue.buffering.max.messages": 100_000, "queue.buffering.max.kbytes": 65_536}
 CLIENT: Final = f"confluent-kafka with librdkafka {libversion()[0]}, fetch.queue.backoff.ms=10"
 
 
 class LoadError(LoggosError):
-    """An answer that was wrong or did not come."""
+    """A response was wrong or missing."""
 
 
 class RoundResult(NamedTuple):
-    """What a round did: `records` in `seconds`, for so much time of the servers' processors."""
+    """The records that a round processed, its duration, and the servers' CPU time."""
 
     records: int
     seconds: float
@@ -41,7 +41,7 @@ class RoundResult(NamedTuple):
 
 
 class KafkaLoad:
-    """On one set of brokers. `cpu_s()`: the time of their processors so far."""
+    """Generates load on one cluster. `cpu_s()` must return the CPU seconds that its brokers have used so far."""
 
     def __init__(self, servers: str, seconds: float, cpu_s: Callable[[], float]) -> None:
         self._client: dict[str, Any] = {"bootstrap.servers": servers, "log_level": 2}
@@ -50,7 +50,7 @@ class KafkaLoad:
         self._failed: list[object] = []
 
     def create_topic(self) -> str:
-        """A new one, whose partitions all have a leader."""
+        """Create a topic, wait until every partition has a leader, and return its name."""
         name = f"load-{os.getpid()}-{time.monotonic_ns()}"
         self._admin.create_topics([NewTopic(name, len(PARTITIONS), 3)])[name].result(TIMEOUT_S)
         deadline = time.monotonic() + TIMEOUT_S
@@ -61,19 +61,21 @@ class KafkaLoad:
         raise LoadError(f"{name} has partitions without a leader")
 
     def leaders(self, topic: str) -> list[int]:
+        """Return the id of each partition's leader, or -1 where there is none."""
         found = self._admin.list_topics(topic, timeout=TIMEOUT_S).topics[topic].partitions
         return [found[number].leader if number in found else -1 for number in PARTITIONS]
 
     def address_index(self, broker: int) -> int:
-        """Its place among the addresses that were given."""
+        """Return a broker's index in the list of bootstrap servers."""
         found = self._admin.list_topics(timeout=TIMEOUT_S).brokers[broker]
         return str(self._client["bootstrap.servers"]).split(",").index(f"{found.host}:{found.port}")
 
     def delete_topic(self, topic: str) -> None:
+        """Delete a topic."""
         self._admin.delete_topics([topic])[topic].result(TIMEOUT_S)
 
     def _producer(self, topic: str, value: bytes, settings: Mapping[str, int], partitions: range = PARTITIONS) -> Producer:
-        """One that is connected: it has had a record acknowledged in each of these partitions."""
+        """Return a producer that has already had one record acknowledged in each of these partitions."""
         callbacks = {"delivery.report.only.error": True, "on_delivery": lambda error, _: self._failed.append(error)}
         producer = Producer({**self._client, "acks": "all", "enable.idempotence": True, **callbacks, **settings})
         for partition in partitions:
@@ -87,7 +89,7 @@ class KafkaLoad:
             raise LoadError(f"{unsent + len(self._failed)} records were not acknowledged {self._failed[:1]}")
 
     def _consumer(self, topic: str) -> Consumer:
-        # by default the client stops fetching for 1 s whenever its queue is full, which punishes a fast server
+        # By default the client stops fetching for 1 s whenever its queue is full, which penalises a fast server.
         settings = {**self._client, "group.id": "load", "enable.auto.commit": False, "fetch.queue.backoff.ms": 10}
         consumer = Consumer(settings)
         consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in PARTITIONS])
@@ -96,7 +98,7 @@ class KafkaLoad:
     # --- rounds --------------------------------------------------------------------------------------------------------------
 
     def produce(self, topic: str, size: int) -> RoundResult:
-        """One producer, as fast as it can."""
+        """Measure the throughput of one producer with records of `size` bytes."""
         value, most, sent = os.urandom(size), ROUND_BYTES_MAX // size, 0
         producer = self._producer(topic, value, {"linger.ms": 5, "batch.size": 1_000_000, **QUEUE})
         began, before_s = time.monotonic(), self._cpu_s()
@@ -111,7 +113,7 @@ class KafkaLoad:
         return RoundResult(sent, time.monotonic() - began, self._cpu_s() - before_s)
 
     def consume(self, topic: str, size: int) -> RoundResult:
-        """One consumer, from the moment that it has the first record until time is up or all were read."""
+        """Measure the throughput of one consumer, from its first record until the time is up or the topic is read."""
         consumer = self._consumer(topic)
         ends = [consumer.get_watermark_offsets(TopicPartition(topic, number), TIMEOUT_S)[1] for number in PARTITIONS]
         _read(consumer, 1, size)
@@ -123,10 +125,10 @@ class KafkaLoad:
         return RoundResult(done, spent, cpu_s)
 
     def produce_unbatched(self, topic: str, size: int) -> RoundResult:
-        """Many connections, each with one record on its way."""
+        """Measure the throughput of many producers that each have one record in flight."""
         value, counts = os.urandom(size), [0] * CONNECTIONS
         homes = [range(number % len(PARTITIONS), number % len(PARTITIONS) + 1) for number in range(CONNECTIONS)]
-        with ThreadPoolExecutor(CONNECTIONS) as threads:  # each waits half a second before it asks for its id
+        with ThreadPoolExecutor(CONNECTIONS) as threads:  # each producer waits 0.5 s before it requests its id
             producers = list(threads.map(lambda home: self._producer(topic, value, {"linger.ms": 0}, home), homes))
 
         def send(number: int) -> None:
@@ -143,8 +145,10 @@ class KafkaLoad:
         return RoundResult(sum(counts), spent, cpu_s)
 
     def measure_latencies(self, rate: int) -> list[float]:
-        """Seconds from the time at which each record was due to be sent until the consumer had it, sorted. A server that falls
-        behind makes all later records late, so no pause is hidden."""
+        """Return the sorted end-to-end latencies in seconds at a fixed `rate` of records per second.
+
+        Latency is measured from each record's scheduled send time, which avoids coordinated omission.
+        """
         topic, padding = self.create_topic(), bytes(1_024 - 8)
         producer, consumer = self._producer(topic, bytes(1_024), {"linger.ms": 0}), self._consumer(topic)
         _read(consumer, len(PARTITIONS), 1_024)  # both are connected before the clock starts
@@ -173,8 +177,10 @@ class KafkaLoad:
         return sorted(taken)
 
     def measure_failover_gap(self, kill: Callable[[int], None]) -> float:
-        """The longest time without an acknowledgement in a partition whose leader was killed: `kill(place)`. LoadError: something
-        that was acknowledged is lost."""
+        """Kill a partition leader with `kill(index)`, and return the longest time without an acknowledgement in its partitions.
+
+        Raises LoadError if an acknowledged record is lost.
+        """
         topic, kept = self.create_topic(), dict[bytes, None]()
         times: dict[int, list[float]] = {number: [] for number in PARTITIONS}
 

@@ -1,8 +1,8 @@
-"""Three brokers of each kind on this machine: Loggos by its command line, Apache Kafka by its own classes.
+"""Starts three brokers of Loggos or of Apache Kafka on this machine.
 
-Nothing of Kafka is tuned: its defaults, the JVM flags of its start script, and a heap of 512 MB (the script says 1 GB). It
-acknowledges before it syncs to the disk, unless it is told otherwise; Loggos syncs first. All processes stay in one session:
-Linux shares processors out by sessions, and one kind would have three.
+Kafka runs with its defaults and the JVM flags of its start script, except for a heap of 512 MB instead of 1 GB. By default it
+acknowledges before it syncs to disk, whereas Loggos syncs first. All processes stay in one session, because Linux divides CPU
+time among sessions and a system with three would get more.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ SYNCED: Final = {"log.flush.interval.messages": "1"}
 
 
 class BrokersError(LoggosError):
-    """Brokers that do not start, or end by themselves."""
+    """A broker failed to start, or exited unexpectedly."""
 
 
 class Brokers(ABC):
-    """Three of them. `servers`: as clients take it."""
+    """A cluster of three brokers. `servers` is its bootstrap.servers string."""
 
     label: str
 
@@ -54,24 +54,27 @@ class Brokers(ABC):
         self.servers = ",".join(f"{HOST}:{port}" for port in self.ports())
 
     @abstractmethod
-    def ports(self) -> list[int]: ...
+    def ports(self) -> list[int]:
+        """Return each broker's Kafka port."""
 
     @abstractmethod
     def spawn(self) -> None:
-        """Begin to start all, on an empty directory."""
+        """Start all brokers on an empty directory. They need not be ready when this returns."""
 
     @abstractmethod
     def pids(self) -> list[int]:
-        """The process of each, in the order of `ports`."""
+        """Return each broker's process id, in the order of `ports`."""
 
     @abstractmethod
-    def version(self) -> str: ...
+    def version(self) -> str:
+        """Describe the system's version and durability settings."""
 
     @abstractmethod
-    def stop(self) -> None: ...
+    def stop(self) -> None:
+        """Stop all brokers."""
 
     def start(self) -> float:
-        """Gives the seconds from spawn until each broker answers and knows all others."""
+        """Start the brokers, and return the seconds until each one responds and lists all three."""
         self.directory.mkdir(parents=True)
         began = time.perf_counter()
         self.spawn()
@@ -91,26 +94,28 @@ class Brokers(ABC):
         raise BrokersError(f"{self.label}: the broker at port {port} does not serve after {BENCH_START_DEADLINE_S:.0f} s")
 
     def cpu_s(self) -> float:
-        """Of all processes so far."""
+        """Return the CPU seconds that all broker processes have used so far."""
         return sum([cpu_seconds(process) for pid in self.pids() for process in process_tree(pid)])
 
     def memory_mb(self) -> float:
-        """Resident, of one broker: the largest."""
+        """Return the resident memory in MB of the largest broker."""
         return max(map(tree_bytes, self.pids())) / 1e6
 
     def kill(self, index: int) -> None:
-        """SIGKILL to one broker, as a loss of its machine."""
+        """Send SIGKILL to one broker."""
         os.kill(self.pids()[index], signal.SIGKILL)
 
 
 class LoggosBrokers(Brokers):
+    """Three Loggos nodes, started with `loggos up`."""
+
     label = "Loggos"
 
     def ports(self) -> list[int]:
         return [self.base_port + 10 * number + 1 for number in range(BROKERS)]
 
     def command(self) -> list[str]:
-        """The command line that starts the cluster."""
+        """Return the command line that starts the cluster."""
         arguments = ["up", "--nodes", str(BROKERS), "--data", str(self.directory / "data"), "--base-port", str(self.base_port)]
         return [sys.executable, "-m", "loggos.cli.main", *arguments, "--json"]
 
@@ -140,7 +145,9 @@ class LoggosBrokers(Brokers):
 
 
 class ApacheKafka(Brokers):
-    """`home`: a distribution, or a folder with its jars. `synced`: it syncs each batch before it acknowledges."""
+    """Three Apache Kafka brokers from the distribution or jar directory `home`. `synced` syncs each batch before its
+    acknowledgement.
+    """
 
     def __init__(self, directory: Path, base_port: int, home: str | None, synced: bool = False) -> None:
         super().__init__(directory, base_port)
@@ -163,7 +170,7 @@ class ApacheKafka(Brokers):
         self._processes = [self._java("kafka.Kafka", str(directory)) for directory in directories]
 
     def _write_config(self, number: int) -> Path:
-        """Makes a broker's directory. Gives its configuration."""
+        """Create a broker's directory and configuration file, and return the file's path."""
         home = self.directory / f"node-{number}"
         home.mkdir()
         own, quorum = self.base_port + number, self.base_port + BROKERS
@@ -208,7 +215,7 @@ class ApacheKafka(Brokers):
 
 
 def find_jars(home: str | None) -> Path:
-    """ConfigError: there are none, or no Java."""
+    """Return the directory of Kafka's jars. Raises ConfigError if the jars or Java are missing."""
     if shutil.which("java") is None:
         raise ConfigError("Apache Kafka needs a `java`, and there is none: install one, or use --peer none")
     if home is None:

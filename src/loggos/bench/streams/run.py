@@ -1,5 +1,7 @@
-"""What is measured of streams, in which order, and the table of it. Every round is done by both, who goes first alternates, and
-the first round of each kind is a warm-up. While one is measured, the other idles."""
+"""Runs the streams benchmark and builds its tables.
+
+Both systems run every round, in alternating order, with the other one idle. The first round of each workload is a warm-up.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,7 @@ from loggos.bench.streams.load import CLIENT, KafkaLoad, LoadError, RoundResult
 from loggos.bench.streams.peers import ApacheKafka, Brokers, BrokersError, LoggosBrokers
 
 SIZES: Final = (100, 1_024, 16_384)
-RATE: Final = 1_000  # records per second of the open loop
+RATE: Final = 1_000  # records per second in the open-loop latency measurement
 FLOORS: Final = {
     "produce 100 B": 3.0, "produce 1 KB": 1.5, "produce 16 KB": 1.2, "one-record batches": 3.0,
     "consume 100 B": 0.8, "consume 1 KB": 0.8, "consume 16 KB": 0.8,
@@ -27,7 +29,7 @@ FLOORS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StreamsOptions:
-    """`synced`: the peer syncs before it acknowledges, too."""
+    """The settings of a run. `synced` makes Apache Kafka sync before it acknowledges, as Loggos does."""
 
     peer: bool = True
     loggos: bool = True
@@ -40,7 +42,7 @@ class StreamsOptions:
 
 @dataclass(slots=True)
 class StreamsResult:
-    """One kind of brokers. `rates` and `cpu_us`: by row, a figure for each round that counts."""
+    """The measurements of one system. `rates` and `cpu_us` map each workload to one value per measured round."""
 
     brokers: Brokers
     load: KafkaLoad
@@ -53,7 +55,7 @@ class StreamsResult:
 
 
 def run(options: StreamsOptions) -> Report:
-    """ConfigError when it cannot start at all; what fails later is a problem in the report."""
+    """Run the benchmark. Raises ConfigError if it cannot start; later failures are listed in the report's problems."""
     report = Report("streams: three brokers, three replicas, acks=all, idempotent" + (", both synced" if options.synced else ""))
     with workspace.directory(workspace.Systems(data=options.data)) as home, ExitStack() as stack:
         kinds: list[Brokers] = [LoggosBrokers(home / "loggos", free_base_port([]))] if options.loggos else []
@@ -79,7 +81,7 @@ def run(options: StreamsOptions) -> Report:
 
 
 def _measure(measured: list[StreamsResult], options: StreamsOptions) -> None:
-    """Little first: a broker that has just got or lost gigabytes is busy with their files, and the others share its disk."""
+    """Run all workloads, the smallest first. Writing or deleting gigabytes keeps the shared disk busy for a while afterwards."""
     topics = {id(item): item.load.create_topic() for item in measured}
     _run_rounds(measured, options, "one-record batches", lambda item: item.load.produce_unbatched(topics[id(item)], 100))
     _measure_latencies(measured, options)
@@ -100,7 +102,7 @@ def _measure(measured: list[StreamsResult], options: StreamsOptions) -> None:
 
 
 def _alternate(measured: list[StreamsResult], options: StreamsOptions) -> Iterator[tuple[StreamsResult, bool]]:
-    """Whose turn it is, and whether it counts."""
+    """Yield each system in alternating order once the servers are idle, with a flag that is false in the warm-up round."""
     for number in range(1 + options.repeats):
         for item in measured if number % 2 else reversed(measured):
             host_probe.wait_until_idle(lambda: sum([each.brokers.cpu_s() for each in measured]))

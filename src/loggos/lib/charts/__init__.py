@@ -1,1 +1,1 @@
-"""Plots and pages as text: inline SVG and self-contained HTML. Pure; nothing is loaded from anywhere. It knows no service."""
+"""Charts as inline SVG, and self-contained HTML pages for reports. The output loads no external resources."""

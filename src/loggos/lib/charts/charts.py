@@ -16,7 +16,7 @@ RIGHT: Final = 16
 
 
 class TimeSpan(NamedTuple):
-    """A span of time on the time plot, numbered. `kind`: its CSS class."""
+    """A labelled span of time on a timeline chart. `kind` is its CSS class, and `title` is its tooltip."""
 
     label: str
     begin: float
@@ -26,7 +26,7 @@ class TimeSpan(NamedTuple):
 
 
 class Bar(NamedTuple):
-    """One bar that lies. `kind`: its CSS class."""
+    """One bar of a horizontal bar chart. `text` is shown at its end, and `kind` is its CSS class."""
 
     label: str
     value: float
@@ -35,7 +35,7 @@ class Bar(NamedTuple):
 
 
 def ticks_from_zero(maximum: float, wanted: int = 4) -> list[float]:
-    """Round numbers from 0 to at least `maximum`, about `wanted` steps of 1, 2 or 5 times a power of ten."""
+    """Return round ticks from 0 to at least `maximum`, in about `wanted` steps of 1, 2 or 5 times a power of ten."""
     if maximum <= 0:
         return [0.0, 1.0]
     size = 10.0 ** len(str(int(maximum)))
@@ -46,20 +46,23 @@ def ticks_from_zero(maximum: float, wanted: int = 4) -> list[float]:
 
 
 def format_number(value: float) -> str:
+    """Format a number with thousands separators, and with up to six significant digits if it is fractional."""
     return f"{value:,.0f}" if value == int(value) else f"{value:,.6g}"
 
 
 def scaled_svg(height: int, label: str, parts: Sequence[str]) -> str:
+    """Wrap SVG elements in a drawing that is `WIDTH` units wide and scales as a whole with the page."""
     head = f'<svg class="chart" viewBox="0 0 {WIDTH} {height}" role="img" aria-label="{escape(label, quote=True)}">'
     return "\n".join([head, *parts, "</svg>"])
 
 
 def scaled_text(x: float, y: float, content: str, kind: str = "tick", anchor: str = "middle") -> str:
+    """Return a text element for `scaled_svg`. `kind` is its CSS class."""
     return f'<text class="{kind}" x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}">{escape(content)}</text>'
 
 
 def horizontal_grid(levels: Sequence[float], bottom: float, top: float) -> list[str]:
-    """Horizontal lines with their numbers on the left."""
+    """Return horizontal grid lines, with their values on the left."""
     parts = []
     for level in levels:
         y = bottom - (bottom - top) * level / levels[-1]
@@ -69,7 +72,7 @@ def horizontal_grid(levels: Sequence[float], bottom: float, top: float) -> list[
 
 
 def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: float, marks: Sequence[TimeSpan]) -> str:
-    """An area over seconds. `points`: (start of the step, value); marks are bands with a number on top."""
+    """Return an area chart over seconds. `points` holds (start of the step, value), and each mark is a labelled band."""
     top, bottom, height = 34.0, 236.0, 276
     end = max([point[0] + step_s for point in points] + [mark.end for mark in marks] + [step_s])
     levels = ticks_from_zero(max((value for _, value in points), default=1.0))
@@ -98,7 +101,7 @@ def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: fl
 
 
 def column_chart(label: str, names: Sequence[str], counts: Sequence[int], caption: str) -> str:
-    """Standing columns, one per name, with their counts on top."""
+    """Return a chart with one vertical column per name, and each count above its column."""
     top, bottom, height = 24.0, 196.0, 238
     levels = ticks_from_zero(max(counts, default=1))
     slot = (WIDTH - RIGHT - LEFT) / max(1, len(names))
@@ -115,7 +118,7 @@ def column_chart(label: str, names: Sequence[str], counts: Sequence[int], captio
 
 
 def bar_chart(label: str, rows: Sequence[Bar]) -> str:
-    """Lying bars, one per row, each with its number at its end."""
+    """Return a chart with one horizontal bar per row, and each row's text at the end of its bar."""
     left, row_height, thick = 210, 34, 18
     height = row_height * len(rows) + 8
     longest = max((row.value for row in rows), default=1.0) or 1.0

@@ -1,7 +1,4 @@
-"""The look of every report: one style sheet, light and dark by the reader's wish, and the frame of a self-contained page.
-
-Pure: text in, text out.
-"""
+"""The style sheet and the HTML skeleton that all reports share. The colours follow the reader's light or dark preference."""
 
 from __future__ import annotations
 
@@ -63,7 +60,7 @@ ul.words { list-style-position: outside; } dl.groups > dt { font-weight: 600; }
 
 
 def page(title: str, body: str, refresh_s: int = 0) -> str:
-    """A whole HTML document; `body` is HTML already. `refresh_s`: how often browsers load it anew, 0 for never."""
+    """Return a complete HTML document. `body` is not escaped. If `refresh_s` is not 0, browsers reload the page at that interval."""
     refresh = f'<meta http-equiv="refresh" content="{refresh_s}">' if refresh_s else ""
     return (
         '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">'

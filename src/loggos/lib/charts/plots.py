@@ -19,24 +19,23 @@ from typing import Final, NamedTuple
 
 from loggos.lib.charts.charts import format_number
 
-X_UNITS: Final = 1_000.0  # units from the left to the right end of an x axis
-TOP: Final = 40.0  # above it stand the name of the y axis and those of moments
+X_UNITS: Final = 1_000.0  # the length of an x axis, in the units of the stretched inner SVG
+TOP: Final = 40.0  # leaves space for the labels of the y axis and of vertical reference lines
 BOTTOM: Final = 246.0
 HEIGHT: Final = 290
-EDGE_PERCENT: Final = 6.0  # per cent: words so near to an end of the axis are written inwards
-LEVEL_HEADROOM: Final = 1.1  # times a level is on the plot too, so that its name has room above its line
-COLOURS: Final = 6  # classes s0 … s5 of the style sheet
-TINY: Final = 1e-290  # a span below it counts as none: powers of ten end there
-COLUMNS_MAX: Final = 400  # two points each: about one per pixel of a page
-TITLED_MAX: Final = 130  # marks of one line that get a title of their own
+EDGE_PERCENT: Final = 6.0  # labels this close to an end of the axis are aligned inwards
+LEVEL_HEADROOM: Final = 1.1  # the y axis extends to this multiple of a reference line, to fit its label
+COLOURS: Final = 6  # the classes s0 … s5 of the style sheet
+TINY: Final = 1e-290  # a smaller span counts as 0, because powers of ten would underflow
+COLUMNS_MAX: Final = 400  # with two points each, this is about one point per pixel
+TITLED_MAX: Final = 130  # the maximum number of tooltips per line
 
 Point = tuple[float, float]
 Formatter = Callable[[float], str]
 
 
 class Line(NamedTuple):
-    """One line and its name in the legend. `low`, `high`: the interval at the same x, if it was inferred. `dashed`: it was not
-    measured."""
+    """A named line. `low` and `high` optionally give an interval at each point. `dashed` marks values that were not measured."""
 
     name: str
     points: Sequence[Point]
@@ -46,14 +45,14 @@ class Line(NamedTuple):
 
 
 class ReferenceLine(NamedTuple):
-    """A horizontal line that means something: an objective, a limit. Or an upright one: a moment."""
+    """A named value, drawn as a horizontal line (such as an objective), a vertical line (such as a date), or an axis tick."""
 
     name: str
     value: float
 
 
 class StackedBar(NamedTuple):
-    """One lying bar of several parts, in the order of the legend."""
+    """One horizontal bar, with its parts in the order of the legend."""
 
     name: str
     parts: Sequence[float]
@@ -61,7 +60,7 @@ class StackedBar(NamedTuple):
 
 
 class Axis(NamedTuple):
-    """Where values go on one axis, and the round values that are named on it."""
+    """A linear mapping from the values `low` … `high` to the positions `at_low` … `at_high`, with the tick values in `marks`."""
 
     low: float
     high: float
@@ -70,15 +69,16 @@ class Axis(NamedTuple):
     marks: Sequence[float]
 
     def at(self, value: float) -> float:
+        """Return the position of a value."""
         return self.at_low + (self.at_high - self.at_low) * (value - self.low) / (self.high - self.low)
 
     def share(self, value: float) -> str:
-        """Of an x axis: how far to the right, in per cent."""
+        """Return the position of a value on an x axis, as a CSS percentage."""
         return f"{100 * self.at(value) / X_UNITS:.2f}%"
 
 
 def round_ticks(low: float, high: float, wanted: int = 5) -> list[float]:
-    """Round values in steps of 1, 2 or 5 times a power of ten that cover `low` … `high`."""
+    """Return round ticks that cover `low` … `high`, in steps of 1, 2 or 5 times a power of ten."""
     assert isfinite(low) and isfinite(high) and low <= high
     most = max(abs(low), abs(high))
     span = max(high - low, 1e-6 * most)
@@ -91,7 +91,7 @@ def round_ticks(low: float, high: float, wanted: int = 5) -> list[float]:
 
 
 def downsample(points: Sequence[Point], columns: int = COLUMNS_MAX) -> list[Point]:
-    """At most two points a column: its lowest and its highest, in their order. Points come in ascending x."""
+    """Keep only the lowest and the highest point of each of `columns` groups, and both ends. The points must be sorted by x."""
     if len(points) <= 2 * columns:
         return list(points)
     kept: list[Point] = [points[0]]
@@ -104,7 +104,7 @@ def downsample(points: Sequence[Point], columns: int = COLUMNS_MAX) -> list[Poin
 
 
 def make_axes(x_values: Sequence[float], y_values: Sequence[float], x_ticks: Sequence[float] = ()) -> tuple[Axis, Axis]:
-    """Both axes; y starts at 0 unless something is below it. `named`: the values that the x axis names; else round ones."""
+    """Return the x and y axes for these values. The y axis includes 0, and the x ticks default to round values."""
     assert all(isfinite(value) for value in (*x_values, *y_values)), "a plot of what is not finite"
     y_marks = round_ticks(min([0.0, *y_values]), max([0.0, *y_values]), 4)
     x_low, x_high = min(x_values, default=0.0), max(x_values, default=1.0)
@@ -114,11 +114,11 @@ def make_axes(x_values: Sequence[float], y_values: Sequence[float], x_ticks: Seq
     return Axis(x_low, x_high, 0.0, X_UNITS, x_marks), Axis(y_marks[0], y_marks[-1], BOTTOM, TOP, y_marks)
 
 
-# --- the parts of a plot -----------------------------------------------------------------------------------------------------
+# --- elements of a chart --------------------------------------------------------------------------------------------------------
 
 
 def html_figure(label: str, height: float, names: Sequence[str], parts: Sequence[str], margin: str = " axes") -> str:
-    """The whole: a legend, if there are names, and the drawing. `margin`: has it room for the numbers of a y axis?"""
+    """Wrap SVG elements in a figure, with a legend if there are `names`. `margin` is the CSS class that makes space for a y axis."""
     keys = "".join(f'<span><i class="s{index % COLOURS} key"></i>{escape(name)}</span>' for index, name in enumerate(names))
     legend = f'<div class="legend">{keys}</div>' if names else ""
     head = f'<svg class="plot{margin}" height="{height:g}" role="img" aria-label="{escape(label, quote=True)}">'
@@ -126,19 +126,19 @@ def html_figure(label: str, height: float, names: Sequence[str], parts: Sequence
 
 
 def text(x: str, y: float, content: str, kind: str = "tick", anchor: str = "middle", shift: int = 0) -> str:
-    """`x`: in per cent; `shift`: pixels from there."""
+    """Return a text element at the percentage `x`, offset by `shift` pixels."""
     aside = f' dx="{shift}"' if shift else ""
     return f'<text class="{kind}" x="{x}" y="{y:.1f}"{aside} text-anchor="{anchor}">{escape(content)}</text>'
 
 
 def inward_anchor(x: Axis, value: float) -> str:
-    """The anchor of words at a value of the x axis: they do not leave the plot."""
+    """Return the text anchor that keeps a label at this x value inside the chart."""
     share = 100 * x.at(value) / X_UNITS
     return "start" if share < EDGE_PERCENT else "end" if share > 100 - EDGE_PERCENT else "middle"
 
 
 def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str) -> list[str]:
-    """Grid, numbers and the names of both axes."""
+    """Return the grid, the tick labels and the labels of both axes."""
     parts = []
     for mark in y.marks:
         parts.append(f'<line class="grid" x1="0" x2="100%" y1="{y.at(mark):.1f}" y2="{y.at(mark):.1f}"/>')
@@ -153,17 +153,18 @@ def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str)
 
 
 def stretched(parts: Sequence[str]) -> list[str]:
-    """Lines and areas, whose x is in units of ACROSS: as wide as the plot is."""
+    """Wrap lines and areas, whose x runs from 0 to `X_UNITS`, in an SVG that stretches to the width of the chart."""
     head = f'<svg width="100%" height="{HEIGHT}" viewBox="0 0 {X_UNITS:g} {HEIGHT}" preserveAspectRatio="none">'
     return [head, *parts, "</svg>"]
 
 
 def outline(points: Sequence[Point], x: Axis, y: Axis) -> str:
+    """Return the `points` attribute of a polyline or a polygon."""
     return " ".join(f"{x.at(at):.1f},{y.at(value):.1f}" for at, value in points)
 
 
 def band(line: Line, x: Axis, y: Axis, kind: str) -> list[str]:
-    """The area between low and high."""
+    """Return the shaded area of a line's interval, if it has one."""
     if not line.low:
         return []
     assert len(line.low) == len(line.high) == len(line.points)
@@ -174,13 +175,14 @@ def band(line: Line, x: Axis, y: Axis, kind: str) -> list[str]:
 
 
 def stroke(line: Line, x: Axis, y: Axis, kind: str) -> str:
+    """Return the polyline of a line."""
     dashed = " dashed" if line.dashed else ""
     points = outline(downsample(line.points), x, y)
     return f'<polyline class="{kind} stroke{dashed}" points="{points}"><title>{escape(line.name)}</title></polyline>'
 
 
 def hover_titles(line: Line, x: Axis, y: Axis, format_x: Formatter) -> list[str]:
-    """A title for each point of a line, or for some when there are many."""
+    """Return invisible circles with tooltips for a line's points, or for a sample of them if there are many."""
     parts = []
     every = max(1, ceil(len(line.points) / TITLED_MAX))
     for index in range(0, len(line.points), every):
@@ -194,6 +196,7 @@ def hover_titles(line: Line, x: Axis, y: Axis, format_x: Formatter) -> list[str]
 
 
 def horizontal_references(levels: Sequence[ReferenceLine], y: Axis) -> list[str]:
+    """Return labelled horizontal reference lines."""
     parts = []
     for level in levels:
         at = y.at(level.value)
@@ -204,7 +207,7 @@ def horizontal_references(levels: Sequence[ReferenceLine], y: Axis) -> list[str]
 
 
 def vertical_references(moments: Sequence[ReferenceLine], x: Axis) -> list[str]:
-    """Upright lines, each with its name at the top."""
+    """Return vertical reference lines, labelled at the top."""
     parts = []
     for name, at in moments:
         parts.append(f'<line class="level" x1="{x.share(at)}" x2="{x.share(at)}" y1="{TOP - 8}" y2="{BOTTOM}"/>')
@@ -215,7 +218,7 @@ def vertical_references(moments: Sequence[ReferenceLine], x: Axis) -> list[str]:
 def draw_lines(
     lines: Sequence[Line], x: Axis, y: Axis, format_x: Formatter, levels: Sequence[ReferenceLine], first: int = 0
 ) -> list[str]:
-    """Bands below levels below lines below titles. `first`: the first line's colour."""
+    """Return bands, reference lines, lines and tooltips, from back to front. `first` is the index of the first line's colour."""
     kinds = [f"s{index % COLOURS}" for index in range(first, first + len(lines))]
     bands = [part for line, kind in zip(lines, kinds, strict=True) for part in band(line, x, y, kind)]
     strokes = [stroke(line, x, y, kind) for line, kind in zip(lines, kinds, strict=True)]
@@ -223,15 +226,18 @@ def draw_lines(
     return [*stretched(bands), *horizontal_references(levels, y), *stretched(strokes), *titles]
 
 
-# --- plots -------------------------------------------------------------------------------------------------------------------
+# --- charts ---------------------------------------------------------------------------------------------------------------------
 
 
 def line_chart(
     label: str, drawn: Sequence[Line], x_label: str, y_label: str, levels: Sequence[ReferenceLine] = (), format_x: Formatter = format_number,
     *, x_ticks: Sequence[ReferenceLine] = (), moments: Sequence[ReferenceLine] = (),
 ) -> str:  # fmt: skip
-    """Lines over a common x, each with its band if it has one, and a legend when there are several. `format_x`: the words of an x
-    (dates, for example). `named`: the names and values that the x axis shows; else round ones. `moments`: upright lines."""
+    """Return a line chart with interval bands, and with a legend if there are several lines.
+
+    `levels` and `moments` are horizontal and vertical reference lines. `format_x` formats an x value, for example as a date.
+    `x_ticks` replaces the round ticks of the x axis.
+    """
     x_values = [at for line in drawn for at, _ in line.points]
     y_values = [value for line in drawn for value in (*(v for _, v in line.points), *line.low, *line.high)]
     x, y = make_axes(x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in levels)], [one.value for one in x_ticks])
@@ -244,7 +250,7 @@ def line_chart(
 def scatter_chart(
     label: str, points: Sequence[Point], curves: Sequence[Line], x_label: str, y_label: str, levels: Sequence[ReferenceLine] = ()
 ) -> str:
-    """Measured points, and what was fitted to them. The first colour is the points'."""
+    """Return a scatter chart of measured points with fitted curves. The points get the first colour."""
     x_values = [at for at, _ in points] + [at for line in curves for at, _ in line.points]
     y_values = [value for _, value in points]
     y_values += [value for line in curves for value in (*(v for _, v in line.points), *line.low, *line.high)]
@@ -257,7 +263,7 @@ def scatter_chart(
 
 
 def stacked_bar_chart(label: str, part_names: Sequence[str], rows: Sequence[StackedBar], unit: str = "") -> str:
-    """Lying bars, one per row, each of several parts; above it its name, the sum and the row's note."""
+    """Return a chart with one horizontal stacked bar per row. Each bar has its name, its total and its note above it."""
     row_height, thick = 46, 16
     longest = max((sum(row.parts) for row in rows), default=1.0) or 1.0
     parts = []

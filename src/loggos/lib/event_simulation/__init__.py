@@ -1,11 +1,11 @@
-"""A discrete-event kernel: virtual time, one queue of events, stations that serve. Small, deterministic, pure.
+"""A small, deterministic discrete-event simulation library.
 
-What drives policies, schedulers and queueing models on synthetic or recorded load, with failures. It knows neither of them.
+It drives load balancing policies, schedulers and queueing models with synthetic or recorded load, and depends on none of them.
 
-    kernel.py     virtual seconds and the queue of events
-    randomness.py       the chance that is handed in, and its streams
-    distributions.py       how long services, gaps or anything else last: laws given by their mean and squared coefficient of variation
-    arrivals.py   when things arrive: Poisson, renewal, in batches, at a changing rate, as recorded
-    station.py    stations of equal servers: first come first served, or processor sharing; capacity, speed, failures
-    statistics.py exact quantiles, the end of the warm-up, intervals
+    kernel.py          the virtual clock and the event queue
+    randomness.py      the interface of random number sources and streams
+    distributions.py   distributions of durations, by mean and squared coefficient of variation
+    arrivals.py        arrival processes: Poisson, renewal, batched, time-varying and recorded
+    station.py         multi-server stations (FIFO or processor sharing) with capacity, speed and failures
+    statistics.py      output analysis: quantiles, warm-up detection and confidence intervals
 """

@@ -1,7 +1,9 @@
-"""When things arrive: iterators of times in seconds, never decreasing. Endless, unless recorded.
+"""Arrival processes, as iterators of non-decreasing times in seconds. Most of them are infinite.
 
-`feed` hands them to a kernel one at a time, so an endless one costs no memory. Cut them with `itertools.islice` or `takewhile`.
-Source of the thinning: Lewis and Shedler, Simulation of nonhomogeneous Poisson processes by thinning (1979).
+`schedule_arrivals` passes them to a kernel one at a time, so an infinite process uses constant memory. Limit one with
+`itertools.islice` or `itertools.takewhile`.
+
+Source: Lewis and Shedler, Simulation of nonhomogeneous Poisson processes by thinning (1979).
 """
 
 from __future__ import annotations
@@ -18,19 +20,19 @@ from loggos.lib.event_simulation.randomness import RandomSource
 
 
 def poisson(rate_per_s: float, rng: RandomSource) -> Iterator[float]:
-    """Arrivals without memory at a constant rate."""
+    """Return a Poisson process with a constant rate."""
     if not 0.0 < rate_per_s < math.inf:
         raise InputError(f"a rate of {rate_per_s} arrivals a second: it is above 0 and finite")
     return renewal(exponential(1.0 / rate_per_s), rng)
 
 
 def renewal(gaps: Distribution, rng: RandomSource) -> Iterator[float]:
-    """Arrivals whose gaps are independent and of one law."""
+    """Return a renewal process, whose interarrival times are drawn independently from `gaps`."""
     return _accumulated(gaps.sampler(rng))
 
 
 def batches(times: Iterable[float], size: Callable[[], int]) -> Iterator[float]:
-    """Every arrival becomes `size()` ≥ 0 arrivals at the same time."""
+    """Replace each arrival with `size()` simultaneous arrivals. Raises InputError if a size is negative."""
     for time_s in times:
         count = size()
         if count < 0:
@@ -40,9 +42,9 @@ def batches(times: Iterable[float], size: Callable[[], int]) -> Iterator[float]:
 
 
 def recorded(times_s: Sequence[float], *, speed_up: float = 1.0) -> Iterator[float]:
-    """Arrivals as they were recorded, with the first at 0; `speed_up` 2.0: in half the time.
+    """Replay recorded arrivals, starting at 0. A `speed_up` of 2 replays them in half the time.
 
-    Raises InputError where a time is no number or before its predecessor, with its place.
+    Raises InputError if a time is not finite or is earlier than the previous one.
     """
     if not 0.0 < speed_up < math.inf:
         raise InputError(f"speed_up {speed_up}: it is above 0 and finite")
@@ -59,14 +61,15 @@ def recorded(times_s: Sequence[float], *, speed_up: float = 1.0) -> Iterator[flo
 
 
 def thinned(rate_per_s: Callable[[float], float], rate_max_per_s: float, rng: RandomSource) -> Iterator[float]:
-    """A Poisson process whose rate changes with time, from one at its highest rate of which some arrivals are left out."""
+    """Return a Poisson process with a time-varying rate, by thinning one with the rate `rate_max_per_s`."""
     return _thinned(poisson(rate_max_per_s, rng), rate_per_s, rate_max_per_s, rng)
 
 
 def piecewise(rates: Sequence[tuple[float, float]], rng: RandomSource, *, period_s: float = math.inf) -> Iterator[float]:
-    """A Poisson process of constant rates by parts: `(from_s, rate_per_s)`, the first from 0; again after every `period_s`.
+    """Return a Poisson process with piecewise constant `rates` of (from_s, rate_per_s), repeated every `period_s`.
 
-    It ends where the last rate is 0 and there is no period. Raises InputError for parts out of order and negative rates.
+    The first piece must start at 0. The process ends if the last rate is 0 and there is no period. Raises InputError if the
+    pieces are out of order or a rate is negative.
     """
     starts = [start_s for start_s, _ in rates]
     if not rates or starts[0] != 0.0:
@@ -87,7 +90,7 @@ def piecewise(rates: Sequence[tuple[float, float]], rng: RandomSource, *, period
 
 
 def schedule_arrivals(kernel: Kernel, times: Iterable[float], action: Callable[[float], object]) -> None:
-    """Calls `action(time)` at each of the times; the next is drawn when one is due."""
+    """Call `action(time)` at each of the times. Each time is drawn only when the previous one is reached."""
     source = iter(times)
 
     def arrive(time_s: float) -> None:

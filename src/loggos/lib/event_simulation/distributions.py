@@ -1,7 +1,8 @@
-"""How long things last: laws of non-negative random durations, each with its mean and its squared coefficient of variation.
+"""Probability distributions of non-negative durations, each with its mean and squared coefficient of variation (cv²).
 
-A law is a value; `sampler(dice)` gives the function that draws. Everything is drawn from `dice.random()` alone, so that any
-source of uniform numbers will do, a recorded or an antithetic one as well.
+A distribution is immutable, and `sampler(rng)` returns a function that draws from it. Samplers use only `rng.random()`, so any
+uniform source works, including a recorded or an antithetic one.
+
 Sources: Law, Simulation Modeling and Analysis (5th ed.), chapter 8; Tijms, A First Course in Stochastic Models (2003), appendix B
 (two-moment fits); Marsaglia and Tsang, A simple method for generating gamma variables (2000).
 """
@@ -21,7 +22,7 @@ Sampler: TypeAlias = Callable[[], float]
 
 @dataclass(frozen=True, slots=True)
 class Distribution:
-    """A law of durations. `cv2`: variance over squared mean; infinite where the variance is."""
+    """A distribution of durations. `cv2` is the variance divided by the squared mean."""
 
     name: str
     mean_s: float
@@ -30,13 +31,13 @@ class Distribution:
 
 
 def deterministic(mean_s: float) -> Distribution:
-    """Always the same."""
+    """Return a distribution that always gives `mean_s`."""
     _check_positive("mean", mean_s)
     return Distribution("deterministic", mean_s, 0.0, lambda _dice: lambda: mean_s)
 
 
 def exponential(mean_s: float) -> Distribution:
-    """Without memory: cv² = 1."""
+    """Return an exponential distribution, whose cv² is 1."""
     _check_positive("mean", mean_s)
 
     def sampler(rng: RandomSource) -> Sampler:
@@ -47,9 +48,9 @@ def exponential(mean_s: float) -> Distribution:
 
 
 def erlang(mean_s: float, phases: int) -> Distribution:
-    """The sum of `phases` ≥ 1 equal exponentials: cv² = 1 / phases."""
+    """Return the distribution of the sum of `phases` identical exponentials, whose cv² is 1 / phases."""
     _check_positive("mean", mean_s)
-    if not 1 <= phases <= 256:  # beyond it the product of uniform numbers could underflow
+    if not 1 <= phases <= 256:  # with more, the product of the uniform numbers could underflow
         raise InputError(f"an Erlang law of {phases} phases: from 1 to 256; beyond it take gamma, or deterministic")
 
     def sampler(rng: RandomSource) -> Sampler:
@@ -68,7 +69,7 @@ def erlang(mean_s: float, phases: int) -> Distribution:
 
 
 def hyperexponential(mean_s: float, cv2: float) -> Distribution:
-    """One of two exponentials, with balanced means: cv² ≥ 1."""
+    """Return a mixture of two exponentials with balanced means. `cv2` must be at least 1."""
     _check_positive("mean", mean_s)
     if not 1.0 <= cv2 < math.inf:
         raise InputError(f"a hyperexponential law with cv² {cv2}: it is at least 1 and finite; below 1 take gamma or Erlang")
@@ -83,7 +84,7 @@ def hyperexponential(mean_s: float, cv2: float) -> Distribution:
 
 
 def gamma(mean_s: float, cv2: float) -> Distribution:
-    """Any cv² > 0 with one smooth density; its shape is 1 / cv²."""
+    """Return a gamma distribution, whose shape is 1 / cv². `cv2` may be any positive number."""
     _check_positive("mean", mean_s)
     _check_positive("cv²", cv2)
     shape = 1.0 / cv2
@@ -97,7 +98,7 @@ def gamma(mean_s: float, cv2: float) -> Distribution:
 
         def draw() -> float:
             value = 0.0
-            while value == 0.0:  # accepted with a probability over 0.95 each time
+            while value == 0.0:  # each candidate is accepted with a probability above 0.95
                 x = normal()
                 v = (1.0 + c * x) ** 3
                 if v > 0.0 and math.log(1.0 - uniform()) < 0.5 * x * x + d - d * v + d * math.log(v):
@@ -112,7 +113,7 @@ def gamma(mean_s: float, cv2: float) -> Distribution:
 
 
 def lognormal(mean_s: float, cv2: float) -> Distribution:
-    """Its logarithm is normal: long, but with every moment."""
+    """Return a lognormal distribution, which has a long tail but finite moments."""
     _check_positive("mean", mean_s)
     _check_positive("cv²", cv2)
     sigma = math.sqrt(math.log1p(cv2))
@@ -126,7 +127,7 @@ def lognormal(mean_s: float, cv2: float) -> Distribution:
 
 
 def bounded_pareto(low_s: float, high_s: float, shape: float) -> Distribution:
-    """Heavy-tailed between two bounds: P(> x) falls as x^-shape."""
+    """Return a heavy-tailed distribution between two bounds, whose tail falls like x^-shape."""
     _check_positive("lower bound", low_s)
     _check_positive("shape", shape)
     if not low_s < high_s < math.inf:
@@ -148,9 +149,9 @@ def bounded_pareto(low_s: float, high_s: float, shape: float) -> Distribution:
 
 
 def recorded(durations_s: Sequence[float]) -> Distribution:
-    """Drawn from what was measured, each value as likely as any other.
+    """Return the empirical distribution of recorded durations.
 
-    Raises InputError for none at all, and for one that is negative or no number, with its place.
+    Raises InputError if there are none, one is negative or not finite, or all are 0.
     """
     values = tuple(durations_s)
     if not values:
@@ -171,7 +172,7 @@ def recorded(durations_s: Sequence[float]) -> Distribution:
 
 
 def from_moments(mean_s: float, cv2: float) -> Distribution:
-    """The usual law with these two moments: deterministic, gamma below 1, exponential at 1, hyperexponential above."""
+    """Return a distribution with this mean and cv²: deterministic at 0, gamma below 1, exponential at 1, else hyperexponential."""
     if not 0.0 <= cv2 < math.inf:
         raise InputError(f"a law with cv² {cv2}: it is finite and not negative")
     if cv2 == 0.0:
@@ -182,7 +183,7 @@ def from_moments(mean_s: float, cv2: float) -> Distribution:
 
 
 def _normal(rng: RandomSource) -> Sampler:
-    """Standard normal numbers, two at a time (Box and Muller)."""
+    """Return a sampler of standard normal numbers, using the Box-Muller transform."""
     uniform = rng.random
     spare: list[float] = []
 

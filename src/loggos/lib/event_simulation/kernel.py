@@ -1,11 +1,10 @@
-"""Virtual time and one queue of events.
+"""The simulation kernel: a virtual clock and an event queue.
 
-Rules:
-- An event is `(time, number, action, argument)` on a heap; those of equal time run in the order in which they were planned.
-- An action runs once, at its time, with its argument; it may plan further events, now or later, never earlier.
-- Time is in seconds of a virtual clock that starts at 0. The kernel knows no other clock, no chance, no meaning of its events.
+- An event is a tuple `(time, number, action, argument)` on a heap. Events with equal times run in the order of scheduling.
+- An action runs once, with its argument. It may schedule more events, but not in the past.
+- Time is in virtual seconds, starting at 0. The kernel uses no real clock and no randomness.
 
-Only what may have to be called off (`timer`) costs an object; everything else is a tuple.
+Only events that can be cancelled (`Kernel.timer`) allocate an object besides the tuple.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ Action: TypeAlias = Callable[[Any], object]
 
 
 class Timer:
-    """An event that can be called off: `Kernel.cancel`."""
+    """An event that can be cancelled with `Kernel.cancel`."""
 
     __slots__ = ("action", "argument")
 
@@ -32,44 +31,45 @@ class Timer:
 
     @property
     def is_pending(self) -> bool:
+        """Whether the timer has neither fired nor been cancelled."""
         return self.action is not None
 
 
 class Kernel:
-    """A virtual clock and what is to happen."""
+    """A virtual clock with a queue of scheduled events."""
 
     __slots__ = ("now_s", "_heap", "_number", "_cancelled", "_is_stopped")
 
     def __init__(self) -> None:
-        self.now_s = 0.0  # read by everybody, written here only
+        self.now_s = 0.0  # only the kernel writes this
         self._heap: list[tuple[float, int, Action, Any]] = []
         self._number = 0
-        self._cancelled = 0  # timers in the heap that will not fire
+        self._cancelled = 0  # cancelled timers that are still in the heap
         self._is_stopped = False
 
     @property
     def pending(self) -> int:
-        """Events still to come."""
+        """The number of events that have yet to run."""
         return len(self._heap) - self._cancelled
 
     def at(self, time_s: float, action: Action, argument: object = None) -> None:
-        """Plans an event for a time that is not past."""
+        """Schedule an event at a time that is not in the past."""
         assert time_s >= self.now_s, f"an event at {time_s} s, planned at {self.now_s} s"
         self._number = number = self._number + 1
         heapq.heappush(self._heap, (time_s, number, action, argument))
 
     def after(self, delay_s: float, action: Action, argument: object = None) -> None:
-        """Plans an event `delay_s` ≥ 0 from now."""
+        """Schedule an event `delay_s` seconds from the current time."""
         self.at(self.now_s + delay_s, action, argument)
 
     def timer(self, delay_s: float, action: Action, argument: object = None) -> Timer:
-        """Plans an event that may be called off."""
+        """Schedule an event that can be cancelled."""
         timer = Timer(action, argument)
         self.at(self.now_s + delay_s, _fire, timer)
         return timer
 
     def cancel(self, timer: Timer) -> bool:
-        """Calls it off. False: it has fired or was called off before."""
+        """Cancel a timer. Returns False if it has already fired or been cancelled."""
         if timer.action is None:
             return False
         timer.action = None
@@ -79,13 +79,14 @@ class Kernel:
         return True
 
     def stop(self) -> None:
-        """The run ends after the present event."""
+        """End the run after the current event."""
         self._is_stopped = True
 
     def run(self, until_s: float = math.inf, *, events_max: int = DES_EVENTS_MAX) -> int:
-        """Runs events up to and including `until_s`, then stands there; without it, until none is left. Gives how many ran.
+        """Run the events up to and including `until_s`, or all of them, and return how many ran.
 
-        Raises InputError after `events_max` events: a model that feeds itself without end.
+        The clock then advances to `until_s`, unless that is infinite or the run was stopped. Raises InputError after `events_max`
+        events, which catches models that never end.
         """
         heap, pop = self._heap, heapq.heappop
         self._is_stopped = False
@@ -107,7 +108,7 @@ class Kernel:
         return ran
 
     def _purge_cancelled(self) -> None:
-        """Takes cancelled timers out. In place: `run` holds the list."""
+        """Remove cancelled timers from the heap. It is changed in place, because `run` holds a reference to it."""
         self._heap[:] = [event for event in self._heap if event[2] is not _fire or event[3].action is not None]
         heapq.heapify(self._heap)
         self._cancelled = 0

@@ -1,7 +1,7 @@
-"""Chance, as the kernel takes it: handed in, never imported.
+"""The interface of random number sources, which the caller always passes in.
 
-Every purpose (arrivals, work, each policy) has a stream of its own, so that two policies meet the same requests at the same times
-whatever either of them draws: common random numbers, with which differences show in shorter runs.
+Each purpose (arrivals, work, each policy) has its own stream, so two policies see the same requests at the same times however
+many numbers they draw. With such common random numbers, differences show in shorter runs.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from typing import Protocol, TypeAlias
 
 
 class RandomSource(Protocol):
-    """Chance. `random.Random(seed)` is one."""
+    """A source of uniform random numbers, such as `random.Random(seed)`."""
 
     def random(self) -> float:
-        """In [0, 1)."""
+        """Return a uniform random number in [0, 1)."""
         ...
 
 
-# The stream for a purpose, the same for the same name. `lambda purpose: random.Random(f"{seed} {purpose}")` is one.
+# Returns the stream for a named purpose, for example `lambda purpose: random.Random(f"{seed} {purpose}")`.
 RandomStreams: TypeAlias = Callable[[str], RandomSource]

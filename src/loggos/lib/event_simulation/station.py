@@ -1,13 +1,14 @@
-"""Stations of equal servers that do work: first come first served, or processor sharing.
+"""Queueing stations with identical servers: first come first served, or processor sharing.
 
-A job is an amount of work, in seconds of a server of speed 1, and a token that the station hands back when it is done. Rules:
-- A station with `room` for K jobs, those being served included, refuses the one that would be K + 1.
-- `set_speed` changes what the work in progress still takes, from now on; speed 0 is a stall, and nothing is lost.
-- `fail` loses every job and refuses all others until `repair`.
-- What was planned for an end that moved is not called off but ignored when it comes: its number is not known any more.
+A job has an amount of work, in seconds at speed 1, and a token that the station passes back on completion.
 
-`jobs_s` and `busy_s` are the integrals over time of jobs present and of servers at work: with them Little's law and the
-utilisation law are checked instead of believed.
+- A station rejects arrivals while it holds `capacity` jobs, including those in service.
+- `set_speed` also affects the jobs in service. Speed 0 stalls the station without losing jobs.
+- `fail` drops all jobs, and the station rejects arrivals until `repair` is called.
+- An outdated completion event is not cancelled. It is recognised by its number and ignored.
+
+`jobs_s` and `busy_s` integrate the number of jobs and of busy servers over time, so that tests can verify Little's law and the
+utilisation law.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from loggos.lib.event_simulation.kernel import Kernel
 
 
 class Station(ABC):
-    """What both disciplines share. `done(token)` is called when a job has been served, after it has left."""
+    """The base class of both queueing disciplines. `done(token)` is called after a completed job has left the station."""
 
     __slots__ = (
         "_busy_s", "_done", "_jobs_s", "_kernel", "_since_s",
@@ -45,12 +46,12 @@ class Station(ABC):
         self.speed = _check_speed(speed)
         self.is_up = True
         self.in_system = 0
-        self.arrived = self.completed = self.refused = self.lost = 0  # arrived: those refused included
+        self.arrived = self.completed = self.refused = self.lost = 0  # `arrived` includes rejected jobs
         self._jobs_s = self._busy_s = 0.0
         self._since_s = kernel.now_s
 
     def arrive(self, work_s: float, token: object = None) -> bool:
-        """A job of so much work comes. False: it was refused."""
+        """Submit a job with `work_s` seconds of work. Returns False if the station is full or down."""
         assert work_s >= 0.0, f"a job of {work_s} s"
         self.arrived += 1
         if not self.is_up or self.in_system >= self.capacity:
@@ -62,13 +63,13 @@ class Station(ABC):
         return True
 
     def set_speed(self, speed: float) -> None:
-        """From now on a server does `speed` ≥ 0 seconds of work in a second."""
+        """Set the seconds of work that each server does per second. It must not be negative."""
         _check_speed(speed)
         self._update_integrals()
         self._change_speed(speed)
 
     def fail(self) -> list[Any]:
-        """Everything stops and is lost: the tokens, in the order of arrival."""
+        """Take the station down and drop all jobs. Returns their tokens in order of arrival."""
         self._update_integrals()
         tokens = self._clear()
         assert len(tokens) == self.in_system, "a job is neither served nor waiting"
@@ -78,21 +79,21 @@ class Station(ABC):
         return tokens
 
     def repair(self) -> None:
-        """It serves again, empty."""
+        """Bring a failed station back up, empty."""
         self.is_up = True
 
     @property
     def jobs_s(self) -> float:
-        """Jobs present, integrated until now; over the time: their mean number."""
+        """The number of jobs present, integrated over time. Divide it by the elapsed time to get the mean number."""
         return self._jobs_s + self.in_system * (self._kernel.now_s - self._since_s)
 
     @property
     def busy_s(self) -> float:
-        """Servers at work, integrated until now; over servers and time: the utilisation."""
+        """The number of busy servers, integrated over time. Divide it by the servers and the elapsed time to get the utilisation."""
         return self._busy_s + min(self.in_system, self.servers) * (self._kernel.now_s - self._since_s)
 
     def _update_integrals(self) -> None:
-        """Before `in_system` changes."""
+        """Advance both integrals to the current time. Call this before `in_system` changes."""
         now_s, present = self._kernel.now_s, self.in_system
         if present:
             passed_s = now_s - self._since_s
@@ -116,7 +117,7 @@ class Station(ABC):
 
 
 class FifoStation(Station):
-    """First come first served: one job per server, the others wait in the order of arrival."""
+    """A first-come-first-served station: each server works on one job, and the others wait in order of arrival."""
 
     __slots__ = ("_number", "_serving", "_waiting")
 
@@ -124,7 +125,7 @@ class FifoStation(Station):
         self, kernel: Kernel, done: Callable[[Any], object], *, servers: int = 1, capacity: float = math.inf, speed: float = 1.0
     ) -> None:
         super().__init__(kernel, done, servers=servers, capacity=capacity, speed=speed)
-        self._serving: dict[int, tuple[float, Any, float]] = {}  # number of its end: work left, token, since when; oldest first
+        self._serving: dict[int, tuple[float, Any, float]] = {}  # event number: (work left, token, start time), oldest first
         self._waiting: deque[tuple[float, Any]] = deque()
         self._number = 0
 
@@ -144,7 +145,7 @@ class FifoStation(Station):
     def _complete(self, number: int) -> None:
         job = self._serving.pop(number, None)
         if job is None:
-            return  # its speed has changed since, or the station has failed
+            return  # outdated: the speed has changed, or the station has failed
         self._leave()
         if self._waiting:
             self._serve(*self._waiting.popleft())
@@ -165,9 +166,10 @@ class FifoStation(Station):
 
 
 class ProcessorSharingStation(Station):
-    """Processor sharing: n jobs on c servers are served all at once, each at speed · min(1, c / n).
+    """A processor-sharing station: n jobs on c servers all progress at once, each at speed · min(1, c / n).
 
-    `_attained_s` is the work that a job present all the time would have been given; a job ends when it has grown by its work.
+    `_attained_s` is the service that a job would have received if it had been present throughout. A job completes when this has
+    grown by the job's work since its arrival.
     """
 
     __slots__ = ("_attained_s", "_at_s", "_ends", "_number", "_planned")
@@ -177,10 +179,10 @@ class ProcessorSharingStation(Station):
     ) -> None:
         super().__init__(kernel, done, servers=servers, capacity=capacity, speed=speed)
         self._attained_s = 0.0
-        self._at_s = kernel.now_s  # when it was that
-        self._ends: list[tuple[float, int, Any]] = []  # a heap: attained work at its end, number of arrival, token
+        self._at_s = kernel.now_s  # when `_attained_s` was last updated
+        self._ends: list[tuple[float, int, Any]] = []  # a heap of (attained service at completion, arrival number, token)
         self._number = 0
-        self._planned = 0  # the number of the one planned end that holds
+        self._planned = 0  # the number of the only valid completion event
 
     def _admit(self, work_s: float, token: object) -> None:
         self._advance(len(self._ends))
@@ -189,12 +191,12 @@ class ProcessorSharingStation(Station):
         self._schedule_completion()
 
     def _advance(self, jobs: int) -> None:
-        """Up to now, for the jobs present until now."""
+        """Advance the attained service to the current time, given that `jobs` jobs were present since the last update."""
         now_s = self._kernel.now_s
         if jobs:
             self._attained_s += (now_s - self._at_s) * self.speed * min(1.0, self.servers / jobs)
         else:
-            self._attained_s = 0.0  # nobody is left who counts from it: it stays small, and so exact
+            self._attained_s = 0.0  # no job depends on it, and resetting it preserves precision
         self._at_s = now_s
 
     def _schedule_completion(self) -> None:
@@ -207,10 +209,10 @@ class ProcessorSharingStation(Station):
 
     def _complete(self, planned: int) -> None:
         if planned != self._planned:
-            return  # somebody came or left since, or the speed has changed
+            return  # outdated: the set of jobs or the speed has changed
         self._advance(len(self._ends))
         end_s, _, token = heapq.heappop(self._ends)
-        self._attained_s = end_s  # up to rounding it is there already
+        self._attained_s = end_s  # this only corrects rounding error
         self._leave()
         self._schedule_completion()
         self._done(token)

@@ -1,11 +1,13 @@
-"""What a simulation showed, and how sure it is.
+"""Output analysis for simulations: quantiles, confidence intervals and warm-up detection.
 
-- Quantiles are exact: of all values, by linear interpolation between order statistics (Hyndman and Fan's type 7).
-- Values of one run depend on each other. They are cut into sections long enough to be nearly independent; the spread of the
-  statistic over the sections gives its interval (batch means, for quantiles and ratios alike). Independent runs: `replication_estimate`.
-- What an empty system shows at first is cut off: by a given share, or where MSER-5 says.
-Sources: Law, Simulation Modeling and Analysis (5th ed.), chapter 9; Asmussen and Glynn, Stochastic Simulation (2007), III.5, IV.5
-(sectioning); White, An effective truncation heuristic for bias reduction in simulation output (1997); Abramowitz and Stegun 26.7.
+- Quantiles are exact, with linear interpolation between order statistics (Hyndman and Fan's type 7).
+- The values of one run are correlated. `batch_estimate` splits them into sections that are long enough to be nearly independent,
+  which generalises batch means to any statistic. For independent runs, use `replication_estimate`.
+- `warm_up_length` finds the initial transient by MSER-5.
+
+Sources: Law, Simulation Modeling and Analysis (5th ed.), chapter 9; Asmussen and Glynn, Stochastic Simulation (2007), III.5 and
+IV.5 (sectioning); White, An effective truncation heuristic for bias reduction in simulation output (1997); Abramowitz and Stegun
+26.7.
 """
 
 from __future__ import annotations
@@ -17,12 +19,12 @@ from typing import NamedTuple
 from loggos.base.errors import InputError
 
 CONFIDENCE = 0.95
-SECTIONS = 20  # few enough to be long, many enough that Student's t is near 2
+SECTIONS = 20  # few enough for long sections, and enough for a Student's t near 2
 MSER_GROUP = 5
 
 
 class Estimate(NamedTuple):
-    """A value and the interval that holds the true one with the confidence asked for."""
+    """A value with its confidence interval."""
 
     value: float
     low: float
@@ -30,6 +32,7 @@ class Estimate(NamedTuple):
 
     @property
     def half_width(self) -> float:
+        """Half the width of the interval."""
         return (self.high - self.low) / 2.0
 
     def __str__(self) -> str:
@@ -38,12 +41,12 @@ class Estimate(NamedTuple):
 
 
 def mean(values: Sequence[float]) -> float:
-    """The arithmetic mean of at least one value."""
+    """Return the arithmetic mean of at least one value."""
     return math.fsum(values) / len(values)
 
 
 def quantile(ordered: Sequence[float], share: float) -> float:
-    """The value below which `share` (0 to 1) of `ordered` lies; `ordered` is sorted, with at least one value."""
+    """Return the quantile `share` (0 to 1) of a sorted, non-empty sequence."""
     assert ordered and 0.0 <= share <= 1.0
     index = share * (len(ordered) - 1)
     below = int(index)
@@ -52,15 +55,12 @@ def quantile(ordered: Sequence[float], share: float) -> float:
 
 
 def quantile_of(share: float) -> Callable[[Sequence[float]], float]:
-    """The statistic for `sectioned`: that quantile of values in any order."""
+    """Return a statistic for `batch_estimate` that computes this quantile of unsorted values."""
     return lambda values: quantile(sorted(values), share)
 
 
 def replication_estimate(values: Sequence[float], confidence: float = CONFIDENCE) -> Estimate:
-    """The mean of independent results, one per run, with Student's interval.
-
-    Raises InputError for fewer than two: one run has no spread.
-    """
+    """Return the mean of the results of independent runs, with a Student's t interval. Raises InputError for fewer than two."""
     if len(values) < 2:
         raise InputError(f"{len(values)} run(s): an interval needs at least two; run it again with other seeds")
     middle = mean(values)
@@ -75,9 +75,9 @@ def batch_estimate(
     sections: int = SECTIONS,
     confidence: float = CONFIDENCE,
 ) -> Estimate:
-    """A statistic of one run's values, in their order in time, with the interval that its spread over `sections` parts gives.
+    """Return a statistic of one run's values, which are in time order, with an interval from its variation across sections.
 
-    Raises InputError for fewer than two values per section.
+    Raises InputError if there are fewer than two sections, or fewer than two values per section.
     """
     length = len(values) // sections
     if sections < 2 or length < 2:
@@ -89,9 +89,9 @@ def batch_estimate(
 
 
 def warm_up_length(values: Sequence[float]) -> int:
-    """How many of the first values to leave out: MSER-5, never more than half.
+    """Return how many initial values to discard, by MSER-5, and at most half of them.
 
-    The truncation with the least standard error of the mean of what remains, over means of five values.
+    MSER-5 averages groups of five values, and picks the truncation that minimises the standard error of the remaining mean.
     """
     groups = [mean(values[start : start + MSER_GROUP]) for start in range(0, len(values) - MSER_GROUP + 1, MSER_GROUP)]
     best, least = 0, math.inf
@@ -107,7 +107,7 @@ def warm_up_length(values: Sequence[float]) -> int:
 
 
 def student_t(confidence: float, dof: int) -> float:
-    """The t with P(|T| ≤ t) = confidence, T of Student's law with `freedom` ≥ 1 degrees of freedom."""
+    """Return the t with P(|T| ≤ t) = `confidence`, for Student's t distribution with `dof` degrees of freedom."""
     assert 0.0 < confidence < 1.0 and dof >= 1
     low, high = 0.0, 1.0
     while _t_probability(high, dof) < confidence:
@@ -122,7 +122,7 @@ def student_t(confidence: float, dof: int) -> float:
 
 
 def _t_probability(t: float, dof: int) -> float:
-    """P(|T| ≤ t): the finite sums of Abramowitz and Stegun 26.7.3 and 26.7.4."""
+    """Return P(|T| ≤ t), by the finite sums of Abramowitz and Stegun 26.7.3 and 26.7.4."""
     angle = math.atan2(t, math.sqrt(dof))
     cosine2 = math.cos(angle) ** 2
     is_odd = dof % 2
@@ -137,7 +137,7 @@ def _t_probability(t: float, dof: int) -> float:
 
 
 def _half_width(parts: Sequence[float], middle: float, confidence: float) -> float:
-    """Student's half width around `middle`, from parts that are independent."""
+    """Return the half-width of the Student's t interval around `middle`, from independent estimates."""
     count = len(parts)
     variance = math.fsum((part - middle) ** 2 for part in parts) / (count - 1)
     return student_t(confidence, count - 1) * math.sqrt(variance / count)

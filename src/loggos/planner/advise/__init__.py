@@ -1,12 +1,12 @@
-"""Advice: from what an application needs to the services and configuration that fit, why, and what is given up.
+"""Architecture advice: which services and configuration suit an application, why, and with which trade-offs.
 
-    requirements.py       the needs, from TOML
-    questionnaire.py   the same, asked one by one
-    voter_layouts.py     where voters go among regions: what a write costs, and what is survived
-    service_catalog.py    what Loggos has today, what is planned, and what each was measured to do
-    rules.py       the rules as data: when they apply, and the words they add
-    advice.py      needs and rules to an advice
-    sample.py      a sample application
+    requirements.py      the application's requirements, read from TOML
+    questionnaire.py     the same requirements as interactive questions
+    voter_layouts.py     placement of voters across regions, with write latency and fault tolerance
+    service_catalog.py   existing and planned services, with their benchmark results
+    rules.py             the advice rules as data: a condition and a text each
+    advice.py            evaluation of the rules
+    sample.py            a sample application
 
-Pure: text in, records out.
+Nothing in this package does I/O.
 """

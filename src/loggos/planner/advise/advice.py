@@ -1,8 +1,8 @@
-"""Needs to advice: which services, in which state, configured how, why, and what is given up.
+"""Evaluates the advice rules for an application's requirements.
 
-Rules: a service is named only if something that it does is needed; one that is not built yet is never called fitting, and what
-to use today is said with it; a need beyond a service's measured reach is a limit, with the figure. Pure; the same needs give the
-same advice. The rules themselves are data in rules.py.
+A service is listed only if the application needs something that it provides. A service that is not built yet is never
+recommended; the advice names an alternative instead. A requirement beyond what a service was measured to handle is reported as a
+limit, with the number. The result is deterministic. The rules themselves are in rules.py.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ RULE_KINDS: Final = ("why", "configure", "give up", "limit", "measure")
 
 @dataclass(frozen=True, slots=True)
 class ServiceVerdict:
-    """What is said of one service."""
+    """The advice about one service."""
 
     service: CatalogEntry
     answer: Answer
@@ -34,7 +34,7 @@ class ServiceVerdict:
 
     @property
     def instead(self) -> str:
-        """What to use today, if this service is not the answer today; empty otherwise."""
+        """The alternative to use, or an empty string if this service is recommended."""
         if self.answer == "use it":
             return ""
         return self.service.beyond if self.answer == "use something else" and self.service.beyond else self.service.instead
@@ -42,8 +42,11 @@ class ServiceVerdict:
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    """`layouts`: where voters could go, the recommended one first; empty when nothing needs a cell of its own. `meets`: it
-    survives and is available as asked."""
+    """The advice for one application.
+
+    `layouts` holds possible voter placements, the recommended one first. It is empty if the application needs no coordination
+    service. `meets` is true if the recommended layout has the requested fault tolerance and availability.
+    """
 
     needs: Needs
     verdicts: tuple[ServiceVerdict, ...]
@@ -52,12 +55,12 @@ class Advice:
 
     @property
     def fits(self) -> bool:
-        """Everything that is needed can be had from Loggos today, as it was asked for."""
+        """Whether the existing services meet every requirement."""
         return self.meets and all(verdict.answer == "use it" for verdict in self.verdicts)
 
     @property
     def summary(self) -> str:
-        """The answer in a sentence or two."""
+        """The advice in one or two sentences."""
         by_answer = {answer: [v for v in self.verdicts if v.answer == answer] for answer in ANSWERS}
         parts = []
         for answer, verdicts in by_answer.items():
@@ -80,7 +83,7 @@ ANSWERS: Final[dict[Answer, str]] = {
 
 
 def advise(needs: Needs) -> Advice:
-    """Advice for these needs; InputError if they contradict themselves."""
+    """Return the advice for these requirements. Raises InputError if they contradict each other."""
     check(needs)
     found = voter_layouts.ranked_layouts(needs)
     situation = RuleContext(needs, found[0])
@@ -92,7 +95,7 @@ def advise(needs: Needs) -> Advice:
 
 
 def evaluate_service(service: CatalogEntry, situation: RuleContext) -> ServiceVerdict:
-    """Every rule of the service that applies."""
+    """Apply the rules of one service and return its verdict."""
     parts: dict[str, list[str]] = {kind: [] for kind in RULE_KINDS}
     for rule in RULES:
         if rule.service == service.name and rule.when(situation):

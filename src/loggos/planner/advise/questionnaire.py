@@ -1,7 +1,7 @@
-"""The needs of an application, asked one by one: each question with its choices and its default. Data and parsing.
+"""The questionnaire for an application's requirements, and the parsing of its answers.
 
-Rules: every question has a default that is safe for a small application; questions that the answers so far make pointless are not
-asked. Knows no terminal: the command line asks, this says what and reads the answers.
+Every question has a default that suits a small application. A question is skipped if earlier answers make it irrelevant. The
+command line does the terminal I/O.
 """
 
 from __future__ import annotations
@@ -18,7 +18,11 @@ Answers = Mapping[str, str]
 
 
 class Question(NamedTuple):
-    """`key`: of Needs. `choices`: none means a number or names; `many`: several, with commas between. `when`: whether to ask."""
+    """One question, for the field `key` of `Needs`.
+
+    Without `choices` the answer is a number or free text. `many` allows a comma-separated list. `when` decides from the earlier
+    answers whether to ask.
+    """
 
     key: str
     text: str
@@ -29,6 +33,7 @@ class Question(NamedTuple):
 
 
 def has_several_regions(answers: Answers) -> bool:
+    """Return whether the answers name more than one region."""
     return "," in answers.get("regions", "")
 
 
@@ -67,7 +72,7 @@ COUNTS: Final = ("clients", "zones")
 
 
 def parse_answer(question: Question, answer: str) -> Any:
-    """The answer as Needs keeps it; InputError says what is expected."""
+    """Convert an answer to the type of its field in `Needs`. Raises InputError if it is invalid."""
     text = answer.strip()
     parts = [part.strip() for part in text.split(",") if part.strip()]
     for part in parts if question.many else [text]:
@@ -86,7 +91,7 @@ def parse_answer(question: Question, answer: str) -> Any:
 
 
 def needs_from_answers(answers: Answers) -> Needs:
-    """Needs from answers by key; questions without an answer keep their default. InputError if they make no sense."""
+    """Build requirements from answers by key, using defaults for missing answers. Raises InputError if they are invalid."""
     data = {question.key: parse_answer(question, answers.get(question.key, question.default)) for question in QUESTIONS}
     try:
         return check(msgspec.convert(data, Needs), "answers")

@@ -1,7 +1,7 @@
-"""What an application needs, in its own terms: what it shares, how strict that must be, how much of it, how quick, from where.
+"""An application's requirements: what it shares, with which consistency, at which rates, and from which regions.
 
-Rules: unknown keys are refused with their line; `uses` must be said; every other field has a default that a small application
-would answer, so that a file says only what matters. Knows no service.
+Unknown keys are rejected with their line number. Only `uses` is required; the other fields have defaults that suit a small
+application. This module does not depend on any service.
 """
 
 from __future__ import annotations
@@ -28,16 +28,19 @@ USES: Final[Mapping[Use, str]] = {
     "services": "processes that must be placed on machines and kept running",
     "requests": "requests that are spread over several servers",
 }
-WAN_MS: Final = (40.0, 80.0, 120.0)  # low, usual and high round trip between regions, where it was not measured
-ZONE_RTT_MS: Final = 1.0  # between zones of one region, where it was not measured
+WAN_MS: Final = (40.0, 80.0, 120.0)  # low, typical and high round-trip time between regions, if none is given
+ZONE_RTT_MS: Final = 1.0  # round-trip time between zones of one region, if none is given
 
 Rate = Annotated[float, Meta(ge=0)]
 Positive = Annotated[float, Meta(gt=0)]
 
 
 class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`uses`: what is shared. Rates at the peak; `latency_ms` is what most writes may take. `rtt_ms`: round trips between
-    regions, by "one-other"; `home`: the region where most writes come from, the first one unless told."""
+    """The requirements of one application.
+
+    `uses` lists what its processes share. Rates are peak rates, and `latency_ms` is the latency objective for most writes.
+    `rtt_ms` maps "region-region" to a round-trip time. `home` is the region where most writes originate, by default the first.
+    """
 
     uses: Annotated[list[Use], Meta(min_length=1)]
     name: str = "application"
@@ -63,29 +66,32 @@ class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def home_region(self) -> str:
+        """The region where most writes originate."""
         return self.home or self.regions[0]
 
     @property
     def write_mb_per_s(self) -> float:
+        """The peak write throughput in MB/s."""
         return self.writes_per_s * self.item_kb / 1000
 
     def uses_any(self, *uses: Use) -> bool:
+        """Return whether the application has at least one of these uses."""
         return any(use in self.uses for use in uses)
 
     def rtt(self, one: str, other: str) -> float:
-        """The round trip in ms: as given, or the usual one."""
+        """Return the round-trip time between two regions in ms, or a typical value if none was given."""
         if one == other:
             return self.rtt_ms.get(f"{one}-{one}", ZONE_RTT_MS if self.zones > 1 else ZONE_RTT_MS / 2)
         return self.rtt_ms.get(f"{one}-{other}", self.rtt_ms.get(f"{other}-{one}", WAN_MS[1]))
 
     def assumed_rtt_pairs(self) -> list[tuple[str, str]]:
-        """Pairs of regions whose round trip was not given."""
+        """Return the pairs of regions for which no round-trip time was given."""
         pairs = combinations(self.regions, 2)
         return [pair for pair in pairs if f"{pair[0]}-{pair[1]}" not in self.rtt_ms and f"{pair[1]}-{pair[0]}" not in self.rtt_ms]
 
 
 def parse(text: str, where: str = "needs") -> Needs:
-    """The needs that a TOML text states; InputError says what is wrong, and on which line."""
+    """Parse requirements from TOML. Raises InputError with the line of the first problem."""
     try:
         needs = read(text, Needs, where)
     except InputError as error:
@@ -99,14 +105,14 @@ def parse(text: str, where: str = "needs") -> Needs:
 
 
 def check(needs: Needs, where: str = "needs") -> Needs:
-    """The same for needs that were built by code or answers."""
+    """Validate requirements that did not come from a file, and return them. Raises InputError for the first problem."""
     for _, problem in find_problems(needs):
         raise InputError(f"{where}: {problem}")
     return needs
 
 
 def find_problems(needs: Needs) -> list[tuple[str, str]]:
-    """What types and ranges cannot say: (key, what is wrong and what to write)."""
+    """Return (key, message) for each inconsistency that the field types and ranges cannot express."""
     found: list[tuple[str, str]] = []
     if first_duplicate(needs.regions):
         found.append(("regions", f"regions names {first_duplicate(needs.regions)!r} twice: name each once"))
@@ -124,4 +130,5 @@ def find_problems(needs: Needs) -> list[tuple[str, str]]:
 
 
 def first_duplicate(names: Sequence[str]) -> str:
+    """Return the first name that occurs twice, or an empty string."""
     return next((name for number, name in enumerate(names) if name in names[:number]), "")

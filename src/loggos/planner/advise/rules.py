@@ -1,8 +1,11 @@
-"""The rules of advice, as data: each says for which service, when it applies, and what it adds to that service's verdict.
+"""The advice rules as data. Each rule has a service, a condition, and a text that it adds to that service's verdict.
 
-Rules: a condition looks only at the needs and at the voter layout that leads; words say why in a sentence, with the figure that
-decided. Kinds: why, configure, give up, limit (the need is beyond the service), measure. Pure.
-Sources: Gilbert and Lynch, Brewer's Conjecture (2002), for CAP; Abadi (2012) for PACELC; service_catalog.py for measured figures.
+A condition sees only the requirements and the best voter layout. A text gives the reason in one sentence, with the deciding
+number. The kinds of rule are "why", "configure", "give up" (a trade-off), "limit" (the requirement exceeds the service) and
+"measure".
+
+Sources: Gilbert and Lynch, Brewer's Conjecture (2002), for CAP; Abadi (2012) for PACELC; service_catalog.py for benchmark
+results.
 """
 
 from __future__ import annotations
@@ -18,13 +21,15 @@ RuleKind = Literal["why", "configure", "give up", "limit", "measure"]
 
 
 class RuleContext(NamedTuple):
-    """What a rule may look at."""
+    """The input of a rule: the requirements and the best voter layout."""
 
     needs: Needs
     best: VoterLayout
 
 
 class AdviceRule(NamedTuple):
+    """A rule that adds `text` to the verdict about `service` if `when` is true."""
+
     service: str
     kind: RuleKind
     when: Callable[[RuleContext], bool]
@@ -43,28 +48,33 @@ USES_BY_SERVICE: Final[dict[str, tuple[Use, ...]]] = {
 
 
 def always(_: RuleContext) -> bool:
+    """Return true: the condition of an unconditional rule."""
     return True
 
 
 def constant_text(text: str) -> Callable[[RuleContext], str]:
+    """Return a rule text that does not depend on the context."""
     return lambda _: text
 
 
 def several_regions(context: RuleContext) -> bool:
+    """Return whether the application runs in more than one region."""
     return len(context.needs.regions) > 1
 
 
 def spans_regions(context: RuleContext) -> bool:
-    """The leading layout has voters in several regions."""
+    """Return whether the best layout has voters in more than one region."""
     return sum(count > 0 for count in context.best.voters) > 1
 
 
 def describe_remote_writes(context: RuleContext) -> str:
+    """Describe the write latency of clients that are far from the leader."""
     text = f"clients far from the leader pay their own way to it: up to {context.best.write_far_ms:.3g} ms a write"
     return f"{text}, where {context.best.write_home_ms:.3g} ms is paid from {context.needs.home_region}"
 
 
 def describe_pacelc(context: RuleContext) -> str:
+    """Describe the trade-off between consistency, availability and latency."""
     if context.needs.consistency == "eventual":
         return (
             "in a partition the minority side stops writing although stale answers would have done (CAP: consistency before"
@@ -76,11 +86,12 @@ def describe_pacelc(context: RuleContext) -> str:
 
 
 def tree_gb(context: RuleContext) -> float:
-    """What of the data the coordination tree would hold: all, unless events, files or jobs hold the bulk."""
+    """Return the GB of data that the znode tree would hold: all of it, unless streams, files or jobs hold the bulk."""
     return 0.0 if context.needs.uses_any("events", "files", "batch") else context.needs.data_gb
 
 
 def misses_latency_objective(context: RuleContext) -> bool:
+    """Return whether a write from the home region exceeds the latency objective."""
     return context.best.write_home_ms + s.WRITE_MS > context.needs.latency_ms
 
 

@@ -1,4 +1,4 @@
-"""A sample application and a sample intent, as TOML: what the documentation shows and the tour plans for."""
+"""Sample requirements and a sample intent as TOML, used by the documentation and the tour."""
 
 from __future__ import annotations
 
@@ -103,5 +103,5 @@ network_mb_per_s = 625
 
 
 def sample_needs() -> Needs:
-    """What the sample application needs."""
+    """Return the requirements of the sample application."""
     return parse(SAMPLE_NEEDS, "sample needs")

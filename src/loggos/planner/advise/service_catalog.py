@@ -1,6 +1,6 @@
-"""What Loggos has today and what is planned, with the figures that its own benchmarks measured. Data.
+"""The existing and planned services, with benchmark results and size limits that the advice rules use.
 
-Keep it in step with the table in README.md and with bench/RESULTS.md: advice that promises what is not there is worse than none.
+Keep this file consistent with README.md and bench/RESULTS.md, so that the advice promises only what exists.
 """
 
 from __future__ import annotations
@@ -11,7 +11,11 @@ ServiceState = Literal["works today", "a library today", "planned"]
 
 
 class CatalogEntry(NamedTuple):
-    """`instead`: the well-known system for what Loggos does not do yet. `beyond`: for needs that no system of its kind meets."""
+    """One service of Loggos.
+
+    `instead` names the established system to use if the service is missing or too small. `beyond` names an alternative for
+    requirements that no system of this kind meets.
+    """
 
     name: str
     what: str
@@ -35,17 +39,17 @@ SERVICES: Final = (
     CatalogEntry("balance", "spreading requests over servers", "a library today", "HAProxy or Envoy"),
 )
 
-# Three nodes on one machine with 2 cores, 100-byte values, fdatasync by a quorum before every acknowledgement: bench/RESULTS.md.
-# Another machine differs; `loggos bench coordination` measures it.
+# Measured with three nodes on one 2-core machine, 100-byte values, and fdatasync on a quorum before every acknowledgement (see
+# bench/RESULTS.md). Run `loggos bench coordination` to measure another machine.
 WRITES_PER_S: Final = 13_111.0  # 50 clients, one write at a time each; p99 8.5 ms
 WRITES_PIPELINED_PER_S: Final = 78_882.0
 READS_PER_S: Final = 46_867.0
 WRITE_MS: Final = 1.16  # one client, median
-FAILOVER_MS: Final = 27.0  # the leader is killed: median; 0.6 s if it is only paused
-NODE_MIB: Final = 66.0  # resident, after that run
-ITEM_KB_MAX: Final = 1024.0  # one request
-TREE_GB_MAX: Final = 2.0  # a rule of thumb: all of it is in every node's memory, and is read at every start
-CLIENTS_MAX: Final = 10_000  # a rule of thumb: sessions of one cell
-NODES_MAX: Final = 7  # what Loggos is built for
+FAILOVER_MS: Final = 27.0  # median after the leader is killed; 0.6 s if it is paused
+NODE_MIB: Final = 66.0  # resident memory after that run
+ITEM_KB_MAX: Final = 1024.0  # the maximum size of one request
+TREE_GB_MAX: Final = 2.0  # rule of thumb: every node keeps the tree in memory and loads it at startup
+CLIENTS_MAX: Final = 10_000  # rule of thumb: sessions per cluster
+NODES_MAX: Final = 7  # the largest cluster that Loggos is designed for
 STREAM_MB_PER_S_MAX: Final = 200.0  # a rule of thumb: seven nodes, three replicas, pure Python
 FILES_TB_MAX: Final = 50.0  # a rule of thumb: seven machines with a few disks each

@@ -1,9 +1,10 @@
-"""Where voters go among regions: every sensible layout, what a write and a read cost there, and what it survives.
+"""Ranks the ways to place voters across regions by write latency, availability and fault tolerance.
 
-A write is chosen when the leader and enough other voters have it, so it takes the round trip to the nearest of them that make a
-majority; a client elsewhere adds its own round trip to the leader. More voters buy availability and never speed; regions buy
-survival and cost round trips. Availability is exact. Pure.
-Source: Lamport, Paxos Made Simple (2001); Abadi, Consistency Tradeoffs in Modern Distributed Database System Design (2012).
+A write commits when a majority of the voters has it, so it takes one round trip from the leader to the farthest member of the
+nearest majority. A client in another region adds its own round trip to the leader. More voters raise availability but never lower
+latency. More regions tolerate larger failures but add round trips. Availability is computed exactly.
+
+Sources: Lamport, Paxos Made Simple (2001); Abadi, Consistency Tradeoffs in Modern Distributed Database System Design (2012).
 """
 
 from __future__ import annotations
@@ -14,13 +15,16 @@ from typing import Final, NamedTuple
 from loggos.planner.advise.requirements import Needs
 from loggos.planner.maths.availability import FailureDomain, majority
 
-VOTERS_MAX: Final = 7  # more slow every write and survive what hardly happens
+VOTERS_MAX: Final = 7  # more voters slow every write, and only help with very rare failures
 SHOWN_MAX: Final = 4
 
 
 class VoterLayout(NamedTuple):
-    """Voters for each region, in the order of `Needs.regions`, with the leader in `leader`. Latencies in ms of network alone:
-    `write_home` for clients in the home region, `write_far` for those in the worst one."""
+    """A placement of voters: `voters` holds a count per region, in the order of `Needs.regions`, and `leader` is a region.
+
+    The latencies cover network time only. `write_home_ms` applies to clients in the home region, and `write_far_ms` to clients in
+    the farthest region.
+    """
 
     voters: tuple[int, ...]
     leader: str
@@ -31,18 +35,23 @@ class VoterLayout(NamedTuple):
 
     @property
     def total(self) -> int:
+        """The number of voters."""
         return sum(self.voters)
 
     def describe(self, regions: Sequence[str]) -> str:
+        """Return the layout as text, such as "3 voters: 2 in dublin, 1 in paris; the leader in dublin"."""
         where = ", ".join(f"{count} in {region}" for region, count in zip(regions, self.voters, strict=True) if count)
         return f"{self.total} voter{'s' if self.total > 1 else ''}: {where}; the leader in {self.leader}"
 
 
 def ranked_layouts(needs: Needs) -> list[VoterLayout]:
-    """All layouts of 1, 3, 5 or 7 voters, best first: those that survive what is asked and are available enough, by the latency
-    of a write from home, then by the fewest voters, then by the latency from the worst region."""
+    """Return all layouts of 1, 3, 5 or 7 voters, best first.
+
+    Layouts that meet the requirements come first. Ties are broken by write latency from the home region, then by the number of
+    voters, then by write latency from the farthest region.
+    """
     found = []
-    shares: dict[tuple[int, ...], float] = {}  # regions are equal: how the voters are split decides, not where the parts are
+    shares: dict[tuple[int, ...], float] = {}  # regions are alike, so availability depends only on the split
     for total in range(1, VOTERS_MAX + 1, 2):
         for voters in voter_splits(total, len(needs.regions)):
             split = tuple(sorted(voters, reverse=True))
@@ -54,7 +63,7 @@ def ranked_layouts(needs: Needs) -> list[VoterLayout]:
 
 
 def rank_key(needs: Needs, layout: VoterLayout) -> tuple[int, float, int, float, float, tuple[int, ...]]:
-    """Smaller is better. Where no layout survives what is asked, what survives most of it comes first."""
+    """Return a sort key, smaller for better layouts. Layouts that miss the requirements rank by how large a failure they survive."""
     missing = (
         0 if meets_needs(needs, layout) else 1 + max(0, LOSS_LEVELS.index(needs.survive) - LOSS_LEVELS.index(layout.survives))
     )
@@ -66,12 +75,12 @@ LOSS_LEVELS: Final = ("nothing", "node", "zone", "region")
 
 
 def meets_needs(needs: Needs, layout: VoterLayout) -> bool:
-    """It survives what is asked for, and is available enough."""
+    """Return whether the layout has the requested fault tolerance and availability."""
     return LOSS_LEVELS.index(layout.survives) >= LOSS_LEVELS.index(needs.survive) and layout.availability >= needs.availability
 
 
 def voter_splits(total: int, region_count: int) -> Iterator[tuple[int, ...]]:
-    """Every way to put `total` voters into `places` regions."""
+    """Yield every way to distribute `total` voters over `region_count` regions."""
     if region_count == 1:
         yield (total,)
         return
@@ -81,6 +90,7 @@ def voter_splits(total: int, region_count: int) -> Iterator[tuple[int, ...]]:
 
 
 def evaluate_layout(needs: Needs, voters: tuple[int, ...], leader: str, available: float) -> VoterLayout:
+    """Compute the write latencies and fault tolerance of one placement of voters and leader."""
     chosen = commit_ms(needs, voters, leader)
     far = max(needs.rtt(region, leader) if region != leader else 0.0 for region in needs.regions)
     home = needs.rtt(needs.home_region, leader) if needs.home_region != leader else 0.0
@@ -88,7 +98,7 @@ def evaluate_layout(needs: Needs, voters: tuple[int, ...], leader: str, availabl
 
 
 def commit_ms(needs: Needs, voters: Sequence[int], leader: str) -> float:
-    """From the leader to the nearest voters that make a majority with it, and back."""
+    """Return the round-trip time in ms from the leader to the nearest voters that form a majority with it."""
     trips: list[float] = []
     for region, count in zip(needs.regions, voters, strict=True):
         others = count - (region == leader)
@@ -98,11 +108,12 @@ def commit_ms(needs: Needs, voters: Sequence[int], leader: str) -> float:
 
 
 def split_over_zones(count: int, zones: int) -> list[int]:
+    """Spread `count` voters evenly over the zones, and return the count per zone."""
     return [count // zones + (zone < count % zones) for zone in range(zones)]
 
 
 def largest_loss_survived(needs: Needs, voters: Sequence[int]) -> str:
-    """The largest single loss after which a majority is left."""
+    """Return the largest single failure that leaves a majority: "region", "zone", "node" or "nothing"."""
     total = sum(voters)
     left_needed = total // 2 + 1
     if len(needs.regions) > 1 and total - max(voters) >= left_needed:
@@ -114,7 +125,7 @@ def largest_loss_survived(needs: Needs, voters: Sequence[int]) -> str:
 
 
 def majority_availability(needs: Needs, voters: Sequence[int]) -> float:
-    """The share of time in which a majority works."""
+    """Return the fraction of time during which a majority of the voters is up."""
     regions = []
     for count in voters:
         zones = [
@@ -128,7 +139,7 @@ def majority_availability(needs: Needs, voters: Sequence[int]) -> float:
 
 
 def explain_infeasible(needs: Needs) -> str:
-    """What no layout can make up for, and what would help; "": nothing that is known."""
+    """Return why no layout can survive the requested failure, and what would help. The result is empty if no reason is known."""
     if needs.survive == "region" and len(needs.regions) < 3:
         named = " and ".join(needs.regions)
         count = "two regions" if len(needs.regions) == 2 else "one region"
@@ -139,7 +150,7 @@ def explain_infeasible(needs: Needs) -> str:
 
 
 def select_alternatives(needs: Needs, found: Sequence[VoterLayout]) -> list[VoterLayout]:
-    """The best layout, and others that buy something with what they cost: more survival, more availability, less latency."""
+    """Return the best layout, followed by alternatives that tolerate more failures or have lower latency."""
     if not found:
         return []
     shown = [found[0]]
@@ -153,4 +164,5 @@ def select_alternatives(needs: Needs, found: Sequence[VoterLayout]) -> list[Vote
 
 
 def latency_key(layout: VoterLayout) -> tuple[float, int, float, tuple[int, ...]]:
+    """Return a sort key that orders layouts by write latency from the home region."""
     return (layout.write_home_ms, layout.total, layout.write_far_ms, tuple(-count for count in layout.voters))

@@ -1,10 +1,10 @@
-"""Models from measurements: parameters with their intervals, how good they are, and the range in which they hold. Pure.
+"""Fits models to measurements, with confidence intervals, goodness of fit and a valid range.
 
-    points.py    what was measured: pairs of load and value, checked
-    models.py    what can be fitted: scalability laws, queues, demands, lines, powers
-    regression.py   least squares with bounds, standard errors, intervals
-    fit.py       `fit(models, points)`: the model that best predicts what it has not seen, and its predictions
-    service_demands.py   service demands of several classes of requests from utilisation and throughputs
+    points.py            validated pairs of load and measured value
+    models.py            the curves: scalability laws, queues, service demand, linear and power laws
+    regression.py        bounded least squares, standard errors and intervals
+    fit.py               model selection by cross-validation, and predictions
+    service_demands.py   service demands per request class, from utilisation and throughput
 
-Must not know: where measurements come from, prices, plans.
+This package does no I/O, and must not depend on data sources, prices or plans.
 """

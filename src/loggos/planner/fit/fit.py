@@ -1,10 +1,11 @@
-"""`fit(models, points)`: the model that best predicts what it has not seen, with intervals, goodness and the range it holds in.
+"""Selects the model with the smallest cross-validation error, and predicts with it.
 
-Models are compared by held-back error: each is fitted to some of the points and judged by the others. Points without order are
-held back by load, one load (or a tenth of the loads) at a time; points in time order are each predicted from those before them.
-Predictions beyond twice the largest measured load are refused unless forced: nothing measured supports them.
-Source: Hastie, Tibshirani, Friedman, The Elements of Statistical Learning (2nd ed.), section 7.10; Hyndman and Athanasopoulos,
-Forecasting: Principles and Practice (3rd ed.), section 5.10 (rolling origin).
+Unordered points are split into folds by load, one load (or a tenth of the loads) per fold. Points in time order use a rolling
+origin: each is predicted from the earlier ones. Predictions beyond twice the largest measured load are rejected unless forced,
+because no measurement supports them.
+
+Sources: Hastie, Tibshirani, Friedman, The Elements of Statistical Learning (2nd ed.), section 7.10; Hyndman and Athanasopoulos,
+Forecasting: Principles and Practice (3rd ed.), section 5.10.
 """
 
 from __future__ import annotations
@@ -25,15 +26,19 @@ from loggos.planner.fit.points import Points
 from loggos.planner.maths import usl
 from loggos.planner.types import Estimate, Floats
 
-RANGE_FACTOR: Final = 2.0  # times the largest measured load: the raytracer data fitted up to 20 err by 53 % at 64
-TIE_FACTOR: Final = 1.01  # a model whose held-back error is within this of the best may win by having fewer parameters
-SIGNAL_MIN: Final = 0.5  # adjusted R^2 below which noise is larger than signal
+RANGE_FACTOR: Final = 2.0  # times the largest measured load; the raytracer data, fitted up to 20, are off by 53 % at 64
+TIE_FACTOR: Final = 1.01  # a model with fewer parameters wins if its error is within this factor of the best
+SIGNAL_MIN: Final = 0.5  # the adjusted R^2 below which the noise exceeds the signal
 
 Status = Literal["measured", "extrapolated", "out of range"]
 
 
 class Candidate(NamedTuple):
-    """A model that was tried. `held_back_error` in units of the value, or as a share of it if relative; inf if there is none."""
+    """A model that was tried.
+
+    `held_back_error` is its cross-validation error, in units of the value or as a fraction for a relative fit. It is infinite if
+    it could not be computed. `trouble` is the error message if the model could not be fitted.
+    """
 
     name: str
     held_back_error: float
@@ -43,7 +48,7 @@ class Candidate(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Fit:
-    """A fitted model. `words` say why it was chosen and how far it holds; `rivals` holds all that were tried, best first."""
+    """A fitted model. `words` explains the choice and the valid range, and `rivals` lists all candidates, best first."""
 
     model: CurveModel
     points: Points
@@ -60,33 +65,33 @@ class Fit:
 
     @property
     def valid_range(self) -> tuple[float, float]:
-        """Loads for which `predict` answers without being forced."""
+        """The range of loads that `predict` accepts without `force`."""
         end = self.model.saturation_load(self.regression.parameters)
         return (0.0, min(RANGE_FACTOR * float(self.points.load.max()), end))
 
     def status(self, load: float) -> Status:
-        """How far measurements support an answer at this load."""
+        """Return whether this load is within the measured range, an allowed extrapolation, or out of range."""
         if float(self.points.load.min()) <= load <= float(self.points.load.max()):
             return "measured"
         return "extrapolated" if self.valid_range[0] <= load <= self.valid_range[1] else "out of range"
 
     def values(self, loads: Sequence[float] | Floats) -> Floats:
-        """The fitted curve itself, for drawing and comparing; no interval, no range."""
+        """Evaluate the fitted curve at these loads, without intervals or range checks."""
         return self.model.curve(np.asarray(loads, dtype=np.float64), self.regression.parameters)
 
     def predict(self, load: float, force: bool = False) -> Estimate:
-        """What one more measurement at this load would give: a prediction interval.
+        """Return the prediction interval for one more measurement at this load.
 
-        InputError beyond the valid range, unless `force`d, and at loads that the model says cannot be carried.
+        Raises InputError if the model saturates at this load, or if the load is outside the valid range and `force` is false.
         """
         return self._estimate_at(load, force, noise=self.residual_standard_error)
 
     def mean(self, load: float, force: bool = False) -> Estimate:
-        """What many measurements at this load would give on average: a confidence interval. Errors as `predict`."""
+        """Return the confidence interval for the mean value at this load. Raises InputError like `predict`."""
         return self._estimate_at(load, force, noise=0.0)
 
     def derive(self, function: Callable[[Floats], float]) -> Estimate:
-        """What follows from the parameters (an array in the model's order), with an interval by the delta method."""
+        """Evaluate a function of the parameter array, with an interval from the delta method."""
         value = function(self.regression.parameters)
         half_width = self._t_multiplier() * self._standard_error(lambda parameters: np.array([function(parameters)]))
         return Estimate(value, value - half_width, value + half_width, self.level)
@@ -101,7 +106,7 @@ class Fit:
         return Estimate(value, max(0.0, value - half_width), value + half_width, self.level)
 
     def _standard_error(self, function: Callable[[Floats], Floats]) -> float:
-        """The standard error of what follows from the parameters: delta method."""
+        """Return the standard error of a function of the parameters, by the delta method."""
         at, low, high = self.regression.parameters, np.array(self.model.low), np.array(self.model.high(self.points))
         slope = regress.jacobian(function, at, low, high, np.sqrt(np.diag(self.regression.covariance)))[0]
         variance = float(slope @ self.regression.covariance @ slope) if np.isfinite(slope).all() else math.inf
@@ -125,10 +130,10 @@ class Fit:
 
 
 def fit(models: CurveModel | Sequence[CurveModel], points: Points, *, relative: bool = False, level: float = 0.95) -> Fit:
-    """Fit each model and keep the one with the smallest held-back error.
+    """Fit each model, and return the fit with the smallest cross-validation error.
 
-    `relative`: errors grow with the value, as those of response times do. InputError if no model fits: too few points, a
-    constant load or value, noise larger than the signal; the message says what to measure next.
+    Set `relative` if errors grow with the value, as they do for response times. Raises InputError if no model fits: there are too
+    few points, the load or the value is constant, or the noise exceeds the signal.
     """
     if not 0 < level < 1:
         raise InputError(f"level is {level:g}: the probability of an interval lies between 0 and 1")
@@ -160,9 +165,9 @@ def fit(models: CurveModel | Sequence[CurveModel], points: Points, *, relative: 
 
 
 def held_back_error(model: CurveModel, points: Points, relative: bool = False, near: Floats | None = None) -> float:
-    """Root mean square of the errors at points that the model was not fitted to; inf if it cannot do without them.
+    """Return the root-mean-square cross-validation error, or infinity if a fold cannot be fitted.
 
-    `near`: where searches start, the parameters fitted to all points; it only saves time.
+    `near` holds the parameters fitted to all points. Starting each search there only saves time.
     """
     squares: list[float] = []
     for train, test in _folds(points, len(model.parameters)):
@@ -177,24 +182,27 @@ def held_back_error(model: CurveModel, points: Points, relative: bool = False, n
 
 
 def usl_peak(fitted: Fit) -> tuple[Estimate, Estimate]:
-    """Of a fitted `usl`: the load at which throughput is largest, and that throughput; high ends may be inf (no peak)."""
+    """Return the load with the highest throughput, and that throughput, for a fitted universal scalability law.
+
+    The upper ends of both intervals are infinite if the curve may have no peak.
+    """
     if fitted.model is not known.USL:
         raise InputError(f"{fitted.model.name} has no peak: fit the universal scalability law")
-    # beta / (1 - alpha) behaves also where beta is 0 and the peak infinitely far away
+    # beta / (1 - alpha) stays well-behaved when beta is 0 and the peak is at infinity.
     bend = fitted.derive(lambda p: float(p[1] / max(1 - p[0], 1e-12)))
     load, low, high = (1 / math.sqrt(x) if x > 0 else math.inf for x in (bend.value, bend.high, bend.low))
     alpha, beta, gamma = fitted.regression.parameters
     throughput = usl.peak(alpha, beta, gamma).throughput_per_s
     if fitted.parameters["beta"].low > 0:
         most = fitted.derive(lambda p: usl.peak(*p).throughput_per_s)
-    else:  # between the most coherency that is likely, the rest fitted to it, and none
+    else:  # beta may be 0: the interval runs from a refit with the largest likely beta to infinity
         bent, _ = regress.solve(_with_beta(fitted.parameters["beta"].high), fitted.points, fitted.relative)
         most = Estimate(throughput, usl.peak(bent[0], fitted.parameters["beta"].high, bent[1]).throughput_per_s, math.inf)
     return Estimate(load, low, high, fitted.level), Estimate(throughput, max(0.0, most.low), most.high, fitted.level)
 
 
 def _with_beta(beta: float) -> CurveModel:
-    """The scalability law with its coherency given."""
+    """Return the scalability law with a fixed coherency parameter."""
     amdahl = known.AMDAHL
     return replace(amdahl, name="usl", curve=lambda loads, p: usl.curve(loads, p[0], beta, p[1]))
 
@@ -211,7 +219,7 @@ def _require_signal(model: CurveModel, points: Points, found: regress.Regression
 
 
 def _folds(points: Points, parameter_count: int) -> Iterator[tuple[list[int], list[int]]]:
-    """Rows to fit to, and rows to judge by."""
+    """Yield the training rows and the test rows of each fold."""
     if points.ordered:
         first = max(parameter_count + 1, len(points) // 2)
         origins = sorted({first + (len(points) - first) * part // PLANNER_FOLDS_MAX for part in range(PLANNER_FOLDS_MAX)})
@@ -263,7 +271,7 @@ def _build_fit(
 def _explain(
     model: CurveModel, found: regress.Regression, points: Points, chosen: Candidate, rivals: tuple[Candidate, ...], relative: bool
 ) -> str:
-    """Why this model, in words."""
+    """Explain in a few sentences why this model was chosen and where it is valid."""
 
     def size(error: float) -> str:
         return f"{error:.1%}" if relative else f"{error:.4g}"

@@ -1,8 +1,10 @@
-"""What can be fitted to pairs of load and value: each model a curve with bounded parameters, and where to start looking.
+"""The curves that can be fitted to pairs of load and value, each with parameter bounds and starting guesses.
 
-Throughput against users, threads or nodes: `USL`, `AMDAHL`, `LINEAR`, `POWER`. Response time against arrivals per second:
-`queue_response` (M/M/c), `general_response` (G/G/c by Allen and Cunneen). Utilisation against throughput: `demand`.
-Source: maths/usl.py, maths/queues.py, maths/operational_laws.py, and what they name.
+- Throughput against users, threads or nodes: `USL`, `AMDAHL`, `LINEAR` and `POWER`.
+- Response time against arrival rate: `queue_response` (M/M/c) and `general_response` (G/G/c, by Allen and Cunneen).
+- Utilisation against throughput: `demand`.
+
+See maths/usl.py, maths/queues.py and maths/operational_laws.py for the formulas and their sources.
 """
 
 from __future__ import annotations
@@ -21,9 +23,10 @@ from loggos.planner.types import Floats
 
 @dataclass(frozen=True, slots=True)
 class CurveModel:
-    """A curve of one variable. `curve(loads, parameters)`, `starts(points)`: guesses, `low` and `high(points)`: bounds.
+    """A parametric curve of one variable.
 
-    `ends(parameters)` is the load at which the curve has no value any more (saturation), inf for most.
+    `curve(loads, parameters)` evaluates it. `starts(points)` returns starting guesses, and `low` and `high(points)` bound the
+    parameters. `saturation_load(parameters)` is the load at which the curve becomes undefined, which is infinite for most models.
     """
 
     name: str
@@ -42,7 +45,7 @@ def _usl_starts(points: Points) -> list[Floats]:
 
 
 def _steepest_slope(points: Points) -> float:
-    """The steepest rise from zero to a measured point: above 0, so that a search can start there."""
+    """Return the steepest slope from the origin to a measured point. It is always positive, so it can be a starting guess."""
     above = points.load > 0
     return max(float((points.value[above] / points.load[above]).max(initial=0.0)), 1e-12)
 
@@ -94,7 +97,7 @@ POWER: Final = CurveModel(
 
 
 def demand(servers: int = 1) -> CurveModel:
-    """Utilisation (0 to 1, mean of the servers) against throughput: a demand per request, on top of a constant background."""
+    """Return a model of utilisation (0 to 1) against throughput: a service demand per request plus a constant background."""
     checks.count("servers", servers)
     return CurveModel(
         f"demand on {servers}" if servers > 1 else "demand",
@@ -109,7 +112,7 @@ def demand(servers: int = 1) -> CurveModel:
 
 
 def queue_response(servers: int = 1) -> CurveModel:
-    """Mean response time (seconds) against arrivals per second: M/M/c with a fitted service time."""
+    """Return an M/M/c model of the mean response time in seconds against the arrival rate. The service time is fitted."""
     checks.count("servers", servers)
     return CurveModel(
         f"M/M/{servers}",
@@ -124,7 +127,10 @@ def queue_response(servers: int = 1) -> CurveModel:
 
 
 def general_response(servers: int = 1) -> CurveModel:
-    """As `queue_response`, G/G/c by Allen and Cunneen: `variability` is (cv2 of arrivals + cv2 of service) / 2, 1 for M/M/c."""
+    """Return a G/G/c model (Allen-Cunneen) of the mean response time in seconds against the arrival rate.
+
+    Its parameter `variability` is (arrival cv2 + service cv2) / 2, which is 1 for M/M/c.
+    """
     checks.count("servers", servers)
     return CurveModel(
         f"G/G/{servers}",
@@ -139,7 +145,7 @@ def general_response(servers: int = 1) -> CurveModel:
 
 
 def _response(loads: Floats, service_s: float, servers: int, variability: float) -> Floats:
-    """Mean response times; inf at saturation and beyond."""
+    """Return the mean response time at each load, or infinity at and beyond saturation."""
     offered = loads * service_s
     blocked = np.ones_like(offered)
     for busy in range(1, servers + 1):  # Erlang's recursion, as in maths/queues.py, for all loads at once
@@ -156,7 +162,7 @@ def _queue_starts(points: Points, servers: int) -> list[Floats]:
 
 
 def _longest_service(points: Points, servers: int) -> float:
-    """The service time that would saturate at the largest measured load: it must be shorter, since that load was carried."""
+    """Return the upper bound of the service time: any longer one would have saturated at the largest measured load."""
     largest = float(points.load.max())
     if largest <= 0:
         raise InputError(f"{points.message_prefix}every load is 0: measure under load, in arrivals per second")

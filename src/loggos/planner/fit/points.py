@@ -1,7 +1,7 @@
-"""What was measured: pairs of load and value. Refused at once if no model can be fitted to them, with what to measure next.
+"""Validated pairs of load and measured value, the input of every fit.
 
-A value is what a load brought about: a throughput, a response time, a utilisation. All are rates, times or shares, so none is
-negative. `ordered` points were measured one after another in time and are never judged by their own past.
+A value is a throughput, a response time or a utilisation, so it is never negative. `ordered` points are in time order, and
+cross-validation never predicts them from later points.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from loggos.planner.types import Floats, Series
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Points:
-    """Measured pairs. `source`: the file or address they came from, for messages. InputError if they are no measurements."""
+    """Pairs of load and value. `source` is the file or address to name in messages. Raises InputError for invalid values."""
 
     load: Floats
     value: Floats
@@ -48,21 +48,22 @@ class Points:
 
     @property
     def message_prefix(self) -> str:
+        """The source and a colon, to start an error message with. It is empty if there is no source."""
         return f"{self.source}: " if self.source else ""
 
     def subset(self, rows: Sequence[int] | Floats) -> Points:
-        """The same measurements, fewer of them."""
+        """Return the points in these rows."""
         chosen = np.asarray(rows, dtype=np.intp)
         return Points(self.load[chosen], self.value[chosen], self.load_name, self.value_name, self.ordered, self.source)
 
 
 def points(load: Sequence[float] | Floats, value: Sequence[float] | Floats, value_name: str = "throughput_per_s") -> Points:
-    """Points from two lists of numbers, such as a load test yields."""
+    """Build points from two sequences of numbers, such as the results of a load test."""
     return Points(np.asarray(load, dtype=np.float64), np.asarray(value, dtype=np.float64), value_name=value_name)
 
 
 def points_from_series(load: Series, value: Series) -> Points:
-    """Points from two series, at the times that both have; ordered in time. InputError if they share none."""
+    """Build ordered points from the times that two series share. Raises InputError if they share none."""
     _, here, there = np.intersect1d(load.times_s, value.times_s, assume_unique=True, return_indices=True)
     source = load.source if load.source == value.source else f"{load.source} and {value.source}"
     if not here.size:
@@ -74,7 +75,7 @@ def points_from_series(load: Series, value: Series) -> Points:
 
 
 def rate(counter: Series) -> Series:
-    """Increase per second of a counter, at the end of each step. InputError, with the time, if it ever decreases."""
+    """Return a counter's increase per second, at the end of each step. Raises InputError if the counter ever decreases."""
     steps = np.diff(counter.values)
     if steps.size == 0:
         raise InputError(f"{counter.source or counter.name}: a rate needs two samples of a counter or more; measure longer")

@@ -1,8 +1,10 @@
-"""Least squares with bounds on the parameters: estimates, standard errors, how much of the variation is explained.
+"""Nonlinear least squares with bounded parameters: estimates, standard errors and R^2.
 
-Standard errors come from the Jacobian at the solution, rse^2 (J'J)^-1; intervals from Student's t with n - p degrees of freedom.
-A parameter at its bound keeps the standard error it would have if it could pass the bound, which is too wide rather than too
-narrow; its interval ends at the bound. Source: Seber and Wild, Nonlinear Regression (1989), ch. 2 and 5.
+Standard errors come from the Jacobian at the solution, rse^2 (J'J)^-1. Intervals use Student's t with n - p degrees of freedom. A
+parameter at its bound keeps the standard error of the unbounded problem, which errs on the wide side, and its interval is cut off
+at the bound.
+
+Source: Seber and Wild, Nonlinear Regression (1989), ch. 2 and 5.
 """
 
 from __future__ import annotations
@@ -20,15 +22,15 @@ from loggos.planner.fit.models import CurveModel
 from loggos.planner.fit.points import Points
 from loggos.planner.types import Floats
 
-# smallest singular value of the Jacobian with columns of length 1; below it the points leave a parameter undetermined
+# If the normalised Jacobian has a singular value below this, the points leave a parameter undetermined.
 SINGULAR: Final = 1e-7
-# when a search ends: at relative changes far below any standard error
+# A search stops at relative changes far below any standard error.
 PRECISION: Final = {"xtol": 1e-10, "ftol": 1e-12, "gtol": 1e-12, "max_nfev": PLANNER_SEARCH_STEPS_MAX}
-AT_BOUND: Final = 1e-9  # nearer to its bound than this part of its typical size, a parameter is at its bound
+AT_BOUND: Final = 1e-9  # a parameter within this fraction of its typical size from a bound is snapped to the bound
 
 
 class Regression(NamedTuple):
-    """Parameters and how well they are known. The residual standard error is a share of the value if errors are relative."""
+    """Fitted parameters with their covariance. For a relative fit, the residual standard error is a fraction of the value."""
 
     parameters: Floats
     covariance: Floats
@@ -39,9 +41,10 @@ class Regression(NamedTuple):
 
 
 def solve(model: CurveModel, points: Points, relative: bool = False, near: Floats | None = None) -> tuple[Floats, Floats]:
-    """The parameters that fit best, and the Jacobian there; needs as many points as parameters. InputError if no search ends.
+    """Return the best-fitting parameters and the Jacobian at them. There must be at least as many points as parameters.
 
-    The search starts from all the places the model names, or only from `near`, where the answer is known to be close.
+    The search starts from each of the model's guesses, or only from `near` if that is given. Raises InputError if no search
+    converges.
     """
     weights = residual_scales(points, relative)
     low, high = np.array(model.low), np.array(model.high(points))
@@ -69,7 +72,7 @@ def solve(model: CurveModel, points: Points, relative: bool = False, near: Float
 
 
 def regress(model: CurveModel, points: Points, relative: bool = False) -> Regression:
-    """Fit one model. InputError if there are too few points, or the points do not determine the parameters."""
+    """Fit one model. Raises InputError if there are too few points, or if they do not determine the parameters."""
     _check_enough_points(model, points)
     weights = residual_scales(points, relative)
     parameters, slopes = solve(model, points, relative)
@@ -86,12 +89,12 @@ def regress(model: CurveModel, points: Points, relative: bool = False) -> Regres
 
 
 def t_multiplier(level: float, degrees_of_freedom: int) -> float:
-    """How many standard errors an interval reaches to either side: Student's t."""
+    """Return the half-width of a two-sided interval in standard errors, from Student's t distribution."""
     return float(stats.t.ppf((1 + level) / 2, degrees_of_freedom))
 
 
 def jacobian(function: Callable[[Floats], Floats], parameters: Floats, low: Floats, high: Floats, typical: Floats) -> Floats:
-    """How each value of `function` changes with each parameter: central differences that stay within the bounds."""
+    """Return the Jacobian of `function`, by central differences that stay within the parameter bounds."""
     columns = []
     for index, value in enumerate(parameters):
         step = 1e-6 * max(abs(value), 1e-2 * typical[index], 1e-12)
@@ -102,6 +105,7 @@ def jacobian(function: Callable[[Floats], Floats], parameters: Floats, low: Floa
 
 
 def residual_scales(points: Points, relative: bool) -> Floats:
+    """Return the divisor of each residual: the measured value for a relative fit, otherwise 1."""
     if not relative:
         return np.ones(len(points))
     if (points.value <= 0).any():
@@ -128,7 +132,7 @@ def _check_enough_points(model: CurveModel, points: Points) -> None:
 
 
 def _gram_inverse(model: CurveModel, points: Points, slopes: Floats) -> Floats:
-    """(J'J)^-1 by singular values of J with columns of length 1."""
+    """Return (J'J)^-1, from the singular values of the normalised Jacobian."""
     lengths = np.linalg.norm(slopes, axis=0)
     scaled = slopes / np.where(lengths > 0, lengths, 1.0)
     _, values, right = np.linalg.svd(scaled, full_matrices=False)

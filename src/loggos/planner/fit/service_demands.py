@@ -1,9 +1,11 @@
-"""Service demands of several classes of requests, from the utilisation of a station and the throughput of each class.
+"""Estimates the service demand of each request class from a station's utilisation and the throughput of each class.
 
-The utilisation law says U c = background + sum of X_r D_r; demands and background are not negative, so it is a regression with
-bounds, and what comes out feeds maths/mva.py. Classes must rise and fall differently, or nothing tells them apart.
-Source: Lazowska et al., Quantitative System Performance, ch. 12 (parameters from measurements); Lawson and Hanson, Solving
-Least Squares Problems (1974), ch. 23.
+By the utilisation law, U c = background + sum of X_r D_r. Demands and background cannot be negative, so this is a non-negative
+least-squares problem. The result is an input for maths/mva.py. The throughputs of the classes must not be collinear, or their
+demands cannot be separated.
+
+Sources: Lazowska et al., Quantitative System Performance, ch. 12; Lawson and Hanson, Solving Least Squares Problems (1974), ch.
+23.
 """
 
 from __future__ import annotations
@@ -22,12 +24,12 @@ from loggos.planner.fit.regression import t_multiplier
 from loggos.planner.maths import checks
 from loggos.planner.types import Estimate, Floats
 
-CONDITION_MAX: Final = 1e3  # of the throughputs, each scaled to length 1: beyond it the demands cannot be told apart
+CONDITION_MAX: Final = 1e3  # largest condition number of the normalised throughputs; above it they count as collinear
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ServiceDemands:
-    """Seconds of service a request of each class takes at one station, and the busy servers that no request accounts for."""
+    """The service demand in seconds of each request class at one station, and the background load in busy servers."""
 
     demands_s: dict[str, Estimate]
     background: Estimate
@@ -39,9 +41,9 @@ class ServiceDemands:
     throughput_max: dict[str, float]
 
     def predict(self, throughput_per_s: Mapping[str, float], force: bool = False) -> Estimate:
-        """The utilisation one more measurement would show: a prediction interval. Above 1: it cannot be carried.
+        """Return a prediction interval for the utilisation at these throughputs. A value above 1 means overload.
 
-        InputError if a class is missing or beyond twice its largest measured throughput, unless `force`d.
+        Raises InputError if a class is missing, or if its throughput exceeds twice the measured maximum and `force` is false.
         """
         _check_class_names(list(self.demands_s), list(throughput_per_s))
         for name, rate in throughput_per_s.items():
@@ -68,9 +70,10 @@ class ServiceDemands:
 def fit_demands(
     throughputs_per_s: Mapping[str, Floats], utilisation: Floats, servers: int = 1, level: float = 0.95
 ) -> ServiceDemands:
-    """Demands of each class at a station; `utilisation` (0 to 1, mean of its servers) and throughputs of the same intervals.
+    """Estimate the service demand of each class.
 
-    InputError for too few intervals, for classes that rise and fall together, for noise larger than signal.
+    `utilisation` (0 to 1, averaged over the servers) and the throughputs must cover the same intervals. Raises InputError if
+    there are too few intervals, the classes are collinear, or the noise exceeds the signal.
     """
     names = list(throughputs_per_s)
     checks.count("servers", servers)
@@ -113,7 +116,7 @@ def _checked_column(name: str, values: Floats, size: int) -> Floats:
 
 
 def _gram_inverse(table: Floats, names: list[str]) -> Floats:
-    """(X'X)^-1, or the classes that cannot be told apart."""
+    """Return (X'X)^-1. Raises InputError that names the classes if they are collinear."""
     lengths = np.linalg.norm(table, axis=0)
     for name, length in zip(names, lengths[1:], strict=True):
         if length == 0:

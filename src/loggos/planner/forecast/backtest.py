@@ -1,15 +1,18 @@
-"""Rolling origins: every model forecasts stretches of the past from what came before them, and is judged by what did come. Pure.
+"""Rolling-origin backtesting: each model forecasts parts of the history from the data before them.
 
-Rules: origins lie in the second half of the history, evenly, at most 8; the stretch is as long as the horizon where the history
-allows. MASE: mean absolute error relative to the seasonal naive one inside the window, so 1 is as good as naive one season ahead.
-Coverage: the share of what came that lay within the model's interval. Values that were filled in are not judged on. The seasonal
-naive forecast is one of the models. Taken is the plainest that errs no more than the best one does, beyond chance: by no more
-than two standard errors of their difference, over stretches that do not overlap. So a trend is believed only where it shows.
+Up to 8 origins are spread evenly over the second half of the history. Each test window is as long as the horizon, if the history
+allows. Values that were filled in are not scored. There are two scores:
 
-The spread of the chosen model's paths is scaled towards what would have made past coverage nominal (as conformal prediction does,
-with one factor, bounded), by its square root: the windows of the past were forecast from less than is known in the end.
+- MASE is the mean absolute error divided by that of the seasonal naive forecast on the training data.
+- Coverage is the fraction of the actual values that fell within the model's interval.
 
-Source: Hyndman and Koehler (2006), "Another look at measures of forecast accuracy"; Tashman (2000), "Out-of-sample tests of
+The seasonal naive forecast is one of the candidates. The simplest model whose error is within two standard errors of the best is
+chosen, so a trend is used only if the data clearly show one. The standard error counts only test windows that do not overlap.
+
+As in conformal prediction, a bounded factor is computed that would have given the intervals their nominal coverage. The paths are
+scaled by its square root only, because the backtest forecasts had less data than the final one.
+
+Sources: Hyndman and Koehler (2006), "Another look at measures of forecast accuracy"; Tashman (2000), "Out-of-sample tests of
 forecasting accuracy".
 """
 
@@ -41,16 +44,17 @@ from loggos.planner.types import Floats
 LEVELS = (0.8, 0.95)
 ORIGINS_MIN = 2
 _PATHS = 200
-_TOLERANCE_STANDARD_ERRORS = 2.0  # standard errors: 1 in 20
+_TOLERANCE_STANDARD_ERRORS = 2.0  # about a 5 % significance level
 _SCALE_RANGE = (0.5, 3.0)
-_TRAINING_SHARE = 0.5  # of the history before the first origin
-_TEST_WINDOW_SHARE = 2 / 3  # of the rest is the longest stretch
+_TRAINING_SHARE = 0.5  # the fraction of the history before the first origin
+_TEST_WINDOW_SHARE = 2 / 3  # the longest test window, as a fraction of the rest
 
 
 class Score(NamedTuple):
-    """How a model did: mean MASE, coverage of its intervals (80 and 95 %), at how many of the origins it beat the naive one.
+    """A model's backtest result.
 
-    `spread`: by what its intervals would have had to be scaled.
+    `mase` is the mean over the origins, and `coverage` belongs to the 80 % and 95 % intervals. `wins` counts the origins at which
+    the model beat the seasonal naive forecast. `spread` is the factor to scale its intervals by.
     """
 
     model: str
@@ -63,7 +67,7 @@ class Score(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Backtest:
-    """The scores, naive first; which model is chosen, and over how many steps it was tested (0: too short to test)."""
+    """The chosen model, and all scores with the seasonal naive one first. `test_steps` is 0 if the history was too short to test."""
 
     chosen: str
     scores: tuple[Score, ...] = ()
@@ -71,25 +75,26 @@ class Backtest:
     fits: dict[str, ModelFitter] = field(default_factory=dict)
 
     def score(self, model: str) -> Score | None:
+        """Return a model's score, or None if it was not tested."""
         return next((score for score in self.scores if score.model == model), None)
 
     def beats_naive(self, model: str) -> bool:
-        """Whether its past errors are smaller."""
+        """Return whether a model's MASE is below that of the seasonal naive forecast."""
         ours, naive = self.score(model), self.score(NAIVE)
         return ours is not None and naive is not None and ours.mase < naive.mase
 
 
 class _OriginResult(NamedTuple):
-    """One model at one origin."""
+    """The result of one model at one origin."""
 
     mase: float
     coverage: tuple[float, ...]
-    scaled_errors: Floats  # distance from the median relative to the interval's reach on that side, at the wider level
+    scaled_errors: Floats  # errors divided by the half-width of the widest interval on their side of the median
 
 
 def rolling_origins(size: int, season: int, steps: int) -> tuple[tuple[int, ...], int]:
-    """Where windows end, and the length of the stretch after them; no origins if the history is too short."""
-    cycles = 2 if 2.5 * season <= size <= 4 * season else 3  # of a season: two where there are hardly more
+    """Return the forecast origins and the length of the test window. There are no origins if the history is too short."""
+    cycles = 2 if 2.5 * season <= size <= 4 * season else 3  # seasonal cycles to train on: 2 if the history is short
     first = max(cycles * season, round(_TRAINING_SHARE * size), 8)
     test_length = min(steps, max(1, int((size - first) * _TEST_WINDOW_SHARE)))
     last = size - test_length
@@ -102,7 +107,7 @@ def rolling_origins(size: int, season: int, steps: int) -> tuple[tuple[int, ...]
 def backtest(
     history: History, periods: tuple[int, ...], steps: int, rng: Generator, models: Sequence[tuple[str, ModelFitter]] = MODELS
 ) -> Backtest:
-    """Every model at every origin, and which of them is to be used for `steps` ahead."""
+    """Evaluate every model at every origin, and choose the one to forecast `steps` ahead with."""
     fits: dict[str, ModelFitter] = {NAIVE: fit_seasonal_naive, **dict(models)}
     origins, test_length = rolling_origins(len(history.values), periods[-1] if periods else 1, steps)
     if not origins:
@@ -114,7 +119,7 @@ def backtest(
         for name, fit in fits.items():
             fitted = fit(training)
             outcomes[name].append(None if fitted is None else _evaluate(fitted, training, actual, is_measured, rng))
-    independent = max(1.0, (len(history.values) - origins[0]) / test_length)  # stretches that do not overlap
+    independent = max(1.0, (len(history.values) - origins[0]) / test_length)  # the number of disjoint test windows
     scores = tuple(_score(name, found, outcomes[NAIVE]) for name, found in outcomes.items() if None not in found)
     errors = {
         score.model: np.array([outcome.mase for outcome in outcomes[score.model] if outcome is not None]) for score in scores
@@ -123,7 +128,7 @@ def backtest(
 
 
 def _simplest_adequate_model(errors: dict[str, Floats], independent: float) -> str:
-    """Of models with their errors at each origin, the usual season first, then as they are given."""
+    """Return the simplest model that is not significantly worse than the best. `USUAL` is simplest, then the given order."""
     if not errors:
         return NAIVE
     best = min(errors, key=lambda name: float(errors[name].mean()))

@@ -1,6 +1,6 @@
-"""The highest value that a series can take, from its unit or its name. Pure.
+"""Infers the highest value that a series can take from its unit or its name.
 
-A bound is assumed only if the history keeps to it: the CPU usage of a process can be 400 %, and a ratio can be 3.
+A bound is assumed only if the history stays within it: the CPU usage of a process can be 400 %, and a ratio can be 3.
 """
 
 from __future__ import annotations
@@ -23,15 +23,17 @@ _AMOUNT_WORDS = {  # a name with one of these counts something, even if it also 
     "cores", "millicores", "seconds", "time", "load", "count", "total", "credit", "credits", "requests", "req", "rps", "bytes",
     "temp", "temperature", "mhz",
 }  # fmt: skip
-_UNNAMED = {"", "value", "values", "y", "average", "avg", "mean", "maximum", "max"}  # the file's name says what these hold
+# for these names, the file name is used instead
+_UNNAMED = {"", "value", "values", "y", "average", "avg", "mean", "maximum", "max"}
 _ROUNDING = 1.005  # exporters report a saturated resource as 100.2 %
-_SATURATED_SHARE = 0.05  # of the paths: if more reach the bound, a finding says so
+_SATURATED_SHARE = 0.05  # a warning is added if more than this fraction of the paths reach the bound
 
 
 def upper_bound(series: Series, given: float | None, finding_log: FindingLog) -> float:
-    """Return the bound that was `given`, or else the one that the unit or the name implies; infinity if there is none.
+    """Return the `given` bound, or else the one that the unit or the name implies, or else infinity.
 
-    InputError: the history exceeds the given bound."""
+    Raises InputError if the history exceeds the given bound.
+    """
     highest = float(series.values[np.isfinite(series.values)].max())
     if given is not None:
         if not given >= highest:

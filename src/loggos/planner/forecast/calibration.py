@@ -1,8 +1,9 @@
-"""Widen simulated paths by what a model cannot learn from its own history. Pure; the generator is an argument.
+"""Widens simulated paths by the uncertainty that a model cannot learn from the history.
 
-The models assume that the future is drawn like the past. Real loads change their level, and their record peaks are broken more
-often and by more than resampled noise allows. The constants here were chosen on the tuning half of the series of
-bench/forecast_calibration.py. `MEASURED_COVERAGE` is the result on the other half: measure it again when a model or a constant changes.
+The models assume that the future has the same distribution as the past. Real loads change their level, and break their record
+peaks more often and by more than resampled noise does. The constants here were tuned on one half of the series in
+bench/forecast_calibration.py. `MEASURED_COVERAGE` is the result on the other half: measure it again when a model or a constant
+changes.
 """
 
 from __future__ import annotations
@@ -19,17 +20,17 @@ _DRIFT_OF_LEVEL = 0.02  # scale of the drift after a time as long as the history
 _DRIFT_OF_DEVIATION = 0.3  # ... plus this share of the standard deviation around the season
 _DRIFT_FREEDOM = 2  # degrees of freedom of Student's t: most paths hardly drift, a few change their level
 _DRIFT_SCALES_MAX = 8.0
-_IDLE_OF_MEAN = 0.01  # below this share of its mean a load is switched off, and does not drift
+_IDLE_OF_MEAN = 0.01  # a load below this fraction of its mean is idle, and does not drift
 _MARGIN = 0.1  # logarithm of the 95th percentile of the peak over the recent record, for a load with even peaks ...
 _MARGIN_OF_TAIL = 1.5  # ... plus this many times the tail index of the daily peaks
 _TAIL_INDEX_MAX = 0.6  # a few days cannot support a heavier tail
 _MARGINS_MAX = 2.0  # reached at the percentile 99.5
 _RECENT_HORIZONS = 5  # the recent record is the highest value of this many horizons
-_BLOCKS = 40  # stand for days in a history of less than 4 days, or of steps of a day or more
+_BLOCKS = 40  # blocks that replace days if the history is under 4 days, or its steps are a day or longer
 
 
 class MeasuredCoverage(NamedTuple):
-    """Of `cuts` forecasts of real series, the share whose `hold` at `percentile` was not exceeded."""
+    """Out of `cuts` forecasts of real series, the fraction `held` in which the recommended capacity at `percentile` was enough."""
 
     percentile: float
     held: float

@@ -1,8 +1,8 @@
-"""Peaks that have not been seen yet. Pure; chance comes from the generator handed in.
+"""Extrapolates daily peaks beyond the highest one in the history.
 
-Futures drawn from a history know no higher day than it had, though of 15 days to come the highest is above that of the 15 before
-as often as not. So how far the highest days rise above their own mean is drawn from a generalised Pareto tail instead: fitted to
-the upper days of the futures, and as uncertain as a tail is that so few days of history have shown.
+Resampled paths never exceed the historical maximum, yet the highest of the next 15 days exceeds that of the last 15 half of the
+time. So the largest excesses of a daily peak over its daily mean are redrawn from a generalised Pareto tail. The tail is fitted
+to the highest simulated days, and its scale is randomised according to how few days the history has.
 
 Source: Coles (2001), An Introduction to Statistical Modeling of Extreme Values, §4.
 """
@@ -15,19 +15,21 @@ import numpy as np
 
 from loggos.planner.types import Floats
 
-_SHAPE = -0.2  # of the tail: between that of normal noise and of loads that have a bound; too few days are known to fit it
-_STEPS = 12  # stand for a day where the step does not divide one
+_SHAPE = -0.2  # tail shape, between that of normal noise and of a bounded load; there are too few days to fit it
+_STEPS = 12  # steps that replace a day if the step does not divide one
 
 
 def extrapolate_peaks(futures: Floats, size: int, day: int, rng: np.random.Generator) -> None:
-    """Move the highest step of the highest days of each path (paths × steps, changed in place). `size`: steps of the history;
-    `day`: steps of a day, 1 if the step does not divide it."""
+    """Redraw the highest daily peaks of the paths (paths × steps, changed in place).
+
+    `size` is the length of the history in steps. `day` is the number of steps per day, or 1 if the step does not divide a day.
+    """
     count, steps = futures.shape
     day = day if day > 1 else min(_STEPS, steps)
     known = max(2, size // day)
-    upper = max(2, round(math.sqrt(known)))  # days that show the tail
-    above = max(2, round(count * min(upper / known, 0.5)))  # paths that are in it
-    scale_uncertainty = 2 * upper / rng.gamma(np.full(count, 2.0 * upper))  # as if twice as many had shown it: its shape is given
+    upper = max(2, round(math.sqrt(known)))  # days of the history that are in the tail
+    above = max(2, round(count * min(upper / known, 0.5)))  # paths that are in the tail
+    scale_uncertainty = 2 * upper / rng.gamma(np.full(count, 2.0 * upper))  # counts each day twice, since the shape is fixed
     rows = np.arange(count)
     for start in range(0, steps, day):
         part = futures[:, start : start + day]

@@ -1,11 +1,11 @@
-"""A forecast: what a load will be over a horizon, with intervals, and the peak that capacity must hold. Pure: the seed is given.
+"""Forecasts a load over a horizon, with prediction intervals and the peak to provision for. The seed is an argument.
 
-Rules: the model is the plainest of those that did best in the backtest, where the seasonal naive forecast takes part; if its
-futures are unlike the history, it is the next best, and the result says so. Growth that history cannot know (a launch, a new
-customer) is added as events, explicitly. A horizon of more than twice the history is refused unless forced. Capacity that is
-ordered now arrives after the lead time: the peak is that of the horizon after it, and the peak until then is given beside it.
+The backtest chooses the model. If that model's paths are implausible, the next best model is used and a finding reports it.
+Growth that the history cannot show, such as a launch or a new customer, is added as explicit events. A horizon of more than twice
+the history is rejected unless forced. Capacity that is ordered today arrives after the lead time, so the peak before the lead
+time and the peak after it are reported separately.
 
-Source: Site Reliability Engineering, ch. 18 (organic and inorganic demand, lead time); Hyndman and Athanasopoulos, Forecasting:
+Sources: Site Reliability Engineering, ch. 18 (organic and inorganic demand, lead time); Hyndman and Athanasopoulos, Forecasting:
 Principles and Practice, 3rd ed., §5.5 (intervals from simulated paths).
 """
 
@@ -34,14 +34,14 @@ from loggos.planner.types import Estimate, Floats, Series
 
 PATHS = 1_000
 _PATHS_MIN = 100
-_HORIZON_FACTOR_MAX = 2.0  # horizons longer than this many histories are refused
+_HORIZON_FACTOR_MAX = 2.0  # the longest horizon, as a multiple of the history
 
 
 @dataclass(frozen=True, slots=True)
 class GrowthEvent:
-    """Growth that history cannot know: from `at_s` on, the load is `factor` times what it would be.
+    """Planned growth: from `at_s` until `until_s`, the load is multiplied by `factor`.
 
-    `factor` may be an Estimate: then paths differ in it. `ramp_s`: how long it takes to grow in; `until_s`: when it is over.
+    If `factor` is an Estimate, each path draws its own value. The factor is phased in over `ramp_s` seconds.
     """
 
     name: str
@@ -53,9 +53,11 @@ class GrowthEvent:
 
 @dataclass(frozen=True, slots=True)
 class PeakForecast:
-    """The highest value over a span. `hold`: the capacity that is enough in the share `percentile` of the
-    simulated paths, with the interval that comes from the number of paths; `range`: the median peak and its prediction interval;
-    `at_s`: when it is likeliest."""
+    """The forecast of the highest value in a period.
+
+    `hold` is the capacity that suffices in the fraction `percentile` of the simulated paths; its interval reflects the number of
+    paths. `range` is the median peak with its prediction interval, and `at_s` is the most likely time of the peak.
+    """
 
     percentile: float
     hold: Estimate
@@ -65,10 +67,10 @@ class PeakForecast:
 
 @dataclass(frozen=True, slots=True)
 class Forecast:
-    """`median`, and for each of the levels a lower and an upper series; `paths`: simulated futures, count × steps.
+    """A forecast: the median, a lower and an upper series per interval level, and the simulated `paths` (paths × steps).
 
-    `model`: which was used; `beats_naive`: whether it did on the past; `scores`: how all did in the backtest over `tested_s`;
-    `peak`: of the horizon after the lead time; `peak_until_arrival`: before it (None without a lead time).
+    `scores` holds the backtest results for a window of `tested_s` seconds, and `beats_naive` refers to the chosen `model`. `peak`
+    covers the horizon after the lead time. `peak_until_arrival` covers the lead time, and is None without one.
     """
 
     median: Series
@@ -84,32 +86,34 @@ class Forecast:
     paths: Floats = field(repr=False)
 
     def quantile(self, q: float) -> Series:
-        """The value that is not exceeded at each time with probability q. InputError: q outside 0 to 1."""
+        """Return the `q` quantile of the load at each time. Raises InputError if `q` is outside 0 to 1."""
         if not 0 <= q <= 1:
             raise InputError(f"a quantile of {q}; it must lie between 0 and 1")
         return _derived_series(self.median, f"quantile {q:g}", np.quantile(self.paths, q, axis=0))
 
     def exceedance_probability(self, capacity: float) -> Series:
-        """The probability that the load has exceeded a capacity by each time; never falls."""
+        """Return, for each time, the probability that the load has exceeded `capacity` by then."""
         so_far = np.maximum.accumulate(self.paths, axis=1)
         return _derived_series(self.median, f"exceeds {capacity:g}", (so_far > capacity).mean(axis=0), "1")
 
     def exhaustion_time_s(self, capacity: float, risk: float = 0.05) -> float | None:
-        """When the probability that the load has exceeded a capacity passes `risk`; None: not within the horizon. Order that much
-        earlier as delivery takes."""
+        """Return the first time at which the probability of having exceeded `capacity` is above `risk`, or None if it never is."""
         over = np.flatnonzero(self.exceedance_probability(capacity).values > risk)
         return float(self.median.times_s[int(over[0])]) if len(over) else None
 
     @property
     def measured(self) -> MeasuredCoverage | None:
-        """How often a capacity like `peak.hold` was enough on real series. None for a forecast unlike those that were measured:
-        another percentile, a forced horizon, or a history too short to test a model on."""
+        """How often a capacity like `peak.hold` sufficed on real series.
+
+        It is None for kinds of forecast that were not measured: another percentile, a forced horizon, or a history too short to
+        backtest.
+        """
         kinds = {finding.kind for finding in self.findings if finding.severity is Severity.SERIOUS}
         is_untested = bool(kinds & {FindingKind.HORIZON, FindingKind.MODEL})
         return MEASURED_COVERAGE if self.peak.percentile == MEASURED_COVERAGE.percentile and not is_untested else None
 
     def summary(self) -> str:
-        """One line: the model, how it was tested, the peak."""
+        """Return one line with the model, its backtest score and the peak."""
         score = next((score for score in self.scores if score.model == self.model), None)
         tested = f"MASE {score.mase:.2f} over {score.origins} origins" if score else "not tested"
         naive = next((score for score in self.scores if score.model == NAIVE), None)
@@ -139,12 +143,13 @@ def forecast(
     force: bool = False,
     maximum: float | None = None,
 ) -> Forecast:
-    """Forecast a series over a lead time and the horizon after it, in its own steps, or in those that a finding names.
+    """Forecast a series over a lead time and the horizon after it. A finding reports it if the series is resampled.
 
-    `seasons`: "hour", "day", "week", "year" or seconds; None to detect. `percentile`: of the simulated peaks, for `hold`.
-    `paths`: futures simulated; fewer where they would not fit into memory. `force`: beyond twice the history. `maximum`: the
-    highest value that the series can take; by default 100 for a percentage and 1 for a ratio.
-    InputError: a history that cannot be used (see history.history_of), or an impossible horizon, level, percentile or event.
+    `seasons` lists "hour", "day", "week", "year" or periods in seconds; None detects them. `percentile` selects `hold` among the
+    simulated peaks. Fewer than `paths` paths are simulated if they would not fit in memory. `force` allows a horizon beyond twice
+    the history. `maximum` bounds the series; it defaults to 100 for a percentage and 1 for a ratio.
+
+    Raises InputError for an unusable history (see `prepare_history`) and for invalid arguments.
     """
     _check_arguments(horizon_s, lead_s, levels, percentile, paths)
     finding_log = FindingLog()
@@ -205,7 +210,7 @@ def _check_arguments(horizon_s: float, lead_s: float, levels: Sequence[float], p
 
 
 def _count_steps(history: History, horizon_s: float, lead_s: float, finding_log: FindingLog, force: bool) -> tuple[int, int]:
-    """How many steps to forecast, and how many of them are the lead time."""
+    """Return the number of steps to forecast, and how many of them belong to the lead time."""
     lead = math.ceil(lead_s / history.step_s - 1e-9)
     wanted = lead_s + horizon_s
     size = len(history.values)
@@ -250,7 +255,7 @@ def _check_events(events: Sequence[GrowthEvent], history: History, steps: int, f
 
 
 def _event_multipliers(event: GrowthEvent, times: Floats, count: int, rng: Generator) -> Floats:
-    """What the load is multiplied by: paths × steps, or 1 × steps for a factor without an interval."""
+    """Return an event's load multipliers: paths × steps, or 1 × steps if its factor has no interval."""
     if isinstance(event.factor, Estimate):
         reach = NormalDist().inv_cdf((1 + min(event.factor.level, 0.999)) / 2)
         spread = (math.log(event.factor.high) - math.log(event.factor.low)) / (2 * reach)
@@ -267,8 +272,11 @@ def _event_multipliers(event: GrowthEvent, times: Floats, count: int, rng: Gener
 def _detect_seasons_and_shifts(
     history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog
 ) -> tuple[tuple[int, ...], History]:
-    """The seasons, and the history as if it had always had today's level: no model can know a step before it comes, so none is
-    judged on that. A step may hide a season, so where there was one they are looked for again."""
+    """Return the seasonal periods, and the history adjusted to its latest level.
+
+    No model can predict a level shift, so shifts are removed before the backtest. A shift can hide a season, so the seasons are
+    detected again afterwards.
+    """
     season_log = FindingLog()
     periods = find_seasons(history, wanted, season_log)
     shifts = find_level_shifts(history.values, periods)
@@ -290,7 +298,7 @@ def _simulate_best_model(
     allow_negative: bool,
     finding_log: FindingLog,
 ) -> tuple[str, Floats, Floats]:
-    """The best model on all of the history whose futures are like that, its median and its paths; whole days where none is."""
+    """Return the name, median and paths of the best model whose paths are plausible. The block bootstrap is the fallback."""
     rejected: dict[str, str] = {}
     best = [score.model for score in sorted(tested.scores, key=lambda score: score.mase)]
     spreads = [(name, spread) for name in dict.fromkeys((tested.chosen, *best)) for spread in _spread_factors(tested.score(name))]
@@ -316,7 +324,7 @@ def _simulate_best_model(
 
 
 def _spread_factors(score: Score | None) -> tuple[float, ...]:
-    """What a model's intervals are scaled by: as the backtest asks for; not at all, if that goes too far."""
+    """Return the interval scale factors to try: the one from the backtest, and then 1 if that is narrower."""
     return (1.0,) if score is None else (score.spread, 1.0) if score.spread > 1 else (score.spread,)
 
 
@@ -347,7 +355,7 @@ def _note_training(training: TrainingData, history: History, finding_log: Findin
 
 
 def estimate_peak(paths: Floats, times: Floats, percentile: float, level: float = 0.95) -> PeakForecast:
-    """The peak of simulated futures. The interval of `hold` is that of an order statistic of so many paths, at `level`."""
+    """Estimate the peak of simulated paths. The interval of `hold` is that of an order statistic, at confidence `level`."""
     peaks = np.sort(paths.max(axis=1))
     count = len(peaks)
     reach = NormalDist().inv_cdf((1 + level) / 2) * math.sqrt(count * percentile * (1 - percentile))

@@ -1,9 +1,9 @@
-"""A series made fit to forecast: on a regular grid, complete, long enough, never negative; or an InputError that says what to do.
+"""Prepares a series for forecasting: it must be regular, complete, long enough and not negative.
 
-Rules: times may jitter by a quarter of a step. A series that is more uneven is brought to its usual step, one with more steps
-than can be forecast to a coarser one, and a finding says so; a step then has the highest of its values, for capacity must hold
-peaks. Missing steps are filled only up to a fifth of all, from the same time of the nearest days or weeks, and reported; no model
-is judged on them. A load that never changes is refused: it says nothing of how it will vary. Pure.
+Timestamps may jitter by a quarter of a step. A more irregular series is resampled to its typical step, and a series with too many
+points is resampled to a coarser step. Both keep the maximum of each step, because capacity must cover peaks, and both add a
+finding. Up to a fifth of the steps may be missing; they are filled from the same time of neighbouring days or weeks, and the
+backtest ignores them. A constant series is rejected, because it shows nothing about future variation.
 """
 
 from __future__ import annotations
@@ -25,12 +25,14 @@ JITTER_STEPS_MAX = 0.25
 HOUR_S, DAY_S, WEEK_S = 3_600.0, 86_400.0, 604_800.0
 COARSER_S = (60.0, 300.0, HOUR_S, DAY_S)  # steps that divide an hour or a day
 _MONTH_S_MIN = 28 * DAY_S
-_BRIDGED_STEPS = 2.5  # between points of an uneven series: wider gaps stay open
+_BRIDGED_STEPS = 2.5  # in an irregular series, gaps up to this many steps are interpolated
 
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """A complete regular series. `measured`: False where a value was filled in; `highest`: a value is the highest of its step."""
+    """A complete, regular series. `measured` is false for filled-in values. `highest` is true if each value is its step's
+    maximum.
+    """
 
     name: str
     unit: str
@@ -42,17 +44,20 @@ class History:
 
     @property
     def day(self) -> int:
-        """The steps of a day; 1 where the step does not divide it."""
+        """The number of steps per day, or 1 if the step does not divide a day."""
         steps = DAY_S / self.step_s
         return round(steps) if 1 <= steps <= FORECAST_PERIOD_MAX and abs(steps - round(steps)) < 0.01 else 1
 
     def time_s(self, index: float) -> float:
-        """The time of a step; of the future too."""
+        """Return the time of a step, which may be in the future."""
         return self.start_s + index * self.step_s
 
 
 def prepare_history(series: Series, finding_log: FindingLog, allow_negative: bool = False) -> History:
-    """The history to forecast from. InputError: too short, uneven, negative, constant, full of holes, larger than the limit."""
+    """Turn a series into a history to forecast from.
+
+    Raises InputError if it is too short, too long, unsorted, negative or constant, or has too many gaps.
+    """
     name = series_label(series.name, series.labels)
     is_finite = np.isfinite(series.values) & np.isfinite(series.times_s)
     times, values = series.times_s[is_finite], series.values[is_finite]
@@ -79,19 +84,19 @@ def prepare_history(series: Series, finding_log: FindingLog, allow_negative: boo
 
 
 def every_option(step_s: float, rule: str) -> str:
-    """The option that brings a load to such steps, as it is typed."""
+    """Return the command-line option that resamples a series to this step, such as "--every 1h:max"."""
     return f"--every {format_duration(step_s).replace(' ', '')}:{rule}"
 
 
 class _Grid(NamedTuple):
     start_s: float
     step_s: float
-    values: Floats  # NaN where there is none
+    values: Floats  # NaN for a missing value
     highest: bool = False
 
 
 def _to_grid(name: str, times: Floats, values: Floats, finding_log: FindingLog) -> _Grid:
-    """The values on a grid: as they are if their times fit one that is not too fine."""
+    """Put the values on a regular grid, resampling them if they are irregular or too many."""
     step_s, span_s = float(np.median(np.diff(times))), float(times[-1] - times[0])
     if step_s >= _MONTH_S_MIN:  # calendar months differ in length, so the median step does not divide the span
         step_s = span_s / float(np.maximum(np.round(np.diff(times) / step_s), 1).sum())
@@ -112,7 +117,7 @@ def _points_max(step_s: float) -> int:
 
 
 def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding_log: FindingLog) -> _Grid:
-    """The highest value of each minute, five minutes, hour or day: the finest of them that can be forecast."""
+    """Keep the maximum per minute, 5 minutes, hour or day, using the finest step that fits the limit on points."""
     span_s = float(times[-1] - times[0])
     wide_s = next((wide_s for wide_s in COARSER_S if wide_s > step_s and span_s / wide_s < _points_max(wide_s) - 1), None)
     if wide_s is None:
@@ -132,8 +137,7 @@ def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding
 
 
 def _regularise(name: str, times: Floats, values: Floats, usual_s: float, finding_log: FindingLog) -> _Grid:
-    """An uneven series at its usual step, or the nearest that divides a day. A step between two points that are near enough has a
-    value on the line between them."""
+    """Resample an irregular series to its typical step, or to a similar one that divides a day. Short gaps are interpolated."""
     in_day = round(DAY_S / usual_s)
     step_s = DAY_S / in_day if in_day and abs(DAY_S / in_day - usual_s) <= 0.1 * usual_s else usual_s
     grid = _max_per_step(times, values, step_s)
@@ -149,7 +153,7 @@ def _regularise(name: str, times: Floats, values: Floats, usual_s: float, findin
 
 
 def _max_per_step(times: Floats, values: Floats, step_s: float) -> _Grid:
-    """The highest value of each step, NaN where there is none. Steps begin at multiples of their length."""
+    """Return the maximum of each step, or NaN for an empty step. Steps start at multiples of their length."""
     positions = np.floor(times / step_s).astype(np.int64)
     positions -= (first := int(positions[0]))
     starts = np.flatnonzero(np.concatenate(([True], np.diff(positions) > 0)))
@@ -173,7 +177,7 @@ def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool
 
 
 def _fill_gaps(grid: Floats, step_s: float) -> Floats:
-    """Missing steps from the same time a week or a day before and after, whichever is there; on a line where none is."""
+    """Fill missing steps from the same time one week or one day before and after, or else by linear interpolation."""
     done = grid.copy()
     for span_s in (WEEK_S, DAY_S):
         period = round(span_s / step_s)

@@ -1,18 +1,18 @@
-"""The models: each fits a training window and simulates futures as paths. Pure; chance comes from the generator handed in.
+"""The forecasting models. Each is fitted to a training window and simulates sample paths with the given random generator.
 
-    SeasonalNaive   the last season again; its errors are past differences between seasons, drawn in whole seasons: changes of
-                    the level add up, those of the shape do not
-    TheilSen        a Theil-Sen line, the level of each phase, a wandering level (AR(1) over days), and noise drawn in blocks;
-                    in logarithms (growth in percent) where all is positive
-    Steady          the same without a trend: the level of today comes by exponential smoothing
-    WholeDays       days (or seasons) of the history as they were, drawn at random: the plainest, for loads that fit no formula
+- `SeasonalNaive` repeats the last season. Its errors are resampled differences between seasons. Changes of level accumulate from
+  season to season, and changes of shape do not.
+- `TheilSen` has a Theil-Sen trend, a seasonal profile, an AR(1) level over days, and block-bootstrapped noise. One variant fits
+  logarithms, for exponential growth of a positive load.
+- `fit_level_and_season` builds a `TheilSen` without a trend, whose level comes from exponential smoothing.
+- `WholeDays` resamples whole days or seasons of the history. It is the fallback for loads that fit no other model.
 
-Rules: outliers do not move a fit, but are drawn again in the paths, for capacity must hold them. What belongs together stays
-together: noise and outliers are drawn from one place, in whole days where the step divides a day, each at its time of the day.
-Shifts of level were taken out before. Nothing is fitted by looking at what comes after the window.
+Outliers do not affect a fit, but are resampled into the paths, because capacity must cover them. Noise and outliers are drawn
+together, in whole days if the step divides a day, so that each keeps its time of day. The caller removes level shifts first. No
+fit uses data after its training window.
 
-Source: Hyndman and Athanasopoulos, Forecasting: Principles and Practice, 3rd ed., §5.2; Sen (1968), "Estimates of the
-regression coefficient based on Kendall's tau".
+Sources: Hyndman and Athanasopoulos, Forecasting: Principles and Practice, 3rd ed., §5.2; Sen (1968), "Estimates of the regression
+coefficient based on Kendall's tau".
 """
 
 from __future__ import annotations
@@ -32,30 +32,34 @@ from loggos.planner.types import Floats
 Generator = np.random.Generator
 Indices = NDArray[np.int64]
 
-_BLOCKS_MAX = 400  # a line is fitted through the medians of this many blocks: 80,000 slopes
+_BLOCKS_MAX = 400  # the trend is fitted to at most this many block medians, which gives 80,000 pairwise slopes
 _OUTLIER_DEVIATIONS = 6.0
-_SEASONS_DRAWN = 5  # of fewer, whole seasons would be the same again and again: their days are drawn
-_NEIGHBOURS = 9  # steps: an outlier lasts for less than half of them
-_AR_COEFFICIENT_MAX = 0.99  # beyond, a slope says nothing
-_SMOOTHING = (0.0, 0.03, 0.1, 0.3, 0.6, 1.0)  # the share of a surprise that stays in the level
-_IDLE_OF_MEAN = 0.02  # of the mean: a load below it is off; a load that is off for this share of the time is switched:
+_SEASONS_DRAWN = 5  # with fewer seasons, days are resampled instead, for more variety
+_NEIGHBOURS = 9  # median filter width in steps; an outlier must last less than half of it
+_AR_COEFFICIENT_MAX = 0.99  # caps the slope's standard error, which diverges as the coefficient nears 1
+_SMOOTHING = (0.0, 0.03, 0.1, 0.3, 0.6, 1.0)  # candidates for the exponential smoothing factor
+_IDLE_OF_MEAN = 0.02  # a load below this fraction of its mean is idle; `_IDLE_SHARE` of idle time rules out the log model
 _IDLE_SHARE = 0.02
-_FLOOR = 1e-9  # of positive loads relative to their median, where a logarithm is taken
+_FLOOR = 1e-9  # lower bound before taking logarithms, relative to the median
 
 
 class FittedModel(Protocol):
-    """A model that knows its training window."""
+    """A model that has been fitted to a training window."""
 
-    def median(self, steps: int) -> Floats: ...
+    def median(self, steps: int) -> Floats:
+        """Return the median forecast for the next `steps` steps."""
 
     def paths(self, steps: int, count: int, rng: Generator, spread: float = 1.0) -> Floats:
-        """`count` possible futures: an array of count × steps. `spread` scales how far they lie off the median, outliers not:
-        those come as high as they came."""
+        """Simulate `count` paths, as an array of count × steps. `spread` scales their deviations from the median, except
+        outliers.
+        """
 
 
 class TrainingData(NamedTuple):
-    """A window as it was (`raw`), and without outliers (`clean`); `spikes`: what was taken off; `day`: its steps, 1 if the step
-    does not divide it."""
+    """A training window: `raw` is the sum of `clean` and the outliers in `spikes`.
+
+    `day` is the number of steps per day, or 1 if the step does not divide a day.
+    """
 
     raw: Floats
     clean: Floats
@@ -65,7 +69,7 @@ class TrainingData(NamedTuple):
 
     @property
     def season(self) -> int:
-        """The longest season in steps; 1: none."""
+        """The longest seasonal period in steps, or 1 if there is none."""
         return self.periods[-1] if self.periods else 1
 
 
@@ -73,8 +77,10 @@ ModelFitter = Callable[[TrainingData], FittedModel | None]
 
 
 def prepare_training(values: Floats, periods: tuple[int, ...], day: int = 1) -> TrainingData:
-    """A window made ready: outliers are what lies far off a moving average and the season; off the median of its neighbours,
-    where there is no season."""
+    """Separate a window into clean values and outliers.
+
+    An outlier is far from the moving average plus the season or, without a season, far from the median of its neighbours.
+    """
     season = periods[-1] if periods else 1
     flat = values - (moving_average(values, season) if season > 1 else median_filter(values, _NEIGHBOURS, mode="nearest"))
     usual = np.resize(phase_medians(flat, season), len(flat)) if season > 1 and len(flat) >= 2 * season else np.zeros(len(flat))
@@ -86,21 +92,23 @@ def prepare_training(values: Floats, periods: tuple[int, ...], day: int = 1) -> 
 
 
 class BootstrapBlocks(NamedTuple):
-    """Where in a window the runs of each path begin."""
+    """The start positions of the blocks that make up each path of a block bootstrap."""
 
     starts: Indices
     width: int
     steps: int
 
     def take(self, values: Floats) -> Floats:
-        """What lies there, as paths × steps."""
+        """Return the values of these blocks, as paths × steps."""
         runs = np.lib.stride_tricks.sliding_window_view(values, self.width)[self.starts]
         return runs.reshape(len(runs), -1)[:, : self.steps]
 
 
 def draw_blocks(size: int, width: int, steps: int, count: int, rng: Generator, day: int = 1) -> BootstrapBlocks:
-    """Runs of `width` from a window of `size`, so that what belongs together stays together. Where the window holds two days, a
-    run is whole days, and each step has the time of the day that it had."""
+    """Draw blocks of about `width` steps from a window of `size` steps. Blocks preserve autocorrelation.
+
+    If the window holds at least two days, blocks are whole days and every step keeps its time of day.
+    """
     day = day if size >= 2 * day else 1
     width = max(1, min(-(-width // day) * day, size // day * day))
     blocks = -(-steps // width)
@@ -113,12 +121,12 @@ def draw_blocks(size: int, width: int, steps: int, count: int, rng: Generator, d
 
 @dataclass(frozen=True, slots=True)
 class SeasonalNaive:
-    """What every other model must beat."""
+    """The seasonal naive model, which is the baseline for all others."""
 
     last: Floats
     last_clean: Floats  # the last season without outliers
-    differences: Floats  # from one season to the next, at each step
-    levels: Floats  # their mean over the season that begins there: how the level changed
+    differences: Floats  # between each step and the same step one season earlier
+    levels: Floats  # the mean difference over the season that starts at each step
     spikes: Floats
     day: int
 
@@ -139,6 +147,7 @@ class SeasonalNaive:
 
 
 def fit_seasonal_naive(training: TrainingData) -> FittedModel:
+    """Fit the seasonal naive model, which is possible for every window."""
     season, clean = training.season, training.clean
     differences = clean[season:] - clean[:-season]
     differences = differences - float(np.median(differences))
@@ -153,9 +162,9 @@ def fit_seasonal_naive(training: TrainingData) -> FittedModel:
 
 @dataclass(frozen=True, slots=True)
 class WholeDays:
-    """The history itself, in blocks."""
+    """A block bootstrap of the history."""
 
-    usual: Floats  # starting with the phase of the first step to come
+    usual: Floats  # the median profile, starting at the phase of the first forecast step
     raw: Floats
     day: int
 
@@ -167,7 +176,7 @@ class WholeDays:
 
 
 def fit_whole_days(training: TrainingData) -> FittedModel:
-    """Always fits."""
+    """Fit the block bootstrap, which is possible for every window."""
     raw = training.raw
     period = max(training.season, training.day)
     period = period if len(raw) >= 2 * period else 1
@@ -180,19 +189,23 @@ def fit_whole_days(training: TrainingData) -> FittedModel:
 
 @dataclass(frozen=True, slots=True)
 class TheilSen:
-    """Everything in the units of the fit (logarithms, if `logarithmic`). A block is what the line is fitted on: usually a day."""
+    """A linear trend with a seasonal profile and an AR(1) level.
+
+    If `logarithmic` is set, everything but `spikes` is in logarithms. The trend is fitted to the medians of blocks of `block`
+    steps, usually days.
+    """
 
     logarithmic: bool
-    level: float  # of the line, at the end of the window
+    level: float  # the trend's value at the end of the window
     slope: float  # per step
     slope_error: float
-    season: Floats  # starting with the phase of the first step to come
+    season: Floats  # starting at the phase of the first forecast step
     block: int
-    ar_coefficient: float  # AR(1) coefficient of blocks
-    last_residual: float  # how far the last block lies off the line
-    innovations: Floats  # of blocks
-    noise: Floats  # of steps, around their block
-    spikes: Floats  # at the same steps
+    ar_coefficient: float  # of the block residuals
+    last_residual: float  # the last block's distance from the trend
+    innovations: Floats  # of the AR(1) process, one per block
+    noise: Floats  # each step's distance from its block
+    spikes: Floats  # the outliers at the same steps as `noise`
     day: int
 
     def median(self, steps: int) -> Floats:
@@ -229,11 +242,15 @@ class TheilSen:
 
 
 def fit_theil_sen(training: TrainingData) -> FittedModel | None:
+    """Fit a linear trend with seasons. Returns None if the window is too short."""
     return _theil_sen(training, training.clean, logarithmic=False)
 
 
 def fit_level_and_season(training: TrainingData) -> FittedModel | None:
-    """No trend: the usual season around the level of today, which is smoothed as foretold the next block best."""
+    """Fit seasons around an exponentially smoothed level, without a trend. Returns None if the window is too short.
+
+    The smoothing factor is the one that best predicts each next block.
+    """
     values, season, size = training.clean, training.season, len(training.clean)
     block = _block_steps(training.periods, size)
     if size < max(2 * season, 6 * block):
@@ -242,7 +259,7 @@ def fit_level_and_season(training: TrainingData) -> FittedModel | None:
     deseasonalised = values - np.resize(profile, size)
     blocks = _block_medians(deseasonalised, block)
     shares = np.array(_SMOOTHING)
-    before = np.empty((len(blocks), len(shares)))  # the level that each of them knew when a block came
+    before = np.empty((len(blocks), len(shares)))  # each candidate's level before each block
     level = np.full(len(shares), float(np.median(blocks)))
     for i, actual in enumerate(blocks):
         before[i] = level
@@ -268,7 +285,7 @@ def fit_level_and_season(training: TrainingData) -> FittedModel | None:
 
 
 def fit_theil_sen_log(training: TrainingData) -> FittedModel | None:
-    """None where not all of the load is positive, or where it is switched off at times."""
+    """Fit a trend with seasons to logarithms. Returns None if the window is too short, or the load is ever 0 or often idle."""
     if not _allows_log_model(training):
         return None
     floor = _FLOOR * float(np.median(training.raw))
@@ -276,7 +293,7 @@ def fit_theil_sen_log(training: TrainingData) -> FittedModel | None:
 
 
 def _allows_log_model(training: TrainingData) -> bool:
-    """From next to nothing to full load is no growth: in logarithms it would come again on top of the full load."""
+    """Return whether the load is positive and rarely idle. In logarithms, a rise from idle would look like enormous growth."""
     return bool(training.raw.min() > 0 and np.quantile(training.raw, _IDLE_SHARE) > _IDLE_OF_MEAN * float(training.raw.mean()))
 
 
@@ -289,7 +306,7 @@ def _theil_sen(training: TrainingData, values: Floats, logarithmic: bool) -> Fit
     profile = phase_medians(flat, season) if season > 1 else np.zeros(1)
     deseasonalised = values - np.resize(profile, size)
     slope, _ = _theil_sen_slope(deseasonalised, block)
-    # the moving average is flat at both ends: the profile once more, from what the line leaves
+    # The moving average is flat at both ends, so estimate the profile again from the detrended values.
     ahead = np.arange(size, dtype=np.float64)
     profile = phase_levels(values - slope * ahead, season) if season > 1 else np.zeros(1)
     deseasonalised = values - np.resize(profile, size)
@@ -299,7 +316,7 @@ def _theil_sen(training: TrainingData, values: Floats, logarithmic: bool) -> Fit
     rest = deseasonalised - line - level
     blocks = off - float(np.median(off))
     lag = _lag_one_autocorrelation(blocks)
-    ar_coefficient = float(np.clip(lag + (2 + 4 * lag) / len(blocks), 0.0, 1.0))  # Kendall's correction: short windows show less
+    ar_coefficient = float(np.clip(lag + (2 + 4 * lag) / len(blocks), 0.0, 1.0))  # Kendall's small-sample bias correction
     innovations = blocks[1:] - ar_coefficient * blocks[:-1]
     noise = rest[-len(blocks) * block :] - np.repeat(blocks, block)
     error = _slope_error(blocks, block) * math.sqrt((1 + ar_coefficient) / (1 - min(ar_coefficient, _AR_COEFFICIENT_MAX)))
@@ -320,7 +337,7 @@ def _theil_sen(training: TrainingData, values: Floats, logarithmic: bool) -> Fit
 
 
 def _out_of_sample_noise(noise: Floats, size: int, season: int) -> Floats:
-    """Around nothing, and as wide as around a season that was not fitted to it: a mean of few seasons lies near each of them."""
+    """Centre the residuals and widen them to out-of-sample size. A profile fitted to few seasons understates the noise."""
     cycles = max(size / season, 2.0)
     wider = math.sqrt((cycles + 1) / (cycles - 1)) if season > 1 else 1.0
     return wider * (noise - float(np.median(noise)))
@@ -333,13 +350,13 @@ def _block_medians(deseasonalised: Floats, block: int) -> Floats:
 
 
 def _block_steps(periods: tuple[int, ...], size: int) -> int:
-    """The shortest season if the window holds a dozen of them, else one step; several of it where there would be too many."""
+    """Return the block length: the shortest season if the window holds 12, else 1 step, multiplied to stay within `_BLOCKS_MAX`."""
     unit = periods[0] if periods and size >= 12 * periods[0] else 1
     return unit * max(1, -(-size // (unit * _BLOCKS_MAX)))
 
 
 def _theil_sen_slope(deseasonalised: Floats, block: int) -> tuple[float, Floats]:
-    """The Theil-Sen slope per step, and how far the median of each block lies off a line of that slope."""
+    """Return the Theil-Sen slope per step, and the block medians with that slope removed."""
     medians = _block_medians(deseasonalised, block)
     count = len(medians)
     i, j = np.triu_indices(count, 1)
@@ -354,7 +371,7 @@ def _lag_one_autocorrelation(values: Floats) -> float:
 
 
 def _slope_error(blocks: Floats, block: int) -> float:
-    """The standard error of a line's slope per step through independent blocks; Theil-Sen loses 5 % against least squares."""
+    """Return the slope's standard error per step, assuming independent blocks and 95 % of the efficiency of least squares."""
     count = len(blocks)
     spread = robust_std(blocks) or float(blocks.std())
     return spread * math.sqrt(12.0 / count**3) / math.sqrt(0.95) / block

@@ -1,9 +1,8 @@
-"""Whether a forecast is like its own history: in its peaks, its zeros and its scale. Pure.
+"""Checks whether simulated paths resemble the history in their peaks, their mean and their idle time.
 
-Rules: the futures are held against every stretch of the history that is as long (or half the history, if that is shorter). They
-may go beyond what was by half, and by the growth that the history shows, carried on to the horizon; no formula that fitted the
-past well is believed beyond that. A peak that came in every such stretch must come again. A load that is off at times must be off
-at times, and one that never is must not be.
+The paths are compared with every window of the history that is as long as they are, up to half the history. They may exceed past
+values by 50 %, on top of the historical growth extended to the horizon. A model that goes further is rejected however well it did
+in the backtest. A peak that occurred in every window must recur, and the fraction of idle time must stay similar.
 """
 
 from __future__ import annotations
@@ -12,15 +11,15 @@ import numpy as np
 
 from loggos.planner.types import Floats
 
-_EXCESS_FACTOR_MAX = 1.5  # a forecast may be this much above what was, growth apart
-_PEAK_FACTOR_MIN = 0.8  # of the lowest peak that a stretch had
-_IDLE_OF_MEAN = 0.01  # of the mean load: a load below it is off
-_IDLE_SHARE_MIN = 0.1  # of the time; less is chance
+_EXCESS_FACTOR_MAX = 1.5  # how far a forecast may exceed past values, apart from growth
+_PEAK_FACTOR_MIN = 0.8  # relative to the lowest peak of any window
+_IDLE_OF_MEAN = 0.01  # a load below this fraction of its mean is idle
+_IDLE_SHARE_MIN = 0.1  # a smaller fraction of idle time is ignored
 _GROWTH_MAX = 10.0
 
 
 def find_implausibility(futures: Floats, history: Floats) -> str | None:
-    """What tells the futures (paths × steps) from the history, in words; None if nothing does."""
+    """Describe how the paths (paths × steps) differ implausibly from the history, or return None if they do not."""
     steps, size = futures.shape[1], len(history)
     width = min(steps, size // 2)
     growth = _projected_growth(history, steps)
@@ -50,7 +49,7 @@ def find_implausibility(futures: Floats, history: Floats) -> str | None:
 
 
 def _projected_growth(history: Floats, steps: int) -> float:
-    """By what the load will have multiplied at the horizon, if it goes on as from the first third to the last."""
+    """Return the growth factor at the horizon, extrapolated from the first and the last third of the history."""
     third = len(history) // 3
     first, last = float(history[:third].mean()), float(history[-third:].mean())
     if first <= 0 or last <= 0:
@@ -59,6 +58,6 @@ def _projected_growth(history: Floats, steps: int) -> float:
 
 
 def _peak_range(history: Floats, width: int) -> tuple[float, float]:
-    """The highest value, and the lowest peak of any stretch of that width."""
+    """Return the highest value, and the lowest peak of any window of this width."""
     stretches = np.lib.stride_tricks.sliding_window_view(history, width)[:: max(1, width // 24)]
     return float(history.max()), float(stretches.max(axis=1).min())

@@ -1,12 +1,14 @@
-"""Which seasons a load has, and where its level shifted. Pure.
+"""Detects seasonality and level shifts in a load.
 
-A season (hour, day, week) is believed if the means of its phases explain a share of what is left after a moving average,
-adjusted for their number, and clearly more than seasons of lengths that nobody would expect; and if the changes from part to part
-of it differ beyond chance, which noise that wanders does not do. A shift of level is a step that improves a quadratic fit of the
-deseasonalised load by far more than chance, and is seen at its place.
+An hourly, daily or weekly season is accepted if it passes three tests. Its phase means must explain enough of the detrended
+variance, adjusted for their number. They must explain clearly more than control periods of unnatural length do. And the changes
+between its parts must depend on the phase, which they do not in a random walk.
 
-Source: the strength of seasonality after Wang, Smith and Hyndman (2006), "Characteristic-based clustering for time series data",
-§3; the step as a Chow-type test over all places, Andrews (1993), Econometrica 61(4).
+A level shift is a step that improves a quadratic fit of the deseasonalised load very significantly, and that also shows in the
+values just before and after it.
+
+Sources: Wang, Smith and Hyndman (2006), "Characteristic-based clustering for time series data", §3, for seasonal strength;
+Andrews (1993), Econometrica 61(4), for the Chow-type test at an unknown position.
 """
 
 from __future__ import annotations
@@ -24,21 +26,23 @@ from loggos.planner.types import Floats
 
 NAMED_S = {"hour": 3_600.0, "day": 86_400.0, "week": 604_800.0}
 DETECTED = ("hour", "day", "week")
-CYCLES_MIN = 3  # of a season that is to be detected; a named one needs two, and so does one that cannot be overlooked
+CYCLES_MIN = 3  # cycles needed to detect a season; a requested or very strong season needs 2
 _STRENGTH_MIN = 0.1
-_OBVIOUS_STRENGTH = 0.3  # the strength of a season that two cycles show
-_CONTROLS = (0.79, 0.88, 1.13, 1.23)  # lengths that no load has, against which the expected ones are judged
-_PARTS = {"hour": 12, "day": 12, "week": 7}  # of a season, that the test against wandering noise looks at: of a week its days
-_P_VALUE_MAX = 0.001  # that this test believes a season that is not there
-_SHIFT_BLOCKS = (12, 400)  # the level is looked at in this many blocks, at least and at most
-_SHIFT_F = 40.0  # far beyond the 1 % point (about 16) of the supremum test: noise of real loads is correlated
+_OBVIOUS_STRENGTH = 0.3  # the strength at which two cycles are enough
+_CONTROLS = (0.79, 0.88, 1.13, 1.23)  # control periods, relative to the tested one
+_PARTS = {"hour": 12, "day": 12, "week": 7}  # the parts of a season that the F test compares
+_P_VALUE_MAX = 0.001  # the significance level of that test
+_SHIFT_BLOCKS = (12, 400)  # the minimum and maximum number of blocks in the search for shifts
+_SHIFT_F = 40.0  # far above the supremum test's 1 % point (about 16), because real noise is correlated
 _SHIFT_DEVIATIONS = 4.0
 _SHIFTS_MAX = 3
 
 
 class LevelShift(NamedTuple):
-    """From this step on, the level is higher by `size` (lower, if negative), `ratio` times the one before. `scales`: the swings
-    of the load around its level changed with it."""
+    """A change of level at step `at`, by the amount `size` or the factor `ratio`.
+
+    `scales` is true if the variation around the level changed by the same factor.
+    """
 
     at: int
     size: float
@@ -47,10 +51,10 @@ class LevelShift(NamedTuple):
 
 
 def find_seasons(history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog) -> tuple[int, ...]:
-    """The lengths of the seasons in steps, ascending; () if there are none.
+    """Return the seasonal periods in steps, in ascending order.
 
-    `wanted`: names ("hour", "day", "week") or seconds; () for none; None to detect. InputError: a season that is no whole
-    number of steps, or too long for the history.
+    `wanted` lists names ("hour", "day", "week") or periods in seconds; None detects them. Raises InputError if a requested period
+    is not a whole number of steps, or is too long for the history.
     """
     if wanted is not None:
         return tuple(sorted({_requested_period(history, season) for season in wanted}))
@@ -86,7 +90,7 @@ def _control_strength(flat: Floats, period: int) -> float:
 
 
 def _is_obvious_season(values: Floats, period: int, parts: int) -> bool:
-    """Whether two cycles are enough to see a season: strong, clearly more so than others, and beyond chance."""
+    """Return whether a season is strong and significant enough to be accepted after only two cycles."""
     flat = _clipped(values - moving_average(values, period))
     share = _strength(flat, period)
     return (
@@ -123,7 +127,7 @@ def _whole_steps(length_s: float, step_s: float) -> int | None:
 
 
 def moving_average(values: Floats, width: int) -> Floats:
-    """Centred, over `width` steps; at the ends over what there is, as a level without trend."""
+    """Return the centred moving average over `width` steps. Both ends repeat the nearest complete average."""
     if width < 2 or len(values) <= width:
         return np.full(len(values), float(values.mean()))
     sums = np.concatenate(([0.0], np.cumsum(values)))
@@ -133,7 +137,7 @@ def moving_average(values: Floats, width: int) -> Floats:
 
 
 def robust_std(values: Floats) -> float:
-    """A robust standard deviation: 1.4826 times the median distance from the median."""
+    """Return a robust standard deviation: 1.4826 times the median absolute deviation."""
     return 1.4826 * float(np.median(np.abs(values - np.median(values))))
 
 
@@ -149,7 +153,7 @@ def _phase_means(values: Floats, period: int) -> Floats:
 
 
 def phase_medians(values: Floats, period: int) -> Floats:
-    """The median of each phase of a season, with their median taken out."""
+    """Return the median of each phase of a season, centred on 0."""
     cycles = -(-len(values) // period)
     padded = np.concatenate((values, np.full(cycles * period - len(values), np.nan))).reshape(cycles, period)
     medians: Floats = np.nanmedian(padded, axis=0)
@@ -157,8 +161,10 @@ def phase_medians(values: Floats, period: int) -> Floats:
 
 
 def phase_levels(values: Floats, period: int) -> Floats:
-    """The mean of each phase of a season without the highest and the lowest tenth (one each, from five seasons on), their median
-    taken out: nearly as exact as the mean, and a holiday does not move it."""
+    """Return the trimmed mean of each phase of a season, centred on 0.
+
+    From five cycles on, the highest and the lowest tenth (at least one value each) are dropped, so that a holiday has no effect.
+    """
     cycles = len(values) // period
     trim = max(1, cycles // 10) if cycles >= 5 else 0
     held = np.sort(values[len(values) - cycles * period :].reshape(cycles, period), axis=0)[trim : cycles - trim]
@@ -167,7 +173,7 @@ def phase_levels(values: Floats, period: int) -> Floats:
 
 
 def _strength(values: Floats, period: int) -> float:
-    """The share of variance that the phases explain, adjusted for their number."""
+    """Return the fraction of the variance that the phase means explain, adjusted for their number."""
     size, total = len(values), float(values.var())
     if total == 0 or size <= 2 * period:
         return 0.0
@@ -176,8 +182,10 @@ def _strength(values: Floats, period: int) -> float:
 
 
 def _p_value(values: Floats, period: int, parts: int) -> float:
-    """The probability that the changes between parts of a season differ by phase as much as they do by chance alone: an F test.
-    Changes, because noise that wanders has independent changes and no independent values."""
+    """Return the p-value of an F test of whether the changes between parts of a season depend on the phase.
+
+    The test uses changes because a random walk has independent changes, but not independent values.
+    """
     from scipy.special import fdtrc
 
     parts = min(period, parts)
@@ -193,7 +201,7 @@ def _p_value(values: Floats, period: int, parts: int) -> float:
 
 
 def find_level_shifts(values: Floats, periods: Sequence[int]) -> tuple[LevelShift, ...]:
-    """Up to three steps in the level, the clearest first; () if there is none, or too little to tell."""
+    """Return up to three level shifts, the clearest first. The result is empty if there are none or the history is too short."""
     seasonal, flat = values, values - moving_average(values, periods[-1] if periods else 3)
     if periods:
         seasonal = values - np.resize(phase_medians(flat, periods[-1]), len(values))
@@ -220,7 +228,7 @@ def find_level_shifts(values: Floats, periods: Sequence[int]) -> tuple[LevelShif
 
 
 def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
-    """(block, size, level just before) of the step that improves a quadratic the most, if that is beyond chance."""
+    """Return (block, size, previous level) of the step that most improves a quadratic fit, or None if it is not significant."""
     count = len(level)
     t = np.linspace(-1.0, 1.0, count)
     basis, _ = np.linalg.qr(np.column_stack((np.ones(count), t, t * t)))
@@ -235,7 +243,7 @@ def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
     after_fit = own - size * free[:, best]
     block = best + 3
     width = min(7, block, count - block)
-    # a level that wanders moves as far in a few blocks without any step
+    # Compare the step with how far the level drifts over a few blocks anyway.
     rest_of_level = np.where(np.arange(count) >= block, level - size, level)
     spread = max(robust_std(after_fit), robust_std(rest_of_level[width:] - rest_of_level[:-width]), 1e-12)
     if float(gains[best]) * (count - 4) < _SHIFT_F * max(rest, 1e-300) or abs(size) < _SHIFT_DEVIATIONS * spread:
@@ -247,7 +255,7 @@ def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
 
 
 def _is_multiplicative(flat: Floats, at: int, ratio: float) -> bool:
-    """Whether the swings after a shift are nearer to `ratio` times the ones before than to the same."""
+    """Return whether the variation after a shift is closer to `ratio` times the earlier variation than to the same amount."""
     before, after = robust_std(flat[:at]), robust_std(flat[at:])
     if before <= 0 or after <= 0 or not 0.1 <= ratio <= 10:
         return False
@@ -256,7 +264,7 @@ def _is_multiplicative(flat: Floats, at: int, ratio: float) -> bool:
 
 
 def remove_shifts(values: Floats, shifts: Sequence[LevelShift]) -> Floats:
-    """The history as if it had always had today's level: scaled where its swings scaled with it, moved otherwise."""
+    """Adjust the values before each shift to the latest level: multiply them for a multiplicative shift, otherwise add."""
     result = values.copy()
     for shift in shifts:
         if shift.scales:
@@ -267,7 +275,7 @@ def remove_shifts(values: Floats, shifts: Sequence[LevelShift]) -> Floats:
 
 
 def note_shifts(history: History, shifts: Sequence[LevelShift], finding_log: FindingLog) -> None:
-    """A finding per shift."""
+    """Add a finding for each level shift."""
     for shift in shifts:
         at = format_time(history.time_s(shift.at))
         share = "" if shift.ratio == 1 else f" ({shift.ratio - 1:+.0%})"  # a shift from or to 0 has no ratio

@@ -1,12 +1,12 @@
-"""The yearly season: factors by date that are divided out of the history, and the peaks of earlier years. Pure.
+"""Models yearly seasonality, and repeats the peaks of earlier years.
 
-A year is no whole number of steps, and a history holds few of them, so it is not fitted like the day and the week. The factors
-come from a classical multiplicative decomposition: weekly means over a centred one-year moving average, and the median of that
-ratio over the years. Each year of the history is divided by the factors of the other years only. The errors that the models see
-are then as large as those of a year to come.
+A year is not a whole number of steps and a history holds few years, so the year is not fitted like the day and the week. Its
+factors come from a classical multiplicative decomposition: weekly means are divided by a centred one-year moving average, and the
+median of that ratio is taken across years. Each year of the history is divided by the factors of the other years only, so that
+the models see errors as large as those of a future year.
 
 Weekly means flatten a peak that lasts a day or two, and one year is too little to estimate factors. `repeat_yearly_peaks` covers
-both: it puts the peaks of the same dates in earlier years into the simulated paths.
+both cases by putting the peaks of the same dates in earlier years into the simulated paths.
 
 Source: Hyndman and Athanasopoulos, Forecasting: Principles and Practice, 3rd ed., §3.4.
 """
@@ -37,16 +37,17 @@ _PEAK_WINDOW_S = 4 * WEEK_S  # the highest value of each such window is repeated
 
 
 class YearlyFactors(NamedTuple):
-    """What the time of the year multiplies the load by, at each step of the history and of the forecast."""
+    """The yearly seasonal factor at each step of the history and of the forecast."""
 
     past: Floats
     future: Floats
 
 
 def yearly_factors(history: History, steps: int, finding_log: FindingLog, is_required: bool = False) -> YearlyFactors | None:
-    """Return the factors, or None if the history shows no yearly season. A finding says which.
+    """Return the yearly factors, or None if the history shows no yearly season. A finding reports the result.
 
-    InputError: the season `is_required`, and cannot be estimated."""
+    Raises InputError if `is_required` is set and the season cannot be estimated.
+    """
     span_s = len(history.values) * history.step_s
     if span_s < _YEARS_MIN * YEAR_S:
         what = f"{format_duration(span_s)} of history are too short to model the year"

@@ -1,13 +1,13 @@
-"""The mathematics of capacity: what follows from rates, times and counts alone. Pure; numpy and scipy, no files, no clock.
+"""Queueing theory and availability formulas, as pure functions on top of numpy and scipy.
 
-    checks.py        what every formula demands of its arguments
-    operational_laws.py          operational laws and bounds: the first answer, which needs no fit
-    queues.py        one station: M/M/c and its kin, Erlang's formulas, how many servers
-    mva.py           networks of stations: exact and approximate mean value analysis, closed, open and mixed
-    network.py       what an analysis of a network takes and gives
-    convolution.py   closed networks whose stations have several servers, exactly
-    usl.py           the universal scalability law
-    availability.py  quorums and replicas over nodes, zones and regions
+    checks.py             argument validation
+    operational_laws.py   operational laws and bounds, which need no fitted model
+    queues.py             single stations: M/M/c and related queues, Erlang's formulas, staffing
+    mva.py                exact and approximate mean value analysis of closed, open and mixed networks
+    network.py            arguments and results of a network analysis
+    convolution.py        exact analysis of closed networks with multi-server stations
+    usl.py                the universal scalability law
+    availability.py       k-of-n availability across nodes, zones and regions
 
-Must not know: measurements, prices, products.
+This package must not depend on measurements, prices or products.
 """

@@ -1,10 +1,11 @@
-"""How much of the time a service is up, from how much of the time its parts are: exact, also when parts fail together.
+"""Computes the availability of a service exactly from that of its components, including correlated failures.
 
-Nodes fail independently of each other within their zone; a zone that is down takes all its nodes with it, a region all its
-zones. `Group` says so as a tree; the number of nodes that are up then has an exact distribution, by dynamic programming (the
-Poisson binomial of independent parts, mixed over the state of each group). Availabilities are shares of time, 0 to 1.
-Source: Trivedi, Probability and Statistics with Reliability, Queuing and Computer Science Applications (2nd ed.), ch. 1
-(k of n), 6 (availability) and 8 (repair); Wang, On the number of successes in independent trials (1993).
+Nodes in a zone fail independently. A failed zone takes down all its nodes, and a failed region all its zones. A tree of
+`FailureDomain` objects describes this. The distribution of the number of working nodes is computed by dynamic programming: it is
+a Poisson binomial distribution, mixed over the state of each domain. Availabilities are fractions of time, from 0 to 1.
+
+Sources: Trivedi, Probability and Statistics with Reliability, Queuing and Computer Science Applications (2nd ed.), ch. 1 (k of
+n), 6 (availability) and 8 (repair); Wang, On the number of successes in independent trials (1993).
 """
 
 from __future__ import annotations
@@ -26,9 +27,10 @@ SECONDS_PER_YEAR: Final = 365.25 * 86_400
 
 @dataclass(frozen=True, slots=True)
 class FailureDomain:
-    """What fails together: a zone of nodes, a region of zones. `availability` is of what they share (power, network) alone.
+    """Components that fail together, such as the nodes of a zone or the zones of a region.
 
-    `members` are groups, or the availabilities of single nodes.
+    `availability` covers only what they share, such as power and network. Each member is a nested domain or a node's
+    availability.
     """
 
     availability: float
@@ -36,19 +38,19 @@ class FailureDomain:
 
 
 def up_distribution(members: Sequence[FailureDomain | float]) -> Floats:
-    """The probability that exactly 0, 1, ... n of the nodes in these groups are up; groups and nodes fail independently."""
+    """Return the probability that exactly 0, 1, ... n of the nodes in these independent domains are up."""
     shares = _up_distribution(tuple(members))
     assert abs(float(shares.sum()) - 1) < 1e-9, shares
     return shares
 
 
 def k_of_n(needed: int, members: Sequence[FailureDomain | float]) -> float:
-    """The share of time at least `needed` of the nodes are up."""
+    """Return the fraction of time during which at least `needed` nodes are up."""
     return 1 - unavailability(needed, members)
 
 
 def unavailability(needed: int, members: Sequence[FailureDomain | float]) -> float:
-    """The share of time fewer than `needed` of the nodes are up: 1 - k_of_n, with its small digits kept."""
+    """Return the fraction of time during which fewer than `needed` nodes are up. This is more precise than 1 - `k_of_n`."""
     shares = up_distribution(members)
     if checks.count("needed", needed, 0) > shares.size - 1:
         raise InputError(f"{needed} nodes are needed and there are {shares.size - 1}: add nodes or need fewer")
@@ -56,39 +58,39 @@ def unavailability(needed: int, members: Sequence[FailureDomain | float]) -> flo
 
 
 def majority(members: Sequence[FailureDomain | float]) -> float:
-    """The share of time a majority of these voters is up: floor(n / 2) + 1 of n."""
+    """Return the fraction of time during which a majority of these nodes is up."""
     return k_of_n(_node_count(members) // 2 + 1, members)
 
 
 def zones(nodes_per_zone: Sequence[int], node_availability: float, zone_availability: float = 1.0) -> tuple[FailureDomain, ...]:
-    """Equal nodes spread over equal zones: (2, 2, 1) for five voters in three zones."""
+    """Return a failure domain per zone of identical nodes. For five voters in three zones, pass (2, 2, 1)."""
     checks.probability("node_availability", node_availability)
     sizes = [checks.count("nodes_per_zone", size) for size in nodes_per_zone]
     return tuple(FailureDomain(zone_availability, (node_availability,) * size) for size in sizes)
 
 
 def series(*availabilities: float) -> float:
-    """Of a chain that needs every part."""
+    """Return the availability of a system that needs all of these components."""
     return math.prod(checks.probability("availability", part) for part in availabilities)
 
 
 def parallel(*availabilities: float) -> float:
-    """Of a set in which any one part is enough."""
+    """Return the availability of a system that needs any one of these components."""
     return 1 - math.prod(1 - checks.probability("availability", part) for part in availabilities)
 
 
 def downtime_s_per_year(availability: float) -> float:
-    """Expected seconds down in a year of 365.25 days."""
+    """Return the expected downtime in seconds per year of 365.25 days."""
     return (1 - checks.probability("availability", availability)) * SECONDS_PER_YEAR
 
 
 def steady_state(mttf_s: float, mttr_s: float) -> float:
-    """The availability of a part with this mean time to failure and to repair: MTTF / (MTTF + MTTR)."""
+    """Return MTTF / (MTTF + MTTR): the availability for this mean time to failure and mean time to repair."""
     return checks.positive("mttf_s", mttf_s) / (mttf_s + checks.not_negative("mttr_s", mttr_s))
 
 
 class Outages(NamedTuple):
-    """How often and how long. `mean_up_s` is inf for what never fails."""
+    """The frequency and duration of outages. `mean_up_s` is infinite for a system that never fails."""
 
     availability: float
     mean_up_s: float
@@ -97,10 +99,10 @@ class Outages(NamedTuple):
 
 
 def k_of_n_outages(needed: int, nodes: int, mttf_s: float, mttr_s: float) -> Outages:
-    """k of n equal nodes, each repaired on its own: how often fewer than `needed` are up, and for how long.
+    """Return how often, and for how long, fewer than `needed` of `nodes` identical, independently repaired nodes are up.
 
-    An outage begins when exactly `needed` are up and one of them fails, so it does with frequency
-    P(needed up) needed / MTTF; mean times follow as shares of time over frequency. Exact, for any law of failure and repair.
+    An outage starts when exactly `needed` nodes are up and one fails, so its frequency is P(needed up) needed / MTTF. The mean
+    durations are fractions of time divided by that frequency. This is exact for any distribution of failure and repair times.
     """
     up = steady_state(mttf_s, mttr_s)
     checks.count("needed", needed)

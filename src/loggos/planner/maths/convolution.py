@@ -1,9 +1,11 @@
-"""Closed networks whose stations may have several servers, exactly: normalisation constants by convolution, in logarithms.
+"""Solves closed queueing networks with multi-server stations exactly, by Buzen's convolution algorithm in logarithms.
 
-The weight of n customers (a vector over classes) at a station is F(n) = |n|! prod(D_r^n_r / n_r!) / prod_{j<=|n|} min(j, m); the
-constants of the network are the convolution of its stations'. Every term is positive, so nothing cancels, as it does in the mean
-value analysis of such stations near saturation; logarithms keep it from overflowing. Cost: the square of the population vectors.
-Source: Buzen (1973); Bolch, Greiner, de Meer, Trivedi, Queueing Networks and Markov Chains (2nd ed.), section 8.1.
+The weight of a population vector n at a station with m servers is F(n) = |n|! prod(D_r^n_r / n_r!) / prod_{j<=|n|} min(j, m). The
+network's normalisation constants are the convolution of the stations' weights. All terms are positive, which avoids the
+cancellation that mean value analysis suffers near saturation. Logarithms prevent overflow. The cost is quadratic in the number of
+population vectors.
+
+Sources: Buzen (1973); Bolch, Greiner, de Meer, Trivedi, Queueing Networks and Markov Chains (2nd ed.), section 8.1.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from loggos.planner.types import Floats
 
 
 def solve(demands: Floats, customers: Floats, think_times: Floats, counts: Floats) -> NetworkSolution:
-    """Several classes; arguments checked by the caller (mva.closed_classes)."""
+    """Solve a network with several classes. The caller, `mva.closed_classes`, validates the arguments."""
     weights = _log_weights(demands, customers, think_times, counts)
     constants = _convolve_all(weights)
     whole = tuple(int(number) for number in customers)
@@ -30,7 +32,7 @@ def solve(demands: Floats, customers: Floats, think_times: Floats, counts: Float
     residence = np.zeros_like(demands)
     for station in range(demands.shape[1]):
         others = _convolve_all(weights[:station] + weights[station + 1 :])
-        # the probability of n here is F(n) G'(N - n) / G(N), G' the constants without this station
+        # P(n at this station) = F(n) G'(N - n) / G(N), where G' is the constant without this station.
         shares = np.exp(weights[station] + np.flip(others) - constants[whole])
         for index in range(len(whole)):
             here = float(np.tensordot(shares, np.indices(shares.shape)[index], shares.ndim))
@@ -39,7 +41,7 @@ def solve(demands: Floats, customers: Floats, think_times: Floats, counts: Float
 
 
 def solve_single(demands: Floats, users: int, think_s: float, counts: Floats) -> list[NetworkSolution]:
-    """One class, for every population from 1 up to `users`; arguments checked by the caller (mva.curve)."""
+    """Solve a single-class network for every population from 1 to `users`. The caller validates the arguments."""
     weights = _log_weights(demands[None, :], np.array([users]), np.array([think_s]), counts)
     constants = _convolve_all(weights)
     throughputs = np.exp(constants[:-1] - constants[1:])
@@ -56,7 +58,7 @@ def solve_single(demands: Floats, users: int, think_s: float, counts: Floats) ->
 
 
 def _log_weights(demands: Floats, customers: Floats, think_times: Floats, counts: Floats) -> list[Floats]:
-    """log F of every station over all population vectors, and of thinking as one more delay station, the last."""
+    """Return log F of each station for all population vectors. The last entry treats think time as a delay station."""
     shape = tuple(int(number) + 1 for number in customers)
     states = math.prod(shape)
     if states > PLANNER_CONVOLUTION_STATES_MAX:
@@ -75,7 +77,7 @@ def _log_weights(demands: Floats, customers: Floats, think_times: Floats, counts
         log_rates = np.concatenate(([0.0], np.cumsum(np.log(working))))
         weight = log_factorials[totals] - log_rates[totals]
         for numbers, time in zip(vectors, times[:, station], strict=True):
-            log_time = math.log(time) if time > 0 else -1e300  # so that 0 customers of it still weigh 1
+            log_time = math.log(time) if time > 0 else -1e300  # finite, so that 0 customers still have weight 1
             weight = weight + np.where(numbers > 0, numbers * log_time, 0.0) - log_factorials[numbers]
         answer.append(weight)
     return answer
@@ -89,7 +91,7 @@ def _convolve_all(weights: list[Floats]) -> Floats:
 
 
 def _convolve(left: Floats, right: Floats) -> Floats:
-    """log of the sums over n of exp(left[n] + right[N - n]), for every N."""
+    """Return the logarithm of the sum over n of exp(left[n] + right[N - n]), for every N."""
     answer = np.empty_like(left)
     for whole in np.ndindex(left.shape):
         part = tuple(slice(0, number + 1) for number in whole)

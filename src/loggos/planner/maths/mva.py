@@ -1,10 +1,13 @@
-"""Mean value analysis: networks of stations with several classes of requests, closed (users), open (arrivals) and mixed.
+"""Mean value analysis of closed, open and mixed queueing networks with several request classes.
 
-A demand is the seconds of service that one request of a class takes at a station, all visits together. Stations queue (first
-come first served with equal exponential service, or processor sharing with any) or delay (no queue). Closed exact analysis of
-stations with several servers is by normalisation constants (convolution.py); the approximations take such a station apart into a
-queue of demand D/m and a delay of D (m-1)/m (Seidmann), which is exact at no load and at saturation.
-Source: Reiser and Lavenberg (1980); Lazowska et al., Quantitative System Performance, ch. 6 to 8; Bard (1979) and Schweitzer
+A demand is the total service time in seconds that one request of a class needs at a station. A station is either a delay station
+or a queue. A queue is first come first served with equal exponential service times, or processor sharing with any distribution.
+
+Closed networks with multi-server stations are solved exactly in convolution.py. The approximate analysis uses Seidmann's method
+instead: it splits a station of m servers into a queue with demand D/m and a delay of D (m-1)/m. That is exact at zero load and at
+saturation.
+
+Sources: Reiser and Lavenberg (1980); Lazowska et al., Quantitative System Performance, ch. 6 to 8; Bard (1979) and Schweitzer
 (1979); Seidmann, Schweitzer, Shalev-Oren (1987).
 """
 
@@ -24,20 +27,20 @@ from loggos.planner.maths.network import DELAY, NetworkSolution, build_solution
 from loggos.planner.maths.queues import mmc
 from loggos.planner.types import Floats
 
-TOLERANCE: Final = 1e-10  # of numbers in stations, between the sweeps of an approximate analysis
+TOLERANCE: Final = 1e-10  # the approximate analysis stops when queue lengths change by less than this
 
 
 def closed(
     demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0, servers: Sequence[int] | None = None
 ) -> NetworkSolution:
-    """One class of `population` users who think `think_s` between requests; exact. `servers` of each station; DELAY: no queue."""
+    """Solve a closed single-class network exactly. `servers` holds a count per station, or `DELAY` for a delay station."""
     return deque(_solve_each_population(demands_s, population, think_s, servers), maxlen=1)[0]
 
 
 def curve(
     demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0, servers: Sequence[int] | None = None
 ) -> list[NetworkSolution]:
-    """As `closed`, for every population from 1 up to `population`; exact."""
+    """Solve a closed single-class network exactly for every population from 1 to `population`."""
     return list(_solve_each_population(demands_s, population, think_s, servers))
 
 
@@ -47,16 +50,16 @@ def closed_classes(
     think_s: Sequence[float] | None = None,
     servers: Sequence[int] | None = None,
 ) -> NetworkSolution:
-    """Several closed classes; exact. Steps grow with the product of the populations: `schweitzer` where that is too many.
+    """Solve a closed multi-class network exactly.
 
-    Source: Lazowska, section 7.4.2.
+    The cost grows with the product of the populations; use `schweitzer` for large ones. Source: Lazowska, section 7.4.2.
     """
     demands, customers, think_times, counts = network.closed_arguments(demands_s, populations, think_s, servers)
     if (counts > 1).any():
         return convolution.solve(demands, customers, think_times, counts)
     _check_step_budget(math.prod(number + 1 for number in customers) * demands.size)
     shape = tuple(number + 1 for number in customers)
-    queue_lengths = np.zeros((*shape, demands.shape[1]))  # the number at each station, for each population vector
+    queue_lengths = np.zeros((*shape, demands.shape[1]))  # for each population vector and station
     queues = counts == 1
     for vector in np.ndindex(shape):
         residence, throughput = _apply_arrival_theorem(demands, think_times, vector, queue_lengths, queues)
@@ -70,12 +73,13 @@ def schweitzer(
     think_s: Sequence[float] | None = None,
     servers: Sequence[int] | None = None,
 ) -> NetworkSolution:
-    """Several closed classes, approximately, at a cost that does not grow with the populations.
+    """Solve a closed multi-class network approximately, at a cost that does not depend on the populations.
 
-    Throughputs are within 8 % of exact for one class, or for eight customers of each or more; half of them within 2 %. A handful
-    of customers of several classes may be off by a quarter: there `closed_classes` costs nothing.
-    An arrival of class r sees N_s customers of each other class s and (N_r - 1)/N_r of its own (Bard and Schweitzer). Populations
-    need not be whole. Stations with several servers by Seidmann. Source: Lazowska, section 7.4.2.
+    Throughputs are within 8 % of the exact ones, and half of them within 2 %, for one class or for at least 8 customers per
+    class. With a few customers in several classes the error can reach 25 %, but then `closed_classes` is cheap.
+
+    By the Bard-Schweitzer approximation, an arrival of class r sees all N_s customers of each other class s, and the fraction
+    (N_r - 1)/N_r of its own class. Populations may be fractional. Source: Lazowska, section 7.4.2.
     """
     demands, customers, think_times, counts = network.closed_arguments(demands_s, populations, think_s, servers, whole=False)
     queueing, delaying = _seidmann(demands, counts)
@@ -101,10 +105,10 @@ def schweitzer(
 def open_classes(
     demands_s: Sequence[Sequence[float]] | Floats, arrivals_per_s: Sequence[float], servers: Sequence[int] | None = None
 ) -> NetworkSolution:
-    """Several open classes: each station on its own, as all arrivals of a product form network see it.
+    """Solve an open multi-class product-form network, one station at a time.
 
-    Exact where each has one server or none; with several servers exact if the classes' service times there are equal (M/M/c), an
-    approximation if not. Source: Lazowska, section 7.4.1.
+    The result is exact for single-server and delay stations. For multi-server stations it is exact only if all classes have the
+    same service time there (M/M/c). Source: Lazowska, section 7.4.1.
     """
     demands = checks.matrix("demands_s", demands_s)
     arrivals = checks.vector("arrivals_per_s", arrivals_per_s)
@@ -121,10 +125,10 @@ def mixed(
     think_s: Sequence[float] | None = None,
     delays: Sequence[bool] | None = None,
 ) -> NetworkSolution:
-    """Open classes (the first rows of demands, one for each arrival rate) and closed ones (the others) together; exact.
+    """Solve a network with open and closed classes exactly. The first rows of `demands_s` belong to the open classes.
 
-    Stations have one server, or none (`delays`). Closed classes see stations slowed by the open load; open ones see the closed
-    ones' queues. Source: Lazowska, section 7.4.3.
+    Stations have one server, or are delay stations if marked in `delays`. The open load slows the stations for the closed
+    classes, and the open classes queue behind the closed ones. Source: Lazowska, section 7.4.3.
     """
     demands = checks.matrix("demands_s", demands_s)
     arrivals = checks.vector("arrivals_per_s", arrivals_per_s)
@@ -143,7 +147,7 @@ def mixed(
 def _solve_each_population(
     demands_s: Sequence[float] | Floats, population: int, think_s: float, servers: Sequence[int] | None
 ) -> Iterator[NetworkSolution]:
-    """One class, for each population in turn. Source: Lazowska, section 6.4.2."""
+    """Yield the single-class solution for each population from 1 upwards. Source: Lazowska, section 6.4.2."""
     demands = checks.vector("demands_s", demands_s)
     counts = network.server_counts(demands.size, servers)
     users = checks.count("population", population)
@@ -164,7 +168,7 @@ def _solve_each_population(
 def _apply_arrival_theorem(
     demands: Floats, think_times: Floats, vector: tuple[int, ...], queue_lengths: Floats, queues: Floats
 ) -> tuple[Floats, Floats]:
-    """Residence times and throughputs for one population vector: an arrival sees the network without itself."""
+    """Return the residence times and throughputs for one population vector. An arrival sees the network without itself."""
     residence, throughput = np.zeros_like(demands), np.zeros(len(vector))
     for index, number in enumerate(vector):
         if number == 0:
@@ -176,7 +180,7 @@ def _apply_arrival_theorem(
 
 
 def _open_stretch(demands: Floats, arrivals: Floats, counts: Floats) -> Floats:
-    """How many times its demand a request spends at each station: 1 / (1 - U) for a single server."""
+    """Return each station's residence time divided by its demand, which is 1 / (1 - U) for a single server."""
     stretch = np.ones(demands.shape[1])
     offered = arrivals @ demands
     for station, count in enumerate(counts):
@@ -189,7 +193,7 @@ def _open_stretch(demands: Floats, arrivals: Floats, counts: Floats) -> Floats:
 
 
 def _seidmann(demands: Floats, counts: Floats) -> tuple[Floats, Floats]:
-    """Demands at single servers, and times of plain delay."""
+    """Split each demand into a single-server queueing part and a pure delay."""
     queueing = np.where(counts == DELAY, 0.0, demands / np.maximum(counts, 1))
     return queueing, demands - queueing
 

@@ -1,7 +1,7 @@
-"""What every analysis of a network of stations takes and gives: checked arguments in, a `NetworkSolution` out.
+"""Argument validation and the result type that all queueing network solvers share.
 
-Rows are classes of requests, columns stations. A demand is the seconds of service that one request of a class takes at a station,
-all visits together.
+Rows are request classes and columns are stations. A demand is the total service time in seconds that one request of a class needs
+at a station.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from loggos.base.errors import InputError
 from loggos.planner.maths import checks
 from loggos.planner.types import Floats
 
-DELAY: Final = 0  # the number of servers of a station where nobody queues
+DELAY: Final = 0  # the server count that marks a delay station, which has no queue
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkSolution:
-    """A network in its steady state. Rows are classes, columns stations; times in seconds per request, all visits together.
+    """The steady state of a network. Rows are classes, columns are stations, and times are seconds per request over all visits.
 
-    `response_s` leaves out think time. `utilisation` is the share of time each server is busy with the class; of a delay
-    station, the mean number there.
+    `response_s` excludes think time. `utilisation` is the fraction of time that each server spends on the class; for a delay
+    station it is the mean number of requests there.
     """
 
     throughput_per_s: Floats
@@ -35,7 +35,7 @@ class NetworkSolution:
 
 
 def build_solution(throughput: Floats, residence: Floats, demands: Floats, counts: Floats) -> NetworkSolution:
-    """A solution from throughputs and residence times; the rest follows by Little's law and the utilisation law."""
+    """Build a solution from throughputs and residence times, by Little's law and the utilisation law."""
     rates = throughput[:, None]
     busy = rates * demands / np.maximum(counts, 1)
     return NetworkSolution(throughput, residence.sum(axis=1), residence, rates * residence, busy)
@@ -48,7 +48,7 @@ def closed_arguments(
     servers: Sequence[int] | None,
     whole: bool = True,
 ) -> tuple[Floats, Floats, Floats, Floats]:
-    """Demands, populations, think times and server counts as arrays that fit each other."""
+    """Validate the arguments of a closed network, and return demands, populations, think times and server counts as arrays."""
     demands = checks.matrix("demands_s", demands_s)
     classes = demands.shape[0]
     think_times = checks.vector("think_s", think_s) if think_s is not None else np.zeros(classes)
@@ -64,6 +64,7 @@ def closed_arguments(
 
 
 def server_counts(stations: int, servers: Sequence[int] | None) -> Floats:
+    """Return the validated number of servers per station, which is 1 by default."""
     if servers is None:
         return np.ones(stations)
     if len(servers) != stations:
@@ -72,6 +73,7 @@ def server_counts(stations: int, servers: Sequence[int] | None) -> Floats:
 
 
 def check_nonzero_demand(demands: Floats, think_times: Floats) -> None:
+    """Raise InputError if a class has neither demand nor think time, because its throughput would be unbounded."""
     for row, idle in enumerate(demands.sum(axis=1) + think_times <= 0):
         if idle:
             raise InputError(f"class {row + 1} has no demand and no think time, so nothing bounds its throughput: measure it")

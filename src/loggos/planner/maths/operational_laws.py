@@ -1,8 +1,9 @@
-"""Operational laws and bounds: what must hold of any system that was measured, and what no system can exceed.
+"""The operational laws, which hold for any measured system, and bounds on throughput and response time.
 
-Nothing is fitted and no distribution is assumed for the laws and the asymptotic bounds; the balanced-job bounds assume a product
-form network of single servers. Demands are seconds of service at a station per completed request, all visits together.
-Source: Lazowska, Zahorjan, Graham, Sevcik, Quantitative System Performance (1984), ch. 3 (laws) and ch. 5 (bounds); Denning and
+The laws and the asymptotic bounds assume no distribution. The balanced-job bounds assume a product-form network of single
+servers. A service demand is the total service time in seconds that one request needs at a station, over all its visits.
+
+Sources: Lazowska, Zahorjan, Graham, Sevcik, Quantitative System Performance (1984), ch. 3 (laws) and ch. 5 (bounds); Denning and
 Buzen, The Operational Analysis of Queueing Network Models (1978).
 """
 
@@ -18,28 +19,28 @@ from loggos.planner.types import Floats
 
 
 def utilisation(throughput_per_s: float, service_s: float, servers: int = 1) -> float:
-    """Utilisation law, U = X S / c: the share of time each server is busy."""
+    """Return the fraction of time that each server is busy, by the utilisation law U = X S / c."""
     checks.count("servers", servers)
     return checks.not_negative("throughput_per_s", throughput_per_s) * checks.not_negative("service_s", service_s) / servers
 
 
 def in_system(throughput_per_s: float, response_s: float) -> float:
-    """Little's law, N = X R: the mean number inside."""
+    """Return the mean number of requests in the system, by Little's law N = X R."""
     return checks.not_negative("throughput_per_s", throughput_per_s) * checks.not_negative("response_s", response_s)
 
 
 def response(in_system: float, throughput_per_s: float) -> float:
-    """Little's law, R = N / X, in seconds."""
+    """Return the mean response time in seconds, by Little's law R = N / X."""
     return checks.not_negative("in_system", in_system) / checks.positive("throughput_per_s", throughput_per_s)
 
 
 def station_throughput(throughput_per_s: float, visits: float) -> float:
-    """Forced flow law, X_k = X V_k: completions of a station per second."""
+    """Return a station's completions per second, by the forced flow law X_k = X V_k."""
     return checks.not_negative("throughput_per_s", throughput_per_s) * checks.not_negative("visits", visits)
 
 
 def interactive_response(users: float, throughput_per_s: float, think_s: float) -> float:
-    """Response time law, R = N / X - Z, in seconds. InputError if the measurements contradict each other (N < X Z)."""
+    """Return the response time in seconds, by the law R = N / X - Z. Raises InputError if N < X Z, which is impossible."""
     answer = checks.not_negative("users", users) / checks.positive("throughput_per_s", throughput_per_s)
     answer -= checks.not_negative("think_s", think_s)
     if answer < 0:
@@ -51,15 +52,15 @@ def interactive_response(users: float, throughput_per_s: float, think_s: float) 
 
 
 def service_demand(utilisation: float, throughput_per_s: float, servers: int = 1) -> float:
-    """Seconds of service per completed request, D = U c / X, from a measured utilisation (0 to 1, mean of the servers)."""
+    """Return the service demand in seconds, D = U c / X. `utilisation` is from 0 to 1, averaged over the servers."""
     checks.count("servers", servers)
     return checks.probability("utilisation", utilisation) * servers / checks.positive("throughput_per_s", throughput_per_s)
 
 
 def headroom(nodes: int, lost: int, utilisation_max: float) -> float:
-    """The utilisation that `nodes` equal nodes may have, so that the rest stay within `utilisation_max` when `lost` of them fail.
+    """Return the highest utilisation at which the remaining nodes stay within `utilisation_max` after `lost` nodes fail.
 
-    The load of the lost nodes spreads evenly: U (n) / (n - f) <= U_max.
+    The load of the failed nodes spreads evenly, so U n / (n - f) <= U_max.
     """
     checks.count("nodes", nodes)
     checks.count("lost", lost, at_least=0)
@@ -70,7 +71,7 @@ def headroom(nodes: int, lost: int, utilisation_max: float) -> float:
 
 
 class Bottleneck(NamedTuple):
-    """The station that saturates first. `throughput_per_s_max`: what it lets through. `population`: N*, see `bottleneck`."""
+    """The station that saturates first, with its maximum throughput. `population` is the saturation point N*."""
 
     station: int
     demand_s: float
@@ -79,9 +80,9 @@ class Bottleneck(NamedTuple):
 
 
 def bottleneck(demands_s: Sequence[float] | Floats, think_s: float = 0.0, servers: Sequence[int] | None = None) -> Bottleneck:
-    """Where the system saturates: the largest demand per server, D_max.
+    """Find the station with the largest demand per server, D_max.
 
-    Its `population` N* = (D + Z) / D_max is where the two asymptotes meet: with more users than that, some must wait.
+    The two asymptotic bounds meet at the population N* = (D + Z) / D_max. With more users, some must queue.
     """
     demands, per_server = _demands(demands_s, servers)
     station = int(per_server.argmax())
@@ -93,7 +94,7 @@ def bottleneck(demands_s: Sequence[float] | Floats, think_s: float = 0.0, server
 
 
 class Bounds(NamedTuple):
-    """No system with these demands leaves these bounds. Throughput per second, response in seconds; inf: not bounded."""
+    """Bounds on the throughput per second and the response time in seconds. Infinity means unbounded."""
 
     throughput_low: float
     throughput_high: float
@@ -104,9 +105,10 @@ class Bounds(NamedTuple):
 def asymptotic_closed(
     demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0, servers: Sequence[int] | None = None
 ) -> Bounds:
-    """Bounds for `population` users who think `think_s` between requests. At worst each waits behind all others everywhere.
+    """Return the asymptotic bounds for `population` users with a think time of `think_s`.
 
-    Source: Lazowska, section 5.2; several servers at a station divide its D_max only.
+    In the worst case every request queues behind all others at every station. Several servers at a station only divide its
+    contribution to D_max. Source: Lazowska, section 5.2.
     """
     demands, per_server = _demands(demands_s, servers)
     users = checks.count("population", population)
@@ -116,9 +118,10 @@ def asymptotic_closed(
 
 
 def balanced_closed(demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0) -> Bounds:
-    """Tighter bounds for product form networks of single servers: a balanced system is the best, one of D_max's the worst.
+    """Return the balanced-job bounds of a closed product-form network of single servers, which are tighter than asymptotic ones.
 
-    Source: Lazowska, section 5.4 (Zahorjan et al. 1982).
+    A balanced system is the best case, and one in which every station has the demand D_max is the worst. Source: Lazowska,
+    section 5.4 (Zahorjan et al. 1982).
     """
     demands, _ = _demands(demands_s, None)
     users = checks.count("population", population)
@@ -132,16 +135,16 @@ def balanced_closed(demands_s: Sequence[float] | Floats, population: int, think_
 
 
 def asymptotic_open(demands_s: Sequence[float] | Floats, arrival_per_s: float, servers: Sequence[int] | None = None) -> Bounds:
-    """Bounds for an open system: R >= D, and nothing from above. InputError at or beyond saturation."""
+    """Return the asymptotic bounds of an open system: R >= D, with no upper bound. Raises InputError if it is saturated."""
     demands, per_server = _demands(demands_s, servers)
     _check_stable(per_server, arrival_per_s)
     return Bounds(arrival_per_s, arrival_per_s, float(demands.sum()), math.inf)
 
 
 def balanced_open(demands_s: Sequence[float] | Floats, arrival_per_s: float) -> Bounds:
-    """Bounds for open product form networks of single servers: D / (1 - X D_avg) <= R <= D / (1 - X D_max).
+    """Return the balanced-job bounds of an open network of single servers: D / (1 - X D_avg) <= R <= D / (1 - X D_max).
 
-    Source: Lazowska, section 5.4. InputError at or beyond saturation.
+    Raises InputError if the network is saturated. Source: Lazowska, section 5.4.
     """
     demands, _ = _demands(demands_s, None)
     _check_stable(demands, arrival_per_s)
@@ -150,7 +153,7 @@ def balanced_open(demands_s: Sequence[float] | Floats, arrival_per_s: float) -> 
 
 
 def _closed_bounds(users: int, think_s: float, low: float, high: float, largest: float) -> Bounds:
-    """Response bounds to throughput bounds, by the response time law."""
+    """Derive throughput bounds from response time bounds, by the response time law."""
     assert 0 <= low <= high * (1 + 1e-12), (low, high)
     fastest = users / (low + think_s) if low + think_s > 0 else math.inf
     slowest = users / (high + think_s) if high + think_s > 0 else math.inf
@@ -169,7 +172,7 @@ def _check_stable(per_server: Floats, arrival_per_s: float) -> None:
 
 
 def _demands(demands_s: Sequence[float] | Floats, servers: Sequence[int] | None) -> tuple[Floats, Floats]:
-    """Demands, and demands per server."""
+    """Return the validated demands, and the demands per server."""
     demands = checks.vector("demands_s", demands_s)
     if servers is None:
         return demands, demands

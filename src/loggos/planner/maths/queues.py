@@ -1,9 +1,11 @@
-"""One station: how long requests wait, how many are there, how many servers it takes.
+"""Formulas for a single queueing station: waiting times, queue lengths and the number of servers needed.
 
-Arrivals are Poisson unless said otherwise; rates per second, times in seconds, cv2 the squared coefficient of variation
-(variance over squared mean: 0 constant, 1 exponential). Every result obeys Little's law. What has no steady state is refused.
-Source: Gross, Shortle, Thompson, Harris, Fundamentals of Queueing Theory (4th ed.), ch. 2 (Markovian queues); Allen, Probability,
-Statistics and Queueing Theory (2nd ed.), ch. 5 (Allen-Cunneen); Halfin and Whitt (1981) for square-root staffing.
+Arrivals are Poisson unless stated otherwise. Rates are per second and times are in seconds. cv2 is the squared coefficient of
+variation: 0 for a constant, 1 for an exponential distribution. Every result satisfies Little's law. A queue without a steady
+state raises InputError.
+
+Sources: Gross, Shortle, Thompson, Harris, Fundamentals of Queueing Theory (4th ed.), ch. 2; Allen, Probability, Statistics and
+Queueing Theory (2nd ed.), ch. 5 (Allen-Cunneen); Halfin and Whitt (1981) for square-root staffing.
 """
 
 from __future__ import annotations
@@ -24,11 +26,10 @@ _NORMAL = NormalDist()
 
 @dataclass(frozen=True, slots=True)
 class QueueMetrics:
-    """A station in its steady state.
+    """The steady state of a station.
 
-    `wait_s` and `response_s` are means over the requests that are let in; `in_queue` and `in_system` means over time.
-    `throughput_per_s` is what is let in; `wait_probability` the share of it that finds every server busy; `loss_probability`
-    the share of arrivals turned away; `empty_probability` None where it is not known.
+    `throughput_per_s`, `wait_s`, `response_s` and `wait_probability` refer to admitted requests. `in_queue` and `in_system` are
+    time averages. `loss_probability` is the fraction of arrivals that is rejected. `empty_probability` is None if it is unknown.
     """
 
     arrival_per_s: float
@@ -46,9 +47,9 @@ class QueueMetrics:
 
 
 def erlang_b(offered_load: float, servers: int) -> float:
-    """The share of arrivals lost by M/G/c/c; `offered_load` is arrival times service, in erlangs. Any load will do.
+    """Return the blocking probability of M/G/c/c. `offered_load` is in erlangs (arrival rate times service time), of any size.
 
-    Recursion B(k) = a B(k-1) / (k + a B(k-1)), which only adds and multiplies positive numbers.
+    The recursion B(k) = a B(k-1) / (k + a B(k-1)) is numerically stable, because all its terms are positive.
     """
     load = checks.not_negative("offered_load", offered_load)
     blocked = 1.0
@@ -58,19 +59,19 @@ def erlang_b(offered_load: float, servers: int) -> float:
 
 
 def erlang_c(offered_load: float, servers: int) -> float:
-    """The share of arrivals that wait in M/M/c. InputError unless `offered_load` (erlangs) is below the number of servers."""
+    """Return the probability of waiting in M/M/c. Raises InputError unless `offered_load` (erlangs) is below `servers`."""
     checks.not_negative("offered_load", offered_load)
     _check_stable(offered_load, checks.count("servers", servers, 1, PLANNER_SERVERS_MAX))
     return _erlang_c(erlang_b(offered_load, servers), offered_load / servers)
 
 
 def mm1(arrival_per_s: float, service_s: float) -> QueueMetrics:
-    """One server, exponential service: R = S / (1 - rho)."""
+    """Solve the M/M/1 queue, for which R = S / (1 - rho)."""
     return mmc(arrival_per_s, service_s, 1)
 
 
 def mmc(arrival_per_s: float, service_s: float, servers: int) -> QueueMetrics:
-    """M/M/c, first come first served: W = C(c, a) S / (c - a)."""
+    """Solve the M/M/c queue, for which W = C(c, a) S / (c - a)."""
     load = _offered_load(arrival_per_s, service_s)
     waits = erlang_c(load, servers)
     wait_s = waits * service_s / (servers - load)
@@ -78,9 +79,9 @@ def mmc(arrival_per_s: float, service_s: float, servers: int) -> QueueMetrics:
 
 
 def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) -> QueueMetrics:
-    """M/M/c/K: at most `capacity` requests inside, waiting or served; others are turned away. Any load has a steady state.
+    """Solve the M/M/c/K queue, which is stable at any load.
 
-    `wait_s` and `response_s` are those of the requests let in.
+    `capacity` counts both waiting requests and those in service; further arrivals are rejected.
     """
     load = _offered_load(arrival_per_s, service_s)
     checks.count("servers", servers, 1, PLANNER_SERVERS_MAX)
@@ -88,7 +89,7 @@ def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) ->
     if capacity < servers:
         raise InputError(f"capacity {capacity} is less than the {servers} servers: it counts waiting and served requests alike")
     inside = np.arange(capacity + 1)
-    # p(n) = p(n-1) a / min(n, c), by logarithms, so that no load and no capacity overflows
+    # p(n) = p(n-1) a / min(n, c), computed in logarithms to avoid overflow.
     steps = _log(load) - np.log(np.minimum(inside[1:], servers))
     logs = np.concatenate(([0.0], np.cumsum(steps)))
     shares = np.exp(logs - logs.max())
@@ -115,12 +116,12 @@ def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) ->
 
 
 def ggc(arrival_per_s: float, service_s: float, servers: int, arrival_cv2: float = 1.0, service_cv2: float = 1.0) -> QueueMetrics:
-    """G/G/c by Allen and Cunneen: the wait of M/M/c times (arrival_cv2 + service_cv2) / 2. An approximation.
+    """Approximate the G/G/c queue by Allen-Cunneen: the M/M/c waiting time multiplied by (arrival_cv2 + service_cv2) / 2.
 
-    Exact for M/M/c and M/G/1. Otherwise its wait is off, against simulation, by a few per cent with up to 3 servers at
-    utilisations of 0.8 to 0.9; the more servers and the less load, the more too long with service_cv2 of 4 (+14 % at 10 servers
-    and 0.8, +38 % at 0.6) and the more too short with arrival_cv2 of 4 (-26 % at 10 servers and 0.8). Waits are then short beside
-    the service time. `wait_probability` is that of M/M/c.
+    This is exact for M/M/c and M/G/1. Compared with simulation, the waiting time is off by a few per cent for up to 3 servers at
+    a utilisation of 0.8 to 0.9. The error grows with more servers and less load, where waits are short compared with the service
+    time. With 10 servers, a service_cv2 of 4 gives +14 % at 0.8 and +38 % at 0.6, and an arrival_cv2 of 4 gives -26 % at 0.8.
+    `wait_probability` is that of M/M/c.
     """
     variability = (checks.not_negative("arrival_cv2", arrival_cv2) + checks.not_negative("service_cv2", service_cv2)) / 2
     plain = mmc(arrival_per_s, service_s, servers)
@@ -128,41 +129,42 @@ def ggc(arrival_per_s: float, service_s: float, servers: int, arrival_cv2: float
 
 
 def mg1_ps(arrival_per_s: float, service_s: float) -> QueueMetrics:
-    """One processor shared by all requests inside: R = S / (1 - rho), whatever the distribution of service.
+    """Solve the M/G/1 processor-sharing queue, for which R = S / (1 - rho) with any service time distribution.
 
-    Nobody waits; `wait_s` is the time lost by sharing. Source: Kleinrock, Queueing Systems vol. II, ch. 4.
+    No request queues; `wait_s` is the time lost to sharing. Source: Kleinrock, Queueing Systems vol. II, ch. 4.
     """
     plain = mmc(arrival_per_s, service_s, 1)
     return _lossless(arrival_per_s, service_s, 1, plain.utilisation, plain.wait_s, plain.empty_probability)
 
 
 def wait_tail(arrival_per_s: float, service_s: float, servers: int, wait_s: float) -> float:
-    """M/M/c: the share of requests that wait longer than `wait_s`: C exp(-(c mu - lambda) t)."""
+    """Return the fraction of requests in M/M/c that wait longer than `wait_s`: C exp(-(c mu - lambda) t)."""
     load = _offered_load(arrival_per_s, service_s)
     return erlang_c(load, servers) * math.exp(-(servers - load) / service_s * checks.not_negative("wait_s", wait_s))
 
 
 def response_tail(arrival_per_s: float, service_s: float, servers: int, response_s: float) -> float:
-    """M/M/c: the share of requests whose response takes longer than `response_s`.
+    """Return the fraction of requests in M/M/c whose response time exceeds `response_s`.
 
-    Those that wait (share C) take the sum of two exponentials, of rates mu and c mu - lambda; the others one of rate mu.
+    The fraction C that waits takes the sum of two exponential times, with rates mu and c mu - lambda. The rest take one with rate
+    mu.
     """
     load = _offered_load(arrival_per_s, service_s)
     return _response_tail(erlang_c(load, servers), load, servers, checks.not_negative("response_s", response_s) / service_s)
 
 
 def wait_quantile(arrival_per_s: float, service_s: float, servers: int, quantile: float) -> float:
-    """M/M/c: the wait in seconds that a share `quantile` of the requests does not exceed; 0 if so many do not wait at all."""
+    """Return a quantile of the M/M/c waiting time in seconds. It is 0 if at least that fraction of requests does not wait."""
     load = _offered_load(arrival_per_s, service_s)
     return _wait_quantile(erlang_c(load, servers), load, servers, checks.quantile("quantile", quantile)) * service_s
 
 
 def response_quantile(arrival_per_s: float, service_s: float, servers: int, quantile: float) -> float:
-    """M/M/c: the response time in seconds that a share `quantile` of the requests does not exceed; by bisection of the tail."""
+    """Return a quantile of the M/M/c response time in seconds, found by bisection."""
     load = _offered_load(arrival_per_s, service_s)
     waits = erlang_c(load, servers)
     beyond = 1 - checks.quantile("quantile", quantile)
-    # a response is a wait and a service: it exceeds the sum of their (1 - beyond/2) quantiles with probability <= beyond
+    # Upper bound: wait plus service exceeds the sum of their (1 - beyond/2) quantiles with probability at most `beyond`.
     low, high = 0.0, _wait_quantile(waits, load, servers, 1 - beyond / 2) - math.log(beyond / 2)
     while high - low > 1e-13 * high:
         middle = (low + high) / 2
@@ -181,9 +183,9 @@ def servers_for(
     quantile: float | None = None,
     utilisation_max: float = 1.0,
 ) -> int:
-    """The fewest servers of M/M/c that keep the mean (or, if given, the `quantile`) of wait or response within the objective.
+    """Return the fewest M/M/c servers that meet an objective for `wait_s` or `response_s`, within `utilisation_max`.
 
-    With neither objective: the fewest within `utilisation_max`. InputError if no number of servers can do it.
+    The objective applies to the mean, or to `quantile` if that is given. Raises InputError if no number of servers meets it.
     """
     load = _offered_load(arrival_per_s, service_s)
     checks.probability("utilisation_max", utilisation_max)
@@ -202,20 +204,20 @@ def servers_for(
 
 
 def sqrt_staffing(offered_load: float, quality: float) -> int:
-    """Servers by the square-root rule, ceil(a + Q sqrt(a)); `offered_load` a in erlangs. At least as many as are stable."""
+    """Return ceil(a + Q sqrt(a)) servers for `offered_load` a in erlangs, and at least enough for a stable queue."""
     load = checks.not_negative("offered_load", offered_load)
     checks.not_negative("quality", quality)
     return max(math.floor(load) + 1, math.ceil(load + quality * math.sqrt(load)))
 
 
 def halfin_whitt(quality: float) -> float:
-    """The share of requests that wait under the square-root rule, as the load grows: 1 / (1 + Q Phi(Q) / phi(Q))."""
+    """Return the probability of waiting under square-root staffing in the limit of high load: 1 / (1 + Q Phi(Q) / phi(Q))."""
     checks.positive("quality", quality)
     return 1 / (1 + quality * _NORMAL.cdf(quality) / _NORMAL.pdf(quality)) if quality < 30 else 0.0
 
 
 def quality_for(wait_probability: float) -> float:
-    """The Q of the square-root rule for which that share of requests waits; the inverse of `halfin_whitt`, by bisection."""
+    """Return the square-root staffing parameter Q for this probability of waiting. This inverts `halfin_whitt`."""
     checks.quantile("wait_probability", wait_probability)
     low, high = 0.0, 30.0
     while high - low > 1e-12:
@@ -227,7 +229,7 @@ def quality_for(wait_probability: float) -> float:
 def _objective_test(
     load: float, service_s: float, wait_s: float | None, response_s: float | None, quantile: float | None
 ) -> Callable[[float, int], bool]:
-    """Whether a wait probability and a number of servers meet the objective; refuses what no number of servers can meet."""
+    """Return a test of the objective, given a waiting probability and a server count. Raises InputError if it is unreachable."""
     if quantile is not None:
         checks.quantile("quantile", quantile)
     if wait_s is not None:
@@ -269,20 +271,23 @@ def _erlang_c(blocked: float, utilisation: float) -> float:
 
 
 def _empty_probability(waits: float, load: float, servers: int) -> float:
-    """The share of time nobody is there: C (1 - rho) c! / a^c; as with servers without number where hardly anyone waits."""
+    """Return the probability of an empty system, C (1 - rho) c! / a^c, or that of M/M/∞ if C is too small to use."""
     if waits < 1e-290:
         return math.exp(-load)
     return math.exp(math.log(waits) + math.log1p(-load / servers) + math.lgamma(servers + 1) - servers * math.log(load))
 
 
 def _wait_quantile(waits: float, load: float, servers: int, quantile: float) -> float:
-    """In service times."""
+    """Return a quantile of the waiting time, in units of the service time."""
     return max(0.0, _log(waits) - math.log1p(-quantile)) / (servers - load)
 
 
 def _response_tail(waits: float, load: float, servers: int, response: float) -> float:
-    """In service times. The waiting ones take the sum of exponentials of rates 1 and c - a, written so that no digits are lost
-    when these are close or the time is long."""
+    """Return P(response time > `response`), with times in units of the service time.
+
+    A waiting request takes the sum of exponential times with rates 1 and c - a. This form keeps its precision when the rates are
+    close or the time is long.
+    """
     slow, fast = sorted((1.0, servers - load))
     gap = (fast - slow) * response
     stretch = response if gap < 1e-12 else -math.expm1(-gap) / (fast - slow)
@@ -293,7 +298,7 @@ def _response_tail(waits: float, load: float, servers: int, response: float) -> 
 def _lossless(
     arrival_per_s: float, service_s: float, servers: int, waits: float, wait_s: float, empty: float | None
 ) -> QueueMetrics:
-    """A result in which all that arrives is served; the numbers inside by Little's law."""
+    """Build the result for a queue that rejects nothing, using Little's law for the queue lengths."""
     response_s = wait_s + service_s
     return QueueMetrics(
         arrival_per_s=arrival_per_s,

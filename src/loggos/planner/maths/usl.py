@@ -1,10 +1,12 @@
-"""The universal scalability law: throughput against load, with contention (alpha), coherency (beta) and the rate of one (gamma).
+"""The universal scalability law, a model of throughput for systems that have no queueing model.
 
     X(N) = gamma N / (1 + alpha (N - 1) + beta N (N - 1))
 
-N is the number of users, threads, nodes or processors, at most; X is requests per second. beta = 0 is Amdahl's law, which levels
-off; beta > 0 has a peak, after which more load yields less. For what has no queueing model.
-Source: Gunther, Guerrilla Capacity Planning (2007), ch. 4 to 6; his names there are sigma, kappa, X(1).
+N is the number of users, threads, nodes or processors, and X is in requests per second. alpha is contention, beta is coherency,
+and gamma is the throughput at N = 1. With beta = 0 this is Amdahl's law, which levels off. With beta > 0 the throughput peaks and
+then falls.
+
+Source: Gunther, Guerrilla Capacity Planning (2007), ch. 4 to 6, where the parameters are called sigma, kappa and X(1).
 """
 
 from __future__ import annotations
@@ -17,27 +19,27 @@ from loggos.planner.types import Floats
 
 
 class OperatingPoint(NamedTuple):
-    """A place on the curve: this load gives this throughput."""
+    """A load and the throughput at that load."""
 
     load: float
     throughput_per_s: float
 
 
 def usl(load: float, alpha: float, beta: float, gamma: float) -> float:
-    """Throughput at one load, per second. Load and parameters must not be negative."""
+    """Return the throughput per second at one load. Raises InputError if an argument is negative."""
     for name, value in (("load", load), ("alpha", alpha), ("beta", beta), ("gamma", gamma)):
         checks.not_negative(name, value)
     return gamma * load / (1 + alpha * (load - 1) + beta * load * (load - 1))
 
 
 def curve(loads: Floats, alpha: float, beta: float, gamma: float) -> Floats:
-    """Throughput at many loads; unchecked, for fitting."""
+    """Return the throughput at each load, without validation, for use in fitting."""
     answer: Floats = gamma * loads / (1 + alpha * (loads - 1) + beta * loads * (loads - 1))
     return answer
 
 
 def peak(alpha: float, beta: float, gamma: float) -> OperatingPoint:
-    """Where throughput is largest: N = sqrt((1 - alpha) / beta). Without coherency it only nears its limit (load inf)."""
+    """Return the point of highest throughput, at N = sqrt((1 - alpha) / beta). The load is infinite if beta is 0."""
     limited = limit(alpha, gamma)
     if beta == 0:
         return OperatingPoint(math.inf, limited)
@@ -46,14 +48,14 @@ def peak(alpha: float, beta: float, gamma: float) -> OperatingPoint:
 
 
 def limit(alpha: float, gamma: float) -> float:
-    """What contention alone would let through, gamma / alpha (Amdahl's asymptote), per second; inf without contention."""
+    """Return Amdahl's asymptote gamma / alpha in requests per second, or infinity if there is no contention."""
     checks.not_negative("alpha", alpha)
     checks.not_negative("gamma", gamma)
     return gamma / alpha if alpha > 0 else math.inf
 
 
 def optimal(alpha: float, beta: float, gamma: float) -> OperatingPoint:
-    """Where Amdahl's asymptote meets linear growth: N = 1 / alpha. Beyond it, added load yields little."""
+    """Return the point N = 1 / alpha, where linear scaling meets Amdahl's asymptote. More load adds little throughput."""
     checks.not_negative("alpha", alpha)
     if alpha == 0:
         return peak(alpha, beta, gamma)

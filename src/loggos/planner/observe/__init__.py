@@ -1,19 +1,21 @@
-"""Measurements in: what was recorded elsewhere becomes `Series`, and everything odd about it becomes a `Finding`.
+"""Readers that turn recorded measurements into `Series`, and report every data quality problem as a `Finding`.
 
-findings.py      findings, and the `Observation` that every reader gives
-timestamps.py       times as people and machines write them: epoch, ISO 8601, zones, daylight saving
-series_builder.py        points in any order to ordered series; what all readers share
-format_detection.py         a file by what is in it                                                              (shell)
-csvfile.py       a table to series; column_detection.py: which column is what; timecolumn.py, dates.py: its times
-csv_fast_path.py          many rows of plain cells at once; pure
-request_aggregation.py      single requests to series by steps; pure. accesslog.py, loadgenerators.py: who writes them      (shell)
-sar_cloudwatch.py      sar and CloudWatch                                                                   (shell)
-jsonfile.py      a JSON document, however it was saved                                                (shell)
-request_rate.py          requests per second, out of whatever was measured; pure
-loadtest.py      a table of loads and throughputs                                                     (shell)
-prometheus_text.py    Prometheus and OpenMetrics text, one scrape or many
-prometheus_responses.py           answers of the Prometheus HTTP API, and what `promtool query` prints
-prometheus_client.py    the Prometheus HTTP API itself                                                       (shell)
-cleaning.py         counters to rates, gaps, regular grids, filling; pure
-derived_metrics.py        arrival rates, utilisation, concurrency, latency quantiles, variation; pure
+findings.py               findings, and the `Observation` that every reader returns
+format_detection.py       picks the reader for a file by its content
+series_builder.py         collects unordered points into sorted series
+csvfile.py                tables; helped by column_detection.py, timecolumn.py and csv_fast_path.py
+timestamps.py, dates.py   epoch times, ISO 8601, time zones and other date formats
+jsonfile.py               JSON documents in any encoding
+accesslog.py              nginx, Apache and HAProxy logs
+loadgenerators.py         JMeter, k6, hey and wrk output
+request_aggregation.py    aggregates single requests into series
+sar_cloudwatch.py         sar and CloudWatch output
+loadtest.py               a table of loads and throughputs
+prometheus_text.py        the Prometheus and OpenMetrics text formats
+prometheus_responses.py   responses of the Prometheus HTTP API, and `promtool query` output
+prometheus_client.py      a client for the Prometheus HTTP API
+promql_windows.py         warns if a query's window is shorter than its step
+cleaning.py               counter rates, resampling and gap filling
+derived_metrics.py        arrival rate, utilisation, concurrency, latency quantiles and variability
+request_rate.py           extracts requests per second from an observation
 """

@@ -1,8 +1,9 @@
-"""Access logs of nginx, Apache and HAProxy, also behind a syslog's prefix: a line is a request.
+"""Reads access logs of nginx, Apache and HAProxy, with or without a syslog prefix. Each line is one request.
 
-The time is what stands in brackets, the status follows the request line (or HAProxy's timers). How long a request took is
-read where its place is certain: HAProxy's timers, and `rt=`, `request_time=` or `request_time:` in a format of one's own.
-Source: Apache, "Log Files", Common and Combined Log Format; nginx, ngx_http_log_module; HAProxy 2.8, "HTTP log format".
+The time is the text in square brackets, and the status follows the request line or HAProxy's timers. The duration is read only
+where it is unambiguous: from HAProxy's timers, or from `rt=`, `request_time=` or `request_time:` in a custom format.
+
+Sources: Apache, "Log Files", Common and Combined Log Format; nginx, ngx_http_log_module; HAProxy 2.8, "HTTP log format".
 """
 
 from __future__ import annotations
@@ -32,13 +33,13 @@ _BAD_SHARE_MAX: Final = 0.5
 
 
 def is_access_log(first_lines: list[str]) -> bool:
-    """Do most of these lines say when which request came?"""
+    """Return whether most of these lines are access log entries."""
     lines = [line for line in first_lines if line.strip() and not line.startswith("#")]
     return bool(lines) and sum(_parse_line(line) is not None for line in lines) * 2 > len(lines)
 
 
 def read_access_log(path: Path) -> Observation:
-    """Requests per second by the minute. InputError: most lines are none."""
+    """Read an access log into series with one point per minute. Raises InputError if most lines are not log entries."""
     finding_log, source = FindingLog(), str(path)
     lines = TextLines(path, OBSERVE_LINE_BYTES_MAX)
     requests = RequestAggregator(source, STEP_S)
@@ -77,7 +78,7 @@ def read_access_log(path: Path) -> Observation:
 
 
 def _parse_line(line: str) -> tuple[str, int, float] | None:
-    """When, the status, and how many seconds it took (NaN: not said); None: no request."""
+    """Return a line's timestamp text, status and duration in seconds (NaN if absent), or None if it is not a log entry."""
     when = _TIME.search(line)
     if when is None:
         return None

@@ -1,12 +1,14 @@
-"""Cleaning of series: counters to rates, clock trouble, regular grids, filling. Pure; series in, series and findings out.
+"""Cleans series: converts counters to rates, resamples to a regular grid and fills gaps. Every repair adds a finding.
 
-Rules: nothing is repaired in silence. A value below the one before means that a counter was reset and began again at 0, so the
-increase is the new value (what was counted between the last sample before the reset and the reset is lost). A rate belongs to the
-end of its interval. Over a gap there is no rate unless asked for: the counter may have been reset in it any number of times.
+A counter that decreases is assumed to have restarted at 0, so its increase is the new value. What it counted between the last
+sample and the reset is lost. A rate is dated at the end of its interval. By default there is no rate across a gap, because the
+counter may have been reset any number of times in it.
 
-`prometheus_rate` gives what PromQL's rate() gives, extrapolation to the window's edges included; `counter_rate` gives what was
-counted, and adds up. Source: Prometheus, "Querying functions" rate() and increase(), promql/functions.go extrapolatedRate (3.x:
-windows are open on the left).
+`prometheus_rate` matches PromQL's rate(), including the extrapolation to the edges of the window. `counter_rate` does not
+extrapolate, so its increases add up to the counted total.
+
+Sources: Prometheus, "Querying functions", rate() and increase(); extrapolatedRate in promql/functions.go (3.x, where windows are
+open on the left).
 """
 
 from __future__ import annotations
@@ -34,12 +36,12 @@ from loggos.planner.types import Floats, Series
 Aggregation = Literal["mean", "max", "min", "sum", "last", "first", "count"]
 Fill = Literal["previous", "linear", "zero"]
 
-_EXTRAPOLATION_STEPS = 1.1  # a window's edge nearer than this many mean steps is reached; Prometheus' own number
+_EXTRAPOLATION_STEPS = 1.1  # extrapolate to a window's edge if it is within this many mean steps, as Prometheus does
 _RULES = ("mean", "max", "min", "sum", "last", "first", "count")
 
 
 class Cleaned(NamedTuple):
-    """A series and what was found and done on the way."""
+    """A cleaned series, with the findings from cleaning it."""
 
     series: Series
     findings: tuple[Finding, ...]
@@ -48,7 +50,7 @@ class Cleaned(NamedTuple):
 def series_from_points(
     name: str, unit: str, times_s: Floats, values: Floats, labels: dict[str, str] | None = None, duplicates: Duplicates = "last"
 ) -> Cleaned:
-    """A series of raw points in any order: sorted, one value per time, only finite ones. InputError: nothing is left."""
+    """Build a sorted series with one finite value per time from raw points. Raises InputError if no point is finite."""
     if len(times_s) != len(values):
         raise InputError(f"{name}: {len(times_s):,} times and {len(values):,} values; every value needs its time")
     finding_log = FindingLog()
@@ -64,9 +66,9 @@ def series_from_points(
 
 
 def increases(series: Series) -> Cleaned:
-    """What a counter grew by between its points, at the later of each two; resets as Prometheus takes them.
+    """Return a counter's increase over each step, dated at the step's end. Resets are handled as in Prometheus.
 
-    InputError: fewer than two points, or values below 0 (a counter has none).
+    Raises InputError if there are fewer than two points, or a value is negative.
     """
     finding_log = FindingLog()
     name = series_label(series.name, series.labels)
@@ -98,11 +100,10 @@ def increases(series: Series) -> Cleaned:
 
 
 def counter_resets(found: Observation) -> tuple[Finding, ...]:
-    """Where the counters among what was observed were reset, as `increases` says it. A value that no counter has is a finding,
-    too: whoever only looks at the data can go on."""
+    """Return findings for the resets of all counters in an observation. A negative value is a finding too, instead of an error."""
     finding_log = FindingLog()
     for series in found.series:
-        if found.is_counter(series) and len(series.values) > 1:  # a single scrape tells nothing of resets
+        if found.is_counter(series) and len(series.values) > 1:  # a single scrape cannot show a reset
             try:
                 finding_log.extend(increases(series).findings)
             except InputError as error:
@@ -111,8 +112,10 @@ def counter_resets(found: Observation) -> tuple[Finding, ...]:
 
 
 def counter_rate(series: Series, *, across_gaps: bool = False) -> Cleaned:
-    """A counter's rate per second over each step, at its end; no extrapolation. Steps longer than 1.5 usual ones are left out and
-    reported, or kept as averages with `across_gaps`. Errors as in `increases`."""
+    """Return a counter's rate per second over each step, without extrapolation. Raises InputError like `increases`.
+
+    Steps longer than 1.5 times the median step are reported, and dropped unless `across_gaps` is set.
+    """
     grown, findings = increases(series)
     finding_log = FindingLog()
     finding_log.extend(findings)
@@ -132,13 +135,16 @@ def counter_rate(series: Series, *, across_gaps: bool = False) -> Cleaned:
 
 
 def prometheus_rate(series: Series, window_s: float, at_s: float) -> float | None:
-    """PromQL's rate(counter[window]) at a time: per second, extrapolated to the window's edges. None: fewer than two points."""
+    """Return PromQL's rate(counter[window]) at the time `at_s`, or None if the window has fewer than two points."""
     increase = prometheus_increase(series, window_s, at_s)
     return None if increase is None else increase / window_s
 
 
 def prometheus_increase(series: Series, window_s: float, at_s: float) -> float | None:
-    """PromQL's increase(counter[window]) at a time. InputError: a window that is not above 0."""
+    """Return PromQL's increase(counter[window]) at the time `at_s`, or None if the window has fewer than two points.
+
+    Raises InputError if the window is not positive.
+    """
     if not (math.isfinite(window_s) and window_s > 0):
         raise InputError(f"a window of {window_s} s; it must be more than 0")
     start_s = at_s - window_s
@@ -155,16 +161,16 @@ def prometheus_increase(series: Series, window_s: float, at_s: float) -> float |
         before_s = mean_step_s / 2
     if after_s >= _EXTRAPOLATION_STEPS * mean_step_s:
         after_s = mean_step_s / 2
-    if grown > 0 and values[0] >= 0:  # never back to before the counter was 0
+    if grown > 0 and values[0] >= 0:  # do not extrapolate to before the counter was 0
         before_s = min(before_s, sampled_s * float(values[0]) / grown)
     return grown * (sampled_s + before_s + after_s) / sampled_s
 
 
 def resample(series: Series, step_s: float, rule: Aggregation = "mean") -> Cleaned:
-    """A series on a regular grid: at each multiple of the step, the mean (max, min, sum, last, first, count) of the points in the
-    step that begins there. Steps without a point are NaN, and counted in a finding; `filled` fills them.
+    """Resample a series to multiples of `step_s`, aggregating the points of the step that starts at each.
 
-    InputError: no such step or rule, no points, or a grid larger than the limit.
+    Empty steps become NaN and are counted in a finding; `fill_gaps` can fill them. Raises InputError for an invalid step or rule,
+    an empty series, or a grid above the size limit.
     """
     name = series_label(series.name, series.labels)
     if not (math.isfinite(step_s) and step_s > 0):
@@ -222,10 +228,9 @@ def _aggregate(values: Floats, starts: np.ndarray[tuple[int, ...], np.dtype[np.i
 
 
 def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
-    """A regular series with its missing steps (NaN) filled, but only in gaps of at most `longest_s`: by the previous value, on a
-    line to the next, or with 0 (right for counts of events that were not reported because there were none).
+    """Fill gaps (NaN) of at most `longest_s` in a regular series. Raises InputError for an unknown method.
 
-    InputError: no such way to fill.
+    `how` is "previous", "linear" or "zero". Use "zero" for event counts that are not reported while there are no events.
     """
     if how not in ("previous", "linear", "zero"):
         raise InputError(f"there is no way {how!r} to fill; take previous, linear or zero")
@@ -256,6 +261,6 @@ def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
 
 
 def drop_missing(series: Series) -> Series:
-    """The points of a series that have a value."""
+    """Return the series without its missing values."""
     there = np.isfinite(series.values)
     return Series(series.name, series.unit, series.times_s[there], series.values[there], series.labels, series.source)

@@ -1,8 +1,8 @@
-"""Which column of a table is what: times, values, and labels that tell the series apart. Named, or found out. Pure.
+"""Detects which columns of a table hold times, values and labels, unless the caller names them.
 
-The time column is called time, timestamp, date, ..., or is the first whose cells read as times. Of the others, those with
-numbers are series. Where several rows have one time (a row for each series and time, as databases export them), the columns
-that tell those rows apart are labels: words before whole numbers, as few as it takes.
+The time column has a name such as "time" or "date", or else is the first whose cells parse as times. Every other numeric column
+is a series. In a long-format table, where several rows share a time, the fewest columns that distinguish those rows become
+labels. Text columns are preferred to integer columns.
 """
 
 from __future__ import annotations
@@ -32,7 +32,11 @@ _UNIT_SUFFIXES: Final = (
 
 
 def split_unit(column: str) -> tuple[str, str]:
-    """A column's name without its unit, and the unit: "latency (ms)", "cpu [%]", "%user", "busy_seconds"; "" if it names none."""
+    """Return a column's name and its unit, which is empty if unknown.
+
+    It recognises forms such as "latency (ms)", "cpu [%]", "%user" and "busy_seconds". Only a unit in brackets is removed from the
+    name.
+    """
     if match := _UNIT_IN_NAME.match(column):
         return match[1], match[2].strip()
     if column.startswith("%"):
@@ -42,7 +46,7 @@ def split_unit(column: str) -> tuple[str, str]:
 
 
 class RequestedColumns(NamedTuple):
-    """The columns that the caller names."""
+    """The columns that the caller has named explicitly."""
 
     time: str | None
     values: Sequence[str] | None
@@ -50,8 +54,11 @@ class RequestedColumns(NamedTuple):
 
 
 class ColumnLayout(NamedTuple):
-    """Places of columns. `clock`: of the times of day, where `time` holds dates alone. `found`: the labels were found out, not
-    named; `ignored`: the names of columns that are not read."""
+    """The column indices of a table's times, values and labels.
+
+    `clock` is the time-of-day column if `time` holds only dates. `found` is true if the labels were detected rather than named.
+    `ignored` holds the names of the columns that are not read.
+    """
 
     time: int
     clock: int | None
@@ -62,14 +69,14 @@ class ColumnLayout(NamedTuple):
 
 
 class ColumnDetector:
-    """A sheet's columns, as its first rows show them."""
+    """Detects the role of each column from a sheet's first rows."""
 
     def __init__(self, sheet: Sheet) -> None:
         self._sheet, self._names = sheet, sheet.names
         self._rows = [[cell.strip() for cell in row] for row in sheet.first.rows[:_SAMPLE_ROWS]]
 
     def layout(self, named: RequestedColumns) -> ColumnLayout:
-        """InputError: a column is not there, or none holds times, or numbers."""
+        """Return the role of each column. Raises InputError if a named column is missing, or there are no times or no numbers."""
         where = f"{self._sheet.source}:{self._sheet.line}"
         time, clock = self._split_date_and_clock(self._find_time_column(named, where), where)
         when = (time,) if clock is None else (time, clock)
@@ -92,7 +99,7 @@ class ColumnDetector:
         return ColumnLayout(time, clock, values, labels, bool(found), ignored)
 
     def index_of(self, name: str, where: str) -> int:
-        """Of a column by its name, with or without its unit, in any case."""
+        """Return a column's index by its name, with or without the unit, ignoring case. Raises InputError if there is none."""
         spellings = (self._names, [split_unit(one)[0] for one in self._names])
         for names in (*spellings, *([one.lower() for one in names] for names in spellings)):
             for wanted in (name, name.lower()):
@@ -127,7 +134,7 @@ class ColumnDetector:
         raise InputError(f"{where}: no column holds times; name the one that does: --csv time=NAME")
 
     def _split_date_and_clock(self, time: int, where: str) -> tuple[int, int | None]:
-        """The column of dates, and that of times of day if they stand apart."""
+        """Return the index of the date column, and that of a separate time-of-day column if there is one."""
         clocks = [index for index in range(len(self._names)) if self._are_clocks(index)]
         if time in clocks:
             dates = (index for index in range(len(self._names)) if (cells := self._cells(index)) and _are_dates(cells))
@@ -150,7 +157,7 @@ class ColumnDetector:
         )
 
     def _detect_labels(self, when: tuple[int, ...], numeric: list[int], values: Iterable[int]) -> list[int]:
-        """As few columns as tell the rows of one time apart; none if no time repeats, or nothing tells them apart."""
+        """Return the fewest columns that distinguish rows with the same time. The result is empty if none are needed or none do."""
         rows = [row for row in self._rows if len(row) == len(self._names)]
         rows_per_time = Counter(tuple(row[index] for index in when) for row in rows)
         known = len(rows_per_time)
@@ -174,7 +181,7 @@ class ColumnDetector:
         return chosen if known == len(rows) or groups * 2 <= len(rows) else []
 
     def _are_categorical_integers(self, index: int) -> bool:
-        """Numbers of processors, partitions, nodes: whole, each many times."""
+        """Return whether a column holds a few integers that repeat often, such as processor or partition numbers."""
         cells = self._cells(index)
         return all(cell.lstrip("-").isdigit() for cell in cells) and len(set(cells)) * 3 <= len(cells)
 
@@ -183,5 +190,5 @@ def _are_dates(cells: list[str]) -> bool:
     if any(
         marks.number(cell) is not None for cell in cells for marks in (number_formats.PLAIN, number_formats.NumberFormat(","))
     ):
-        return False  # 05.01.2026 is none
+        return False  # a date such as 05.01.2026 does not parse as a number
     return all(parse_timestamp(cell, "day") or parse_timestamp(cell, "month") for cell in cells)

@@ -1,5 +1,7 @@
-"""Many rows of plain cells at once, by pandas' parser: a year of minutes has ten million numbers. What it does not take for a
-number goes through loggos.lib.tabular, which says what is wrong with it, and where."""
+"""Parses blocks of unquoted CSV rows with pandas, which is much faster for large files.
+
+If a cell is not a number, the caller falls back to the general table reader, which reports the line and the problem.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +16,8 @@ from loggos.planner.types import Floats
 def parse_plain_columns(
     text: str, delimiter: str, texts: Sequence[int], numbers: Sequence[int]
 ) -> tuple[dict[int, list[str]], dict[int, Floats]] | None:
-    """The columns at these places of lines without quotes, by place; an empty cell is NaN. None: a cell of `numbers` is none."""
-    import pandas  # heavy
+    """Return the text columns and the numeric columns by index, or None if a numeric cell is invalid. Empty cells become NaN."""
+    import pandas  # slow to import
 
     indices = sorted({*texts, *numbers})
     try:

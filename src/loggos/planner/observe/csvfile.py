@@ -1,9 +1,8 @@
-"""A table of measurements to series. Where the table lies and how it is written is found out (loggos.lib.tabular, column_detection.py,
-dates.py) or said in `CsvFormat`; what was taken is said in findings.
+"""Reads a table of measurements into series.
 
-Rules: every column of numbers is a series, and each value of the labels has its own. A cell that cannot be read is left out
-and reported with its line; if most cannot be read, InputError. Rows are taken in blocks, and a value takes 8 bytes until the
-end.
+The position and dialect of the table are detected unless `CsvFormat` specifies them, and findings report what was assumed. Each
+numeric column yields one series per combination of label values. An unreadable cell is skipped and reported with its line; if
+most cells are unreadable, InputError is raised. Rows are processed in blocks, and each value takes 8 bytes of memory.
 """
 
 from __future__ import annotations
@@ -37,10 +36,11 @@ _Number = TypeVar("_Number", bound=np.generic)
 
 @dataclass(frozen=True, slots=True)
 class CsvFormat:
-    """What is known about a file; everything else is found out.
+    """Explicit settings for reading a table. Whatever is not set is detected.
 
-    `units`: column -> unit. `zone`: of times without one. `time_unit`: "s", "ms", "us" or "ns" of epoch times. `decimal`: "," for
-    1,5. `dates`: "day" or "month", what comes first in 03/04/2026. `duplicates`: which of several values at one time counts.
+    `units` maps column names to units. `zone` applies to times without a zone. `time_unit` is "s", "ms", "us" or "ns", for epoch
+    times. `decimal` is "," for numbers such as 1,5. `dates` is "day" or "month", whichever comes first in 03/04/2026.
+    `duplicates` selects how several values at one time are merged.
     """
 
     delimiter: str | None = None
@@ -67,7 +67,7 @@ class CsvFormat:
 
 
 def read_csv(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
-    """The series of a file of rows and columns, also gzipped. InputError: no file, no text, no times, nothing readable."""
+    """Read a table, which may be gzipped. Raises InputError if the file is missing or binary, or has no readable times or values."""
     finding_log = FindingLog()
     lines = TextLines(Path(path), OBSERVE_LINE_BYTES_MAX)
     found = parse_csv(lines, str(path), wanted, finding_log)
@@ -81,12 +81,12 @@ def read_csv(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
 def parse_csv(
     lines: Iterable[str], source: str = "input", wanted: CsvFormat | None = None, finding_log: FindingLog | None = None
 ) -> Observation:
-    """The same from lines of text. `source`: what messages call it."""
+    """Parse a table from lines of text. `source` names the input in messages."""
     return _CsvReader(source, wanted or CsvFormat(), FindingLog() if finding_log is None else finding_log).read(lines)
 
 
 class ParsedRows(NamedTuple):
-    """What is read of some rows: cells of times and labels, and numbers, by the place of their column."""
+    """A block of parsed rows: time and label cells in `texts`, and values in `numbers`, both by column index."""
 
     lines: Sequence[int]
     texts: dict[int, list[str]]
@@ -94,16 +94,16 @@ class ParsedRows(NamedTuple):
 
 
 class _CsvReader:
-    """One reading of one table. What it keeps has one entry for each row, or each row and value column."""
+    """Reads one table, keeping arrays with one entry per row."""
 
     def __init__(self, source: str, wanted: CsvFormat, finding_log: FindingLog) -> None:
         self.source, self.wanted, self.finding_log = source, wanted, finding_log
         self.times: list[Floats] = []
         self.line_numbers: list[NDArray[np.int64]] = []
-        self.groups: list[NDArray[np.int32]] = []  # which labels
+        self.groups: list[NDArray[np.int32]] = []  # each row's label combination, as an index
         self.values: list[list[Floats]] = []  # by column
         self.known: dict[Labels, int] = {}
-        self.cells_known: dict[tuple[str, ...], int] = {}  # the same, by cells as they stand
+        self.cells_known: dict[tuple[str, ...], int] = {}  # like `known`, but keyed by the raw cells
         self.points = 0
         self.rows = self.bad_rows = self.cells = self.bad_cells = 0
 
@@ -135,7 +135,7 @@ class _CsvReader:
         return Observation(series, self.finding_log.findings())
 
     def _check_estimated_size(self, size_bytes: int, sheet: Sheet, layout: ColumnLayout) -> None:
-        """Before it is read to the limit: a file that goes on as it begins is far beyond it."""
+        """Reject a file early if its size, extrapolated from its first rows, is far above the limit on values."""
         points = len(sheet.first.rows) * size_bytes / max(sheet.sampled_bytes, 1) * len(layout.values)
         if points > 1.5 * OBSERVE_POINTS_MAX:
             raise self._too_large_error(f"about {points:,.0f}")
@@ -145,7 +145,7 @@ class _CsvReader:
         return InputError(f"{self.source} holds {count} values, and {most}; take a coarser step, less time, or fewer columns")
 
     def _note_detected_format(self, sheet: Sheet, layout: ColumnLayout) -> None:
-        """What was taken, where it could have been something else."""
+        """Add a finding for each detected setting that could have been different."""
         where, add = f"{self.source}:{sheet.line}", self.finding_log.add
         for what in sheet.assumptions:
             add(FindingKind.FORMAT, Severity.NOTE, what, self.source)
@@ -191,7 +191,7 @@ class _CsvReader:
             raise self._too_large_error("more")
 
     def _label_groups(self, label_cells: Sequence[tuple[str, ...]], names: Sequence[str]) -> NDArray[np.int32]:
-        """Which labels each row has, by the cells that tell the rows apart."""
+        """Return the index of each row's label combination."""
         for cells in dict.fromkeys(label_cells):
             if cells not in self.cells_known:
                 labels = tuple((name, number_formats.normalize(cell).strip()) for name, cell in zip(names, cells, strict=True))
@@ -215,7 +215,7 @@ class _CsvReader:
         )
 
     def _pad_rows(self, block: RowBlock, width: int, time: int) -> RowBlock:
-        """Rows that are too short or too long are said, and taken as far as they go."""
+        """Pad or truncate rows that have the wrong number of cells, and report them."""
         if all(len(row) == width for row in block.rows):
             return block
         lines, rows = [], []
@@ -245,7 +245,7 @@ class _CsvReader:
             )
         return np.frombuffer(values)
 
-    # --- the whole -----------------------------------------------------------------------------------------------------------
+    # --- the complete table -----------------------------------------------------------------------------------------------------
 
     def _check_error_rate(self) -> None:
         if self.bad_rows > _BAD_SHARE_MAX * self.rows:
@@ -259,7 +259,7 @@ class _CsvReader:
             raise InputError(f"{self.source}: {self.bad_cells:,} of {self.cells:,} values are no numbers ({first})")
 
     def _build_all_series(self, sheet: Sheet, layout: ColumnLayout) -> tuple[Series, ...]:
-        """Every value column of every group of labels, in the order in which they first came."""
+        """Build a series for each value column and label combination, in order of first appearance."""
         times, line_numbers, groups = _concatenate(self.times), _concatenate(self.line_numbers), _concatenate(self.groups)
         columns = [_concatenate(self.values.pop(0)) for _ in layout.values]
         order = np.argsort(groups, kind="stable") if len(self.known) > 1 else np.arange(len(groups))
@@ -277,7 +277,7 @@ class _CsvReader:
         return tuple(done)
 
     def _note_case_variants(self) -> None:
-        """Labels that a person typed now so, now so."""
+        """Warn about label values that differ only in case."""
         folded: dict[str, str] = {}
         for value in {value: None for labels in self.known for _, value in labels}:
             other = folded.setdefault(value.casefold(), value)
@@ -293,7 +293,7 @@ class _CsvReader:
         unit = unit or ("%" if place in sheet.percentages else "")
         unit = self.wanted.units.get(column, self.wanted.units.get(name, unit))
         shown = series_label(name, dict(labels))
-        kept = np.abs(values) <= VALUE_MAX  # NaN is not either
+        kept = np.abs(values) <= VALUE_MAX  # also false for NaN
         for at in np.flatnonzero(~kept).tolist():
             if math.isnan(values[at]):
                 self.finding_log.add(FindingKind.MISSING, Severity.NOTE, f"{shown} has no value", self._where(line_numbers[at]))
@@ -332,7 +332,7 @@ class _CsvReader:
 
 
 def _concatenate(parts: list[NDArray[_Number]]) -> NDArray[_Number]:
-    """The parts are given up: there is no room for all of them twice."""
+    """Concatenate the arrays and clear the list, so that the data is not kept in memory twice."""
     whole = np.concatenate(parts)
     parts.clear()
     return whole
@@ -343,11 +343,11 @@ def _time_cell(row: Sequence[str], layout: ColumnLayout) -> str:
 
 
 def _has_daylight_saving_gap(series: Series) -> bool:
-    """A single hour is missing in the small hours of one or two Sundays: what local time does when the clock goes forward."""
+    """Return whether exactly one hour is missing early on one or two Sundays, as when local clocks go forward."""
     steps = np.diff(series.times_s)
     usual = float(np.median(steps)) if len(steps) else math.inf
     if usual > 3_600.0:
         return False
     holes = series.times_s[:-1][np.abs(steps - usual - 3_600.0) < 1.0]
-    sundays = (holes // 86_400.0 + 4) % 7 == 0  # the first of January 1970 was a Thursday
+    sundays = (holes // 86_400.0 + 4) % 7 == 0  # 1 January 1970 was a Thursday
     return 1 <= len(holes) <= 2 and bool(np.all(sundays & (holes % 86_400.0 <= 4 * 3_600.0)))

@@ -1,12 +1,11 @@
-"""The times of a column, as machines, people and spreadsheets write them: one way for the whole column, found out from all of
-it.
+"""Parses dates in the formats that programs, people and spreadsheets write.
 
-Epoch numbers in seconds to nanoseconds; a spreadsheet's days since 1899-12-30; ISO 8601; dates with the day or the month
-first; names of months. Whether 03/04/2026 is in March or in April is settled by a day above 12 anywhere in the column, by a
-point between its parts (nobody writes the month first so), or by the reading that gives even steps where the other does not.
-Where neither does, `detect_date_order` asks.
+The formats are ISO 8601, numeric dates with the day or the month first, dates with month names, and spreadsheet serial dates
+(days since 1899-12-30). One format applies to a whole column. An ambiguous date such as 03/04/2026 is resolved by a number above
+12 elsewhere in the column, by dots as separators (which imply day first), or by the reading that gives even steps. Otherwise
+`detect_date_order` raises an error that asks for the order.
 
-Pure. Source: ISO 8601-1:2019; ECMA-376 part 1, 18.17.4.1 (serial dates, with the leap day that 1900 never had).
+Sources: ISO 8601-1:2019; ECMA-376 part 1, 18.17.4.1 (serial dates, which count a leap day in 1900).
 """
 
 from __future__ import annotations
@@ -37,11 +36,11 @@ _MONTHS: Final = {
     )
     for name in names.split()
 }  # fmt: skip
-_CENTURY_FROM: Final = 70  # 70 to 99 are in the last century, as POSIX has it
+_CENTURY_FROM: Final = 70  # two-digit years from 70 to 99 are in the 1900s, as in POSIX
 
 
 def parse_timestamp(text: str, order: DateOrder | None) -> Timestamp | None:
-    """A date, with or without a time of day. None: none, or one whose parts say nothing without an `order`."""
+    """Parse a date with an optional time of day. Returns None if it is invalid, or is ambiguous and `order` is None."""
     text = number_formats.normalize(text)
     found = parse_iso8601(text)
     if found is not None or len(text) > _TEXT_MAX:
@@ -68,13 +67,16 @@ def _year(text: str) -> int:
 
 
 def _month(name: str) -> int:
-    """0: no month is called so."""
+    """Return the number of the month with this name, or 0 if there is none."""
     lowered = name.lower()
     return _MONTHS.get(lowered[:4]) or _MONTHS.get(lowered[:3], 0)
 
 
 def detect_date_order(cells: Sequence[str], where: str) -> DateOrder | None:
-    """Which comes first in the dates of this column; None: they are not written so. InputError: both can be meant, or neither."""
+    """Return whether the day or the month comes first in a column's dates, or None if they have another format.
+
+    Raises InputError if the order is ambiguous or inconsistent.
+    """
     parts = [found for cell in dict.fromkeys(cells) if (found := _NUMBERS.match(cell.strip()))]
     if not parts:
         return None
@@ -96,7 +98,7 @@ def detect_date_order(cells: Sequence[str], where: str) -> DateOrder | None:
 
 
 def _unevenness(cells: Sequence[str], order: DateOrder) -> float:
-    """The longest step between these times in usual ones; without bound where they go back."""
+    """Return the longest step divided by the median step, or infinity if the times do not increase."""
     found = [moment.seconds for cell in dict.fromkeys(cells) if (moment := parse_timestamp(cell, order))]
     steps = np.diff(np.asarray(found))
     if not len(steps):
@@ -105,7 +107,7 @@ def _unevenness(cells: Sequence[str], order: DateOrder) -> float:
 
 
 def are_serial_dates(numbers: Sequence[float]) -> bool:
-    """Are these a spreadsheet's days? Of this time, and no further apart than months are."""
+    """Return whether these numbers look like spreadsheet serial dates: in 1990 to 2099, and typically at most a month apart."""
     low, high = SERIAL_DAYS
     if not numbers or not all(low <= value <= high for value in numbers):
         return False

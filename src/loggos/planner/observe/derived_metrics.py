@@ -1,10 +1,10 @@
-"""What a planner wants from what services export: arrival rates, utilisation, concurrency, latency, variation. Pure.
+"""Derives planning inputs from exported metrics: arrival rate, utilisation, concurrency, latency and variability.
 
-Rules: everything is computed per step between scrapes, from increases of counters, so that resets do no harm. A quantile from
-histogram buckets is known no better than its bucket: the value is interpolated as Prometheus does, the interval is the bucket.
+Everything is computed per scrape interval from counter increases, so counter resets do no harm. A quantile from a histogram is
+only as precise as its bucket: the value is interpolated as in Prometheus, and the interval is the bucket.
 
-Source: Prometheus, "Querying functions", histogram_quantile(), promql/quantile.go bucketQuantile; Little's law and the
-utilisation law, Lazowska et al., Quantitative System Performance, ch. 3.
+Sources: Prometheus, "Querying functions", histogram_quantile(), and bucketQuantile in promql/quantile.go; Lazowska et al.,
+Quantitative System Performance, ch. 3, for Little's law and the utilisation law.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Se
 from loggos.planner.observe.prometheus_text import parse_metric_value
 from loggos.planner.types import Estimate, Floats, Series
 
-_Z = 1.959964  # of the normal distribution, for 95 %
+_Z = 1.959964  # the standard normal quantile for a 95 % interval
 
 
 class Quantiles(NamedTuple):
-    """A quantile over time: interpolated `value`, and the bucket's edges `low` and `high` (inf: above the last bound)."""
+    """A quantile over time: the interpolated `value`, and its bucket's edges. `high` is infinite above the last bound."""
 
     value: Series
     low: Series
@@ -34,15 +34,15 @@ class Quantiles(NamedTuple):
 
 
 def arrival_rate(requests: Series) -> Cleaned:
-    """Requests per second over each step, from a counter of requests."""
+    """Return the requests per second over each step, from a request counter."""
     rate, findings = counter_rate(requests)
     return Cleaned(Series("arrival rate", "1/s", rate.times_s, rate.values, rate.labels, rate.source), findings)
 
 
 def utilisation(busy_seconds: Series, servers: float = 1.0) -> Cleaned:
-    """The busy share of each of `servers` (cores, workers), from a counter of busy seconds: the utilisation law's U = B / T.
+    """Return the utilisation U = B / T per server (core or worker), from a counter of busy seconds.
 
-    InputError: no servers. A finding where the servers seem busy for more than all of the time.
+    A utilisation above 1 adds a finding. Raises InputError if `servers` is not positive.
     """
     if not (math.isfinite(servers) and servers > 0):
         raise InputError(f"{servers} servers; utilisation needs more than 0: count cores or workers")
@@ -60,16 +60,18 @@ def utilisation(busy_seconds: Series, servers: float = 1.0) -> Cleaned:
 
 
 def in_flight(latency_sum: Series) -> Cleaned:
-    """The mean number of requests in the system, from a counter of summed latency in seconds: Little's law, as seen at the end of
-    requests. Steps should be long against the latency."""
+    """Return the mean number of requests in the system by Little's law, from a counter of total latency in seconds.
+
+    Requests are counted when they end, so the steps should be much longer than the latency.
+    """
     rate, findings = counter_rate(latency_sum)
     return Cleaned(Series("in flight", "1", rate.times_s, rate.values, rate.labels, rate.source), findings)
 
 
 def mean_latency(latency_sum: Series, requests: Series) -> Cleaned:
-    """Mean latency over each step, from the counters of summed latency and of requests (a histogram's _sum and _count).
+    """Return the mean latency over each step, from a histogram's _sum and _count counters.
 
-    Steps without a request have no mean, and are left out. InputError: the counters share no two times.
+    Steps without requests are dropped. Raises InputError if the counters have no step in common.
     """
     total, found_total = increases(latency_sum)
     count, found_count = increases(requests)
@@ -89,11 +91,11 @@ def mean_latency(latency_sum: Series, requests: Series) -> Cleaned:
 
 
 def bucket_quantile(q: float, bounds: Sequence[float], cumulative: Sequence[float]) -> Estimate | None:
-    """A quantile from cumulative buckets (upper bounds, counts at or below them): interpolated, with its bucket as a certain
-    interval (level 1). None: no observations, or no bucket but +Inf.
+    """Interpolate a quantile from cumulative histogram buckets. The interval is the enclosing bucket, with level 1.
 
-    Falls the quantile above the last finite bound, the value is that bound, and `high` is infinite. InputError: q outside 0 to 1,
-    no +Inf bucket, bounds that are not in order, counts that fall.
+    Above the last finite bound, the value is that bound and `high` is infinite. Returns None if there are no observations or only
+    the +Inf bucket. Raises InputError if `q` is outside 0 to 1, the +Inf bucket is missing, or the bounds or counts are out of
+    order.
     """
     if not 0 <= q <= 1:
         raise InputError(f"a quantile of {q}; it must lie between 0 and 1")
@@ -120,10 +122,10 @@ def bucket_quantile(q: float, bounds: Sequence[float], cumulative: Sequence[floa
 
 
 def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
-    """A quantile over each step between scrapes, from the counters of a histogram's buckets (series with the label `le`).
+    """Return a quantile for each scrape interval, from a histogram's bucket counters (the series with the label `le`).
 
-    Series with the same bound (of several instances) are summed. Only times that all buckets share count. InputError: a series
-    without `le`, no shared times, a missing +Inf.
+    Series with the same bound, such as those of several instances, are summed. Only times that all buckets share are used. Raises
+    InputError if a series has no `le`, the buckets share no times, or the +Inf bucket is missing.
     """
     finding_log = FindingLog()
     bounds, times, cumulative = _bucket_increases(buckets, finding_log)
@@ -161,7 +163,7 @@ def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
 
 
 def _bucket_increases(buckets: Sequence[Series], finding_log: FindingLog) -> tuple[list[float], Floats, Floats]:
-    """Bounds in order, times, and what each bucket grew by at each time (bounds × times)."""
+    """Return the sorted bounds, the shared times, and each bucket's increase at each time (bounds × times)."""
     if not buckets:
         raise InputError("no buckets; select the series of a histogram that end in _bucket")
     grown: dict[float, list[Series]] = {}
@@ -170,7 +172,7 @@ def _bucket_increases(buckets: Sequence[Series], finding_log: FindingLog) -> tup
         if bound is None or math.isnan(bound):
             raise InputError(f"{series_label(bucket.name, bucket.labels)} has no bound le; select the series that end in _bucket")
         series, findings = increases(bucket)
-        finding_log.extend(finding for finding in findings if bound == math.inf)  # all buckets are reset together: said once
+        finding_log.extend(finding for finding in findings if bound == math.inf)  # all buckets reset together: report it once
         grown.setdefault(bound, []).append(series)
     if math.inf not in grown:
         raise InputError(f'{buckets[0].name} has no bucket le="+Inf"; select all buckets of the histogram')
@@ -186,8 +188,10 @@ def _bucket_increases(buckets: Sequence[Series], finding_log: FindingLog) -> tup
 
 
 def squared_variation(count: float, total: float, total_of_squares: float) -> float:
-    """The squared coefficient of variation, variance / mean², from moments. InputError: fewer than two, a mean of 0, sums that
-    no values have."""
+    """Return the squared coefficient of variation, variance / mean², from a count and two sums.
+
+    Raises InputError for fewer than two values, a mean that is not positive, or inconsistent sums.
+    """
     if count < 2 or total <= 0:
         raise InputError(f"{count:g} values that sum to {total:g}; variation needs at least two, and a mean above 0")
     mean = total / count
@@ -200,8 +204,11 @@ def squared_variation(count: float, total: float, total_of_squares: float) -> fl
 
 
 def sample_squared_variation(samples: Floats) -> Estimate:
-    """The same from single values (service times, gaps between arrivals), with its 95 % interval by the delta method on its
-    logarithm. InputError: fewer than 10 values, a negative one, or all 0."""
+    """Estimate the squared coefficient of variation of samples, such as service times or interarrival times.
+
+    The 95 % interval comes from the delta method on its logarithm. Raises InputError if there are fewer than 10 values, one is
+    negative, or all are 0.
+    """
     values = np.asarray(samples, dtype=np.float64)
     if len(values) < 10 or not np.isfinite(values).all() or (values < 0).any():
         raise InputError(f"{len(values)} values; variation needs at least 10, all finite and none below 0: measure longer")
@@ -219,10 +226,11 @@ def sample_squared_variation(samples: Floats) -> Estimate:
 
 
 def bucket_squared_variation(bounds: Sequence[float], cumulative: Sequence[float], total: float) -> Estimate:
-    """The same from a histogram with its sum: values spread evenly in their buckets for the value, all at the lower or all at the
-    upper bounds for the interval (certain: level 1; `high` is infinite when values lie above the last bound).
+    """Estimate the squared coefficient of variation from a histogram and its sum.
 
-    InputError: as in bucket_quantile, fewer than two observations, or a bucket with values at or below 0.
+    The value assumes a uniform distribution within each bucket. The interval (level 1) puts all values at their lower or at their
+    upper bounds, so `high` is infinite if any are above the last bound. Raises InputError like `bucket_quantile`, and also for
+    fewer than two observations or values that are not positive.
     """
     bucket_quantile(0.5, bounds, cumulative)
     counts = np.diff(np.concatenate(([0.0], np.asarray(cumulative, dtype=np.float64))))

@@ -1,7 +1,7 @@
-"""What a reader or a cleaning step has to say about the data: findings, and the observation that carries them.
+"""Data quality findings, and the observation that carries them together with the series.
 
-A finding says what is odd, where (file and line, or time), and what to do about it. Nothing is repaired in silence: whatever
-is dropped, merged, moved or filled leaves a finding. Input that cannot be used at all raises InputError instead.
+A finding states a problem, its place (a file and line, or a time) and what to do about it. Whatever is dropped, merged, moved or
+filled leaves a finding. Input that is unusable raises InputError instead.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from loggos.planner.types import Series
 
 
 class Severity(StrEnum):
-    """How much a finding weighs: NOTE changes nothing, WARNING may mislead, SERIOUS means that data was lost or is wrong."""
+    """The severity of a finding: a NOTE is informational, a WARNING may mislead, and SERIOUS means lost or wrong data."""
 
     NOTE = "note"
     WARNING = "warning"
@@ -26,9 +26,9 @@ class Severity(StrEnum):
 
 
 class FindingKind(StrEnum):
-    """What was found."""
+    """The category of a finding."""
 
-    FORMAT = "format"  # how a file was taken
+    FORMAT = "format"  # how a file was interpreted
     TIME_ZONE = "time zone"
     DAYLIGHT_SAVING = "daylight saving"
     OUT_OF_ORDER = "out of order"
@@ -61,8 +61,11 @@ class FindingKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that is odd. `where`: file:line or a time; `advice`: what to do or to measure next. `more`: it stands for so many
-    others of its kind, which were not kept."""
+    """One data quality problem.
+
+    `where` is file:line or a time, and `advice` suggests a fix. If `more` is not 0, this finding summarises that many others of
+    its kind.
+    """
 
     kind: FindingKind
     severity: Severity
@@ -78,8 +81,7 @@ class Finding:
 
 
 class FindingLog:
-    """Gathers findings. Of one kind and severity only the first few are kept; the others are counted, so that a file of a million
-    bad lines costs no more than one of ten."""
+    """Collects findings. Only the first few of each kind and severity are kept and the rest are counted, which bounds memory."""
 
     def __init__(self, kept_max: int = FINDINGS_PER_KIND_MAX) -> None:
         self._kept_max = kept_max
@@ -87,6 +89,7 @@ class FindingLog:
         self._more: dict[tuple[FindingKind, Severity], int] = {}
 
     def add(self, kind: FindingKind, severity: Severity, what: str, where: str = "", advice: str = "") -> None:
+        """Record a finding, or only count it if enough of its kind and severity are kept."""
         kept = self._kept.setdefault((kind, severity), [])
         if len(kept) < self._kept_max:
             kept.append(Finding(kind, severity, what, where, advice))
@@ -94,6 +97,7 @@ class FindingLog:
             self._more[kind, severity] = self._more.get((kind, severity), 0) + 1
 
     def extend(self, findings: Iterable[Finding]) -> None:
+        """Record findings from another log, including the counts of those that it dropped."""
         for finding in findings:
             if finding.more:
                 key = finding.kind, finding.severity
@@ -103,12 +107,12 @@ class FindingLog:
                 self.add(finding.kind, finding.severity, finding.what, finding.where, finding.advice)
 
     def count(self, kind: FindingKind) -> int:
-        """How many findings of a kind there were, of any severity, the ones not kept included."""
+        """Return the number of findings of one kind, including those that were only counted."""
         kept = sum(len(found) for (which, _), found in self._kept.items() if which is kind)
         return kept + sum(more for (which, _), more in self._more.items() if which is kind)
 
     def findings(self) -> tuple[Finding, ...]:
-        """All that were kept, in order of kind; a kind with more ends in one finding that counts them."""
+        """Return the findings grouped by kind and severity. A group with dropped findings ends with one that counts them."""
         found: list[Finding] = []
         for (kind, severity), kept in self._kept.items():
             found += kept
@@ -119,9 +123,9 @@ class FindingLog:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """What a source holds: its series, what was odd, and which metrics are counters, gauges or histograms where it says so.
+    """The series and findings from one source.
 
-    `metric_types`: metric name -> "counter", "gauge", "histogram", "summary", "unknown".
+    `metric_types` maps a metric name to "counter", "gauge", "histogram", "summary" or "unknown", if the source declares it.
     """
 
     series: tuple[Series, ...]
@@ -129,18 +133,18 @@ class Observation:
     metric_types: dict[str, str] = field(default_factory=dict)
 
     def is_counter(self, series: Series) -> bool:
-        """By the type that the source tells, or by the name's end; and by the values, which can belie both."""
+        """Return whether a series is a counter, by its declared type or its name, unless its values clearly show otherwise."""
         is_declared = self.metric_types.get(series.name) == "counter" or series.name.endswith("_total")
         return not looks_like_gauge(series) if is_declared else series.unit in ("", "1") and looks_like_counter(series)
 
     def select(self, name: str, **labels: str) -> tuple[Series, ...]:
-        """The series of that name that carry all the given labels; none gives an empty tuple."""
+        """Return the series with this name that have all the given labels."""
         return tuple(
             series for series in self.series if series.name == name and all(series.labels.get(k) == v for k, v in labels.items())
         )
 
     def one(self, name: str, **labels: str) -> Series:
-        """The only such series. InputError names what there is instead."""
+        """Return the only series with this name and these labels. Raises InputError if there is none or more than one."""
         found = self.select(name, **labels)
         if len(found) == 1:
             return found[0]
@@ -153,12 +157,12 @@ class Observation:
         raise InputError(f"there is no series {wanted}; the source holds {some or 'none at all'}")
 
 
-_RESET_RATIO = 0.1  # of what it was: a counter that begins again is nearly 0 at the next look
-_POINTS_MIN = 10  # fewer tell nothing
+_RESET_RATIO = 0.1  # a counter that was reset is at most this fraction of its previous value
+_POINTS_MIN = 10  # fewer points are not enough to tell a counter from a gauge
 
 
 def looks_like_gauge(series: Series) -> bool:
-    """Does it rise and fall as no counter does? One that begins again falls to nearly 0, and not every other time."""
+    """Return whether a series decreases too often, and by too little, for the decreases to be counter resets."""
     steps = np.diff(series.values)
     falls = np.flatnonzero(steps < 0)
     if len(series.values) < _POINTS_MIN or len(falls) * 10 <= len(steps):
@@ -168,7 +172,7 @@ def looks_like_gauge(series: Series) -> bool:
 
 
 def looks_like_counter(series: Series) -> bool:
-    """Does it look like a counter though nothing says so? It only rises, but for falls to nearly 0."""
+    """Return whether a series mostly increases, and decreases only in occasional resets to nearly 0."""
     if len(series.values) < _POINTS_MIN or series.values[0] < 0:
         return False
     steps = np.diff(series.values)
@@ -179,20 +183,20 @@ def looks_like_counter(series: Series) -> bool:
 
 
 def series_label(name: str, labels: dict[str, str]) -> str:
-    """A series as Prometheus writes it: name{label="value"}."""
+    """Format a series name as Prometheus does: name{label="value"}."""
     inside = ",".join(f'{key}="{value}"' for key, value in labels.items())
     return f"{name}{{{inside}}}" if inside else name
 
 
 def format_time(time_s: float) -> str:
-    """Seconds since the epoch as ISO 8601 in UTC; small numbers (elapsed seconds) and impossible ones as they are."""
+    """Format seconds since the epoch as ISO 8601 in UTC. Values outside the plausible range are shown as seconds."""
     if not 1e8 <= abs(time_s) <= 2e11:
         return f"{time_s:g} s"
     return str(np.datetime_as_string(np.datetime64(round(time_s), "s"))) + "Z"
 
 
 def format_duration(seconds: float) -> str:
-    """A length of time in its largest unit: 90 s, 12 min, 36 h, 14 d."""
+    """Format a duration in a suitable unit, such as 90 s, 12 min, 36 h or 14 d."""
     for unit, size in (("d", 86_400.0), ("h", 3_600.0), ("min", 60.0)):
         if seconds >= 2 * size or seconds == size:
             return f"{seconds / size:.4g} {unit}"

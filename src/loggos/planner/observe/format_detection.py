@@ -1,7 +1,6 @@
-"""A file of measurements by what is in it, not by its name: JSON of Prometheus' API, what promtool prints, Prometheus text, or a
-table.
+"""Detects the format of a measurement file from its content, and reads it with the matching reader.
 
-What is known of a table (`CsvFormat`) can be said on the command line, too: `parse_csv_options`.
+A file that matches none of `FORMATS` is read as a table. `parse_csv_options` turns `--csv` arguments into a `CsvFormat`.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ FORMAT_KEYS: Final = (*_TEXTS, *_LISTS, "header", "unit")
 
 
 def read_file(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
-    """Its series. `wanted`: said of a table; InputError if the file is none."""
+    """Read a file in any supported format. Raises InputError if `wanted` is given and the file is not a table."""
     path = Path(path)
     begin = first_lines(path, _SNIFF_LINES)
     for kind, matches, read in FORMATS:
@@ -60,7 +59,7 @@ def _is_exposition(first_lines: list[str]) -> bool:
     return bool(samples) and sum(parse_sample(line) is not None for line in samples) * 2 > len(samples)
 
 
-# what a file can be, but for a table: who can tell by its first lines, and who reads it
+# Each format other than a table: its name, a test of the first lines, and its reader.
 FORMATS: Final[tuple[tuple[str, Callable[[list[str]], bool], Callable[[Path], Observation]], ...]] = (
     ("an answer of CloudWatch", is_cloudwatch, read_cloudwatch),
     ("what k6 writes", is_k6_json, read_k6_json),
@@ -74,7 +73,7 @@ FORMATS: Final[tuple[tuple[str, Callable[[list[str]], bool], Callable[[Path], Ob
 
 
 def parse_csv_options(arguments: Sequence[str]) -> CsvFormat | None:
-    """What KEY=VALUE words say of a table; None: nothing. InputError: no such key, or it cannot be so."""
+    """Parse KEY=VALUE arguments into a `CsvFormat`, or return None if there are none. Raises InputError for an invalid one."""
     if not arguments:
         return None
     options: dict[str, Any] = {}

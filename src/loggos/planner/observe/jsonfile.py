@@ -1,4 +1,4 @@
-"""A JSON document as people save it: in any encoding, and maybe in the fence or below the comment of the text it was in."""
+"""Reads a JSON document in any encoding, even if comments or a Markdown code fence surround it."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from loggos.planner.observe.prometheus_text import parse_sample
 T = TypeVar("T")
 _LIKE: Final = re.compile(r"[{\[]\s*(?:[\[\]{}\"\d]|$)")
 _BEGIN: Final = re.compile(r"^[ \t]*[\[{]", re.MULTILINE)
-_AROUND: Final = ("```", "#", "//")  # begin lines that are no part of a document
+_AROUND: Final = ("```", "#", "//")  # lines that start with these are not part of the document
 
 
 def is_json(begin: Sequence[str]) -> bool:
-    """Does a file with these first lines hold a document? Prometheus text can begin with a brace, too."""
+    """Return whether a file with these first lines holds JSON. Prometheus text can also start with a brace."""
     first = next((line.strip() for line in begin if line.strip() and not line.startswith(_AROUND)), "")
     return _LIKE.match(first) is not None and parse_sample(first) is None
 
 
 def read_json_document(path: Path) -> bytes:
-    """From its first brace to its last, in UTF-8. InputError: no file, or no text."""
+    """Return a file's text from the first to the last bracket, in UTF-8. Raises InputError if the file is missing or binary."""
     text = decode_text(read_bytes(path, OBSERVE_DOCUMENT_BYTES_MAX), str(path))
     begin = _BEGIN.search(text)
     end = max(text.rfind("}"), text.rfind("]"))
@@ -35,7 +35,7 @@ def read_json_document(path: Path) -> bytes:
 
 
 def decode_json(raw: bytes, shape: type[T], source: str, what: str) -> T:
-    """Numbers may stand in quotes. InputError: it is no such thing; `what`: it should be."""
+    """Decode JSON into `shape`, accepting quoted numbers. Raises InputError that describes the expected content as `what`."""
     try:
         return msgspec.json.decode(raw, type=shape, strict=False)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:

@@ -1,7 +1,8 @@
-"""What load generators write: a row for each request (JMeter, hey), a row for each measurement (k6), or a summary (hey, wrk).
+"""Reads the output of load generators: a row per request (JMeter, hey), a row per measurement (k6), or a summary (hey, wrk).
 
-Locust's history is a table as any other. Source: Apache JMeter, "Listeners", CSV log format; k6, "CSV" and "JSON" output; the
-help of hey -o csv; what wrk prints.
+Locust's history needs no special reader, because it is an ordinary table.
+
+Sources: Apache JMeter, "Listeners", CSV log format; k6, "CSV" and "JSON" output; the help of hey -o csv; the output of wrk.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from loggos.planner.observe.timecolumn import TimeColumnParser
 from loggos.planner.types import Floats, Series
 
 STEP_S: Final = 1.0
-JMETER: Final = ("timestamp", "elapsed", "label")  # columns as _key has them, the time first
+JMETER: Final = ("timestamp", "elapsed", "label")  # normalised by `_column_key`, with the time first
 HEY: Final = ("offset", "responsetime", "statuscode")
 K6: Final = ("timestamp", "metricname", "metricvalue")
 _BLOCK: Final = 8192
@@ -37,7 +38,7 @@ _SECONDS: Final = {"us": 1e-6, "ms": 1e-3, "s": 1.0}
 
 
 def reader_for_header(names: Sequence[str]) -> Callable[[Path], Observation] | None:
-    """Who reads a table with this heading; None: it is no load generator's."""
+    """Return the reader for a load generator's table with these column names, or None if they match none."""
     keys = [_column_key(name) for name in names]
     for wanted, read in ((K6, read_k6_table), (HEY, read_hey), (JMETER, read_jmeter)):
         if all(key in keys for key in wanted):
@@ -46,12 +47,12 @@ def reader_for_header(names: Sequence[str]) -> Callable[[Path], Observation] | N
 
 
 def _column_key(name: str) -> str:
-    """Of a column, however people write its words: "Response Time" is response-time."""
+    """Normalise a column name, so that "Response Time" and "response-time" are equal."""
     return re.sub(r"[\W_]", "", name.lower())
 
 
 def read_jmeter(path: Path) -> Observation:
-    """Samples: when each began, how many milliseconds it took, whether it succeeded."""
+    """Read a JMeter CSV log, which has each sample's start time, duration in ms and success flag."""
     requests, finding_log = RequestAggregator(str(path), STEP_S), FindingLog()
     for when, table in _read_blocks(path, JMETER, finding_log):
         success = table.cells("success")
@@ -61,7 +62,7 @@ def read_jmeter(path: Path) -> Observation:
 
 
 def read_k6_table(path: Path) -> Observation:
-    """Of all measurements, those of HTTP requests: how many, how long, how many failed."""
+    """Read the count, duration and failures of HTTP requests from k6's CSV output."""
     requests, finding_log = RequestAggregator(str(path), STEP_S), FindingLog()
     for when, table in _read_blocks(path, K6, finding_log):
         _add_k6(requests, np.array(table.cells("metricname")), when, table.numbers("metricvalue"))
@@ -69,14 +70,14 @@ def read_k6_table(path: Path) -> Observation:
 
 
 def _add_k6(requests: RequestAggregator, names: Any, when: Floats, values: Floats) -> None:
-    """A request is one http_req_duration (in ms); http_req_failed is 1 for one that failed."""
+    """Add k6 measurements. Each request has one http_req_duration in ms, and http_req_failed is 1 if it failed."""
     timed, failed = names == "http_req_duration", (names == "http_req_failed") & (values > 0)
     requests.add(when[timed], None, values[timed] / 1_000)
     requests.add_failures(when[failed])
 
 
 def read_hey(path: Path) -> Observation:
-    """Requests by the seconds after the start at which each was sent."""
+    """Read hey's CSV output, whose times are seconds since the start of the run."""
     requests, finding_log = RequestAggregator(str(path), STEP_S), FindingLog()
     for when, table in _read_blocks(path, HEY, finding_log, unit="s"):
         status = table.numbers("statuscode")
@@ -85,13 +86,13 @@ def read_hey(path: Path) -> Observation:
 
 
 class _Table(NamedTuple):
-    """Some rows, as columns by their keys."""
+    """A block of rows, stored as columns by normalised name."""
 
     columns: dict[str, tuple[str, ...]]
     marks: number_formats.NumberFormat
 
     def cells(self, key: str) -> tuple[str, ...]:
-        """Nothing: there is no such column."""
+        """Return a column's cells, or an empty tuple if there is no such column."""
         return self.columns.get(key, ())
 
     def numbers(self, key: str) -> Floats:
@@ -101,8 +102,10 @@ class _Table(NamedTuple):
 def _read_blocks(
     path: Path, needed: Sequence[str], finding_log: FindingLog, unit: str | None = None
 ) -> Iterator[tuple[Floats, _Table]]:
-    """Of a table, block by block: its times, and all columns; rows that lack one that is needed are left out. `unit`: of the
-    times, if it is known."""
+    """Yield the times and columns of each block of a table. Rows that lack a `needed` column are dropped.
+
+    `unit` is the unit of the times, if it is known.
+    """
     sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
     keys = [_column_key(name) for name in sheet.names]
     place, width, least = keys.index(needed[0]), len(keys), 1 + max(keys.index(key) for key in needed)
@@ -120,7 +123,7 @@ def _read_blocks(
             yield times.read(columns[needed[0]], lines), _Table(columns, sheet.marks)
 
 
-# --- k6's lines of JSON ------------------------------------------------------------------------------------------------------
+# --- k6 JSON Lines --------------------------------------------------------------------------------------------------------------
 
 
 class _Data(msgspec.Struct):
@@ -135,12 +138,13 @@ class _Line(msgspec.Struct):
 
 
 def is_k6_json(first_lines: Sequence[str]) -> bool:
+    """Return whether a file with these first lines is k6's JSON output."""
     first = next((line.replace(" ", "") for line in first_lines if line.startswith("{")), "")
     return '"metric"' in first and ('"type":"Metric"' in first or '"type":"Point"' in first)
 
 
 def read_k6_json(path: Path) -> Observation:
-    """The same measurements, a line of JSON each."""
+    """Read the count, duration and failures of HTTP requests from k6's JSON output."""
     requests, finding_log = RequestAggregator(str(path), STEP_S), FindingLog()
     lines, decode = TextLines(path, OBSERVE_LINE_BYTES_MAX), msgspec.json.Decoder(_Line, strict=False).decode
     number = 0
@@ -170,11 +174,15 @@ def _seconds(text: str) -> float:
 
 
 def is_summary(first_lines: Sequence[str]) -> bool:
+    """Return whether a file with these first lines is a summary from hey or wrk."""
     return _RATE.search("".join(first_lines)) is not None
 
 
 def read_summary(text: str, source: str) -> Observation:
-    """One point: the rate of the whole run, and the mean latency. InputError: neither hey nor wrk has written it."""
+    """Parse a hey or wrk summary into one point for the request rate and one for the mean latency.
+
+    Raises InputError if the text has no request rate.
+    """
     rate, average = _RATE.search(text), _AVERAGE.search(text)
     if rate is None:
         raise InputError(f"{source} names no rate of requests (Requests/sec: …)")

@@ -1,8 +1,4 @@
-"""A table of a load test to points: how many users (threads, nodes), and the throughput that they had.
-
-Every row below the heading is a point, or an error that names its line. With more than two columns of numbers the first two
-by name or place that can be meant are asked for.
-"""
+"""Reads the results of a load test: a table of loads (users, threads or nodes) and the throughput at each."""
 
 from __future__ import annotations
 
@@ -18,7 +14,7 @@ from loggos.planner.fit.points import Points
 
 
 def read_points(path: Path) -> Points:
-    """InputError: no table of two columns of numbers; it names the line."""
+    """Read a table with two numbers in each row. Raises InputError with the line of the first invalid row."""
     sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
     pairs: list[tuple[float, float]] = []
     for lines, rows in sheet.blocks():

@@ -1,10 +1,11 @@
-"""The Prometheus HTTP API: a shell that asks, in pieces the server allows, and hands the bytes to `api`.
+"""A client for the Prometheus HTTP API.
 
-Rules: a range of more than 11,000 steps is cut into consecutive queries on one grid. Every answer has a time limit and a size
-limit. Credentials are sent to the named address only: redirects are not followed, and no message holds a secret. A server that
-does not know POST (405) is asked by GET. Whatever goes wrong is one InputError line: which address, what it said, what to do.
+A range of more than 11,000 steps is split into consecutive queries on the same grid. Every response has a time limit and a size
+limit. Credentials go only to the configured address: redirects are not followed, and messages contain no secrets. If the server
+rejects POST with status 405, the query is repeated with GET. Every failure raises a one-line InputError with the address, the
+cause and a hint.
 
-Source: Prometheus documentation, HTTP API, "Instant queries" and "Range queries"; web/api/v1 for the limit of 11,000.
+Sources: Prometheus documentation, HTTP API, "Instant queries" and "Range queries"; web/api/v1 for the limit of 11,000.
 """
 
 from __future__ import annotations
@@ -51,10 +52,11 @@ _ADVICE = {
 
 @dataclass(frozen=True, slots=True)
 class PrometheusClient:
-    """A server to ask. `address`: http(s)://host[:port][/prefix]. `token` or `user` and `password` are sent with every query.
+    """A client for the server at `address`, which has the form http(s)://host[:port][/prefix].
 
-    `timeout_s`: for one answer; with `clock` (a monotonic clock in seconds) for all of it, without one between two reads.
-    `tls`: how certificates are checked; by default as the system does. ConfigError: an address or credentials that cannot be.
+    `token`, or `user` and `password`, are sent with every query. `timeout_s` limits each read, and also the whole response if
+    `clock` (monotonic, in seconds) is given. `tls` defaults to the system's certificate checks. Raises ConfigError for invalid
+    settings.
     """
 
     address: str
@@ -84,10 +86,10 @@ class PrometheusClient:
             raise ConfigError(f"one query takes 2 to {PROMETHEUS_POINTS_MAX:,} steps, not {self.points_max}")
 
     def query_range(self, expression: str, start_s: float, end_s: float, step_s: float) -> Observation:
-        """The values of an expression at start_s, start_s + step_s, ... up to end_s (seconds since the epoch).
+        """Evaluate an expression every `step_s` from `start_s` to `end_s` (seconds since the epoch).
 
-        Series without a name (sums, rates) are called by the expression. Steps without a value are a finding.
-        InputError: the server cannot be reached, refuses, or has no data for it; or the range is impossible.
+        Series without a metric name are named after the expression, and missing steps add a finding. Raises InputError if the
+        range is invalid, or the server is unreachable, rejects the query or has no data.
         """
         finding_log = self._new_finding_log()
         builder = SeriesBuilder(self.address, finding_log)
@@ -109,8 +111,10 @@ class PrometheusClient:
         return Observation(found.series, finding_log.findings(), found.metric_types)
 
     def query(self, expression: str, at_s: float | None = None) -> Observation:
-        """The values of an expression at one time (the server's now, unless given): series of one point, or what a range selector
-        such as `up[1h]` holds. Errors as in query_range."""
+        """Evaluate an expression at `at_s`, by default the server's current time. Raises InputError like `query_range`.
+
+        Each series has one point, unless the expression is a range selector such as `up[1h]`.
+        """
         finding_log = self._new_finding_log()
         builder = SeriesBuilder(self.address, finding_log)
         query = {"query": expression} | ({} if at_s is None else {"time": _format_seconds(at_s)})
@@ -133,7 +137,7 @@ class PrometheusClient:
         return finding_log
 
     def _request(self, what: str, query: dict[str, str]) -> bytes:
-        """The body of one answer, by POST, or by GET where that is not allowed."""
+        """Send a query by POST, falling back to GET, and return the response body."""
         form = urlencode(query | {"timeout": f"{self.timeout_s:g}s"})
         status, reason, body = self._exchange("POST", what, form)
         if status == 405:
@@ -150,7 +154,9 @@ class PrometheusClient:
         )
 
     def _exchange(self, method: str, what: str, form: str) -> tuple[int, str, bytes]:
-        """Status, reason (the target, for a redirect) and body. A connection for each: pieces are few, and none is ever stale."""
+        """Return the status, the reason (or the redirect target) and the body. Requests are few, so each opens its own
+        connection.
+        """
         parts = _split(self.address)
         path = f"{parts.path.rstrip('/')}/api/v1/{what}"
         headers = {"Accept": "application/json", "Accept-Encoding": "identity", "Connection": "close"} | self._credentials()
@@ -189,7 +195,7 @@ class PrometheusClient:
         return {}
 
     def _read_body(self, answer: http.client.HTTPResponse, started_s: float) -> bytes:
-        """All of it, within the limits of size and time."""
+        """Read the whole body, enforcing the limits on size and time."""
         chunks, size = [], 0
         while chunk := answer.read1(_READ_BYTES):
             chunks.append(chunk)
@@ -208,9 +214,9 @@ class PrometheusClient:
 def split_range(
     start_s: float, end_s: float, step_s: float, points_max: int = PROMETHEUS_POINTS_MAX
 ) -> Iterator[tuple[float, float]]:
-    """First and last time of consecutive queries that together ask for every step from start to end once, to the millisecond.
+    """Yield the first and last time of consecutive queries that cover every step exactly once, to the millisecond.
 
-    InputError: no such range, or one of more than 1,000 pieces.
+    Raises InputError if the range is invalid or needs more than 1,000 queries.
     """
     steps = _count_steps(start_s, end_s, step_s)
     if steps > points_max * PROMETHEUS_PIECES_MAX:
@@ -225,7 +231,7 @@ def split_range(
 
 
 def _count_steps(start_s: float, end_s: float, step_s: float) -> int:
-    """How many steps a range has, both ends included; counted in milliseconds, as the server does."""
+    """Return the number of steps in a range, including both ends. It counts in milliseconds, as the server does."""
     if not all(math.isfinite(value) for value in (start_s, end_s, step_s)) or step_s < 0.001 or end_s < start_s:
         raise InputError(
             f"a range from {start_s:g} to {end_s:g} in steps of {step_s:g} s; it needs start <= end and a step above 0"
@@ -244,7 +250,7 @@ def _note_absent(name: str, labels: dict[str, str], points: int, steps: int, ste
 
 
 def _split(address: str) -> SplitResult:
-    """The parts of an address; ConfigError if it has none (a port that is no number, brackets left open)."""
+    """Split an address into its parts. Raises ConfigError if it is malformed."""
     try:
         parts = urlsplit(address)
         _ = parts.port
@@ -254,7 +260,7 @@ def _split(address: str) -> SplitResult:
 
 
 def _redact(address: str) -> str:
-    """An address for a message: without credentials, of bounded length, printable."""
+    """Make an address safe for a message: without credentials, printable and of bounded length."""
     scheme, mark, rest = address.partition("://")
     host, slash, path = rest.partition("/")
     bare = f"{scheme}{mark}{host.rpartition('@')[2]}{slash}{path}" if mark else address
@@ -262,5 +268,5 @@ def _redact(address: str) -> str:
 
 
 def _format_seconds(value: float) -> str:
-    """As few digits as say it exactly; milliseconds are what the server keeps."""
+    """Format seconds with the server's millisecond precision, without trailing zeros."""
     return f"{value:.3f}".rstrip("0").rstrip(".")

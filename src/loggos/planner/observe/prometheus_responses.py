@@ -1,7 +1,8 @@
-"""Answers of the Prometheus HTTP API to series, and what promtool prints: pure, bytes and text in.
+"""Parses responses of the Prometheus HTTP API, and the output of promtool, into series.
 
-Read are the envelope of /api/v1/query and /api/v1/query_range ({"status", "data"}), the bare result that `promtool query -o json`
-prints, and promtool's plain output (`up{job="a"} =>` and lines `1 @[1700000000.5]`). Result types: matrix, vector, scalar.
+Three forms are accepted: the envelope of /api/v1/query and /api/v1/query_range, the bare result that `promtool query -o json`
+prints, and promtool's plain output (`up{job="a"} =>` followed by lines such as `1 @[1700000000.5]`). The result type must be
+matrix, vector or scalar.
 
 Source: Prometheus documentation, HTTP API, "Format overview" and "Expression query result formats".
 """
@@ -27,12 +28,12 @@ from loggos.planner.observe.timestamps import parse_number
 
 T = TypeVar("T")
 Point = tuple[float, str]
-_SNIFF_LINES = 50  # that show what a file is
+_SNIFF_LINES = 50  # lines read to detect the format
 _PLAIN_POINT = re.compile(r"(\S+) @\[([0-9.]+)\]\s*$", re.ASCII)
 
 
 class _ResultSeries(msgspec.Struct):
-    """One series of a matrix (values) or of a vector (value)."""
+    """One series of a result: a matrix fills `values`, and a vector fills `value`."""
 
     metric: dict[str, str] = {}
     values: list[Point] = []
@@ -56,7 +57,7 @@ class _Envelope(msgspec.Struct):
     data: msgspec.Raw = msgspec.Raw(b"null")
     errorType: str = ""
     error: str = ""
-    warnings: list[str] | None = None  # an empty list of Go is written as null
+    warnings: list[str] | None = None  # Go encodes an empty list as null
     infos: list[str] | None = None
 
 
@@ -65,7 +66,7 @@ class _ResultType(msgspec.Struct):
 
 
 def read_dump(path: Path | str) -> Observation:
-    """The series of a saved answer of the API, or of promtool's output. InputError: no file, or none of these."""
+    """Read a saved API response or promtool output. Raises InputError if the file is missing or in another format."""
     path = Path(path)
     if is_json(first_lines(path, _SNIFF_LINES)):
         return parse_response(read_json_document(path), str(path))
@@ -73,7 +74,7 @@ def read_dump(path: Path | str) -> Observation:
 
 
 def parse_response(raw: bytes, source: str = "answer", expression: str = "") -> Observation:
-    """The series of one answer. `expression`: the name of series that have none (sums, rates)."""
+    """Parse one API response. Series without a metric name, such as sums and rates, are named `expression`."""
     finding_log = FindingLog()
     builder = SeriesBuilder(source, finding_log)
     add_response(raw, source, expression, builder, finding_log)
@@ -81,15 +82,17 @@ def parse_response(raw: bytes, source: str = "answer", expression: str = "") -> 
 
 
 def build_observation(builder: SeriesBuilder, finding_log: FindingLog) -> Observation:
-    """What was gathered, with the types that names tell: the API does not send any."""
+    """Return the collected series. The API sends no metric types, so counters are recognised by their names."""
     series = builder.series()
     types = {one.name: "counter" for one in series if one.name.endswith(("_total", "_count", "_sum", "_bucket"))}
     return Observation(series, finding_log.findings(), types)
 
 
 def add_response(raw: bytes, source: str, expression: str, builder: SeriesBuilder, finding_log: FindingLog) -> None:
-    """Put the points of one answer into a gatherer: pieces of a long range are joined that way. InputError: the server's error,
-    or no answer of the API."""
+    """Add the points of one response to a builder, so that the responses for a long range can be joined.
+
+    Raises InputError if the response reports an error or is malformed.
+    """
     if raw.lstrip()[:1] == b"[":
         _add_series(_decode(raw, list[_ResultSeries], source), source, expression, builder, finding_log)
         return
@@ -110,7 +113,7 @@ def add_response(raw: bytes, source: str, expression: str, builder: SeriesBuilde
 
 
 def parse_promtool_text(lines: Iterable[str], source: str = "input") -> Observation:
-    """The plain output of promtool query."""
+    """Parse the plain-text output of `promtool query`. Raises InputError if it holds no points."""
     finding_log = FindingLog()
     builder = SeriesBuilder(source, finding_log)
     key: SeriesKey | None = None
@@ -133,7 +136,7 @@ def parse_promtool_text(lines: Iterable[str], source: str = "input") -> Observat
 
 
 def _parse_series_key(head: str) -> SeriesKey | None:
-    sample = parse_sample(f"{head} 0") or parse_sample(f"value{head} 0")  # without a name: {job="a"}
+    sample = parse_sample(f"{head} 0") or parse_sample(f"value{head} 0")  # the name may be missing: {job="a"}
     return None if sample is None else SeriesKey(sample[0], split_unit(sample[0])[1], sample[1])
 
 

@@ -1,12 +1,15 @@
-"""Prometheus and OpenMetrics text to series: one scrape, or many that were appended to one file.
+"""Parses the Prometheus and OpenMetrics text formats: one scrape, or many that were appended to one file.
 
-Where a sample's time comes from, in this order: its own timestamp; a comment before the scrape that is a time (`# 1700000000`,
-`# scrape 2024-03-01T12:00:00Z`, as `echo "# $(date -Is)"` writes it); `start_s` and `interval_s`, for scrapes at a known pace. A
-new scrape begins after `# EOF`, at such a comment, or when a sample comes again. OpenMetrics (`# EOF` ends it) writes timestamps
-in seconds, Prometheus text in milliseconds; which it is shows in their size.
+A sample's time is the first of these that exists:
 
-A parser of its own, line by line: the one of prometheus-client stops at the first bad line and cannot name it. Tests compare
-both. Source: Prometheus text format 0.0.4; OpenMetrics 1.0 §4.1.
+- its own timestamp, in seconds (OpenMetrics) or milliseconds (Prometheus), distinguished by magnitude;
+- a comment with a time before the scrape, such as `# 1700000000` or `# scrape 2024-03-01T12:00:00Z`;
+- `start_s` plus a multiple of `interval_s`.
+
+A scrape ends at `# EOF`, at a comment with a time, or when a sample repeats.
+
+The parser of prometheus-client is not used, because it stops at the first bad line and does not report its number. The tests
+compare the two parsers. Sources: Prometheus text format 0.0.4; OpenMetrics 1.0 §4.1.
 """
 
 from __future__ import annotations
@@ -32,14 +35,16 @@ _TYPE = re.compile(r"#\s*TYPE\s+(\S+)\s+(\w+)\s*$", re.ASCII)
 _STAMP = re.compile(r"#+\s*(?:scraped?|time|timestamp|date|at)?[\s:=]*([0-9][0-9T:.,+\-Zz ]{7,40})\s*$", re.ASCII | re.IGNORECASE)
 _FAMILY_SUFFIXES = ("_total", "_bucket", "_count", "_sum", "_created", "_info")
 _BAD_SHARE_MAX = 0.5
-_LABELS_MAX = 64  # of one sample; servers allow about 30
+_LABELS_MAX = 64  # per sample; servers allow about 30
 
 Sample = tuple[str, Labels, float, float | None]
 
 
 def read_exposition(path: Path | str, *, start_s: float | None = None, interval_s: float | None = None) -> Observation:
-    """The series of a file of scrapes. `start_s`, `interval_s`: when the first scrape was made and how far apart they are, where
-    the file does not say. InputError: no file, nothing readable, or no way to know the times."""
+    """Read a file of scrapes. `start_s` and `interval_s` date the scrapes if the file has no times.
+
+    Raises InputError if the file is missing or unreadable, or the times cannot be determined.
+    """
     lines = TextLines(Path(path), OBSERVE_LINE_BYTES_MAX)
     return parse_exposition(lines, str(path), start_s=start_s, interval_s=interval_s)
 
@@ -52,7 +57,7 @@ def parse_exposition(
     interval_s: float | None = None,
     finding_log: FindingLog | None = None,
 ) -> Observation:
-    """The same from lines of text."""
+    """Parse scrapes from lines of text, like `read_exposition`."""
     if interval_s is not None and not (math.isfinite(interval_s) and interval_s > 0):
         raise InputError(f"the interval between scrapes is {interval_s} s; it must be more than 0")
     scrapes = _ScrapeParser(source, FindingLog() if finding_log is None else finding_log, start_s, interval_s)
@@ -62,11 +67,11 @@ def parse_exposition(
 
 
 def parse_sample(text: str) -> Sample | None:
-    """One sample: name, labels, value, its timestamp in seconds if it has one. None: not of the format. Exemplars are skipped."""
+    """Parse a line into name, labels, value and optional timestamp in seconds, ignoring exemplars. Returns None if it is invalid."""
     head = _NAME.match(text)
     name, at = (head[0], head.end()) if head else ("", 0)
     if text[at : at + 1] in (" ", "\t") and text[at:].lstrip().startswith("{"):
-        at = text.index("{", at)  # blanks may stand between the parts of a sample
+        at = text.index("{", at)  # whitespace may separate the name from the labels
     labels: list[tuple[str, str]] = []
     if text.startswith("{", at):
         at += 1
@@ -75,7 +80,7 @@ def parse_sample(text: str) -> Sample | None:
             if pair is None or len(labels) >= _LABELS_MAX:
                 return None
             bare, quoted, value, end = pair.groups()
-            if value is None:  # a quoted metric name in the braces, as UTF-8 names are written
+            if value is None:  # a UTF-8 metric name, which is quoted inside the braces
                 if name or quoted is None:
                     return None
                 name = _unescape(quoted)
@@ -94,7 +99,7 @@ def parse_sample(text: str) -> Sample | None:
 
 
 def parse_metric_value(text: str) -> float | None:
-    """A number as Prometheus writes it, with NaN, +Inf and -Inf; None if it is none."""
+    """Parse a sample value, including NaN, +Inf and -Inf. Returns None if it is invalid."""
     value = parse_number(text)
     if value is None:
         return {"nan": math.nan, "inf": math.inf, "+inf": math.inf, "-inf": -math.inf}.get(text.lower())
@@ -102,7 +107,7 @@ def parse_metric_value(text: str) -> float | None:
 
 
 def _stamp_seconds(stamp: float) -> float:
-    """Milliseconds in Prometheus text, seconds in OpenMetrics: told apart by size, from 1973 on."""
+    """Convert a timestamp to seconds, detecting its unit by magnitude. This works for times from 1973 on."""
     return stamp * next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(stamp) < high), 1.0)
 
 
@@ -111,15 +116,15 @@ def _unescape(text: str) -> str:
 
 
 class _ScrapeParser:
-    """Lines in, observation out; knows which scrape it is in."""
+    """A line-by-line parser that tracks which scrape each sample belongs to."""
 
     def __init__(self, source: str, finding_log: FindingLog, start_s: float | None, interval_s: float | None) -> None:
         self.source, self.finding_log, self.start_s, self.interval_s = source, finding_log, start_s, interval_s
         self.builder = SeriesBuilder(source, finding_log)
         self.types: dict[str, str] = {}
-        self.stamp_s: float | None = None  # of this scrape, by its comment
+        self.stamp_s: float | None = None  # the current scrape's time, from its comment
         self.scrape = 0
-        self.seen: dict[tuple[str, Labels], None] = {}  # samples of this scrape
+        self.seen: dict[tuple[str, Labels], None] = {}  # the samples of the current scrape
         self.samples = self.bad = self.timeless = 0
 
     def line(self, line: int, text: str) -> None:
@@ -151,7 +156,7 @@ class _ScrapeParser:
                 self.stamp_s = moment.seconds
 
     def _next_scrape(self) -> None:
-        """The same place twice (`# EOF`, then a comment) is one end."""
+        """End the current scrape. An empty scrape, such as between `# EOF` and a time comment, is not counted."""
         if self.seen:
             self.scrape += 1
             self.seen.clear()
@@ -172,7 +177,7 @@ class _ScrapeParser:
         self.builder.add(SeriesKey(name, split_unit(name)[1], labels), time_s, value, line)
 
     def _is_creation_time(self, family: str) -> bool:
-        """Does family_created tell when a counter was made, and measure nothing? So it is unless it has a type of its own."""
+        """Return whether `family`_created is the creation time of a metric, rather than a metric with its own type."""
         return family in self.types or f"{family}_total" in self.types or f"{family}_created" not in self.types
 
     def _scrape_time(self) -> float | None:
@@ -203,7 +208,7 @@ class _ScrapeParser:
         return Observation(series, self.finding_log.findings(), types)
 
     def _type(self, name: str) -> str:
-        """By its TYPE line, or that of its family; a name in _total is a counter in any case."""
+        """Return a metric's type from its own or its family's TYPE line. Without one, a name that ends in _total is a counter."""
         if name in self.types:
             return self.types[name]
         for suffix in _FAMILY_SUFFIXES:

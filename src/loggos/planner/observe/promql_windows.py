@@ -1,6 +1,6 @@
-"""What a PromQL query sees of the time between the points that are asked for: `rate(x[5m])` once an hour, a twelfth. Pure.
+"""Detects PromQL queries that miss part of the time. For example, `rate(x[5m])` evaluated hourly sees 5 minutes of every 60.
 
-Source: Prometheus, "Querying basics", range vector selectors, time durations and subqueries.
+Source: Prometheus, "Querying basics": range vector selectors, time durations and subqueries.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _SECONDS: Final = {"ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0,
 
 
 def check_window_coverage(query: str, step_s: float) -> tuple[Finding, ...]:
-    """What is said of a query whose longest window is shorter than the step: bursts in between are not seen."""
+    """Return a finding if the query's longest window is shorter than the step, because bursts between windows are missed."""
     windows = [sum(int(count) * _SECONDS[unit] for count, unit in _PART.findall(found[1])) for found in _WINDOW.finditer(query)]
     if not windows or max(windows) >= 0.99 * step_s:
         return ()

@@ -1,9 +1,7 @@
-"""Single requests, as logs and load generators write them, to series: how many came in each step, how long they took, how many
-were there at once, how many failed.
+"""Aggregates single requests from logs and load generators into series of rate, failures, latency and concurrency.
 
-A step without a request is one with none, not a gap. The first and the last step are left out where there are enough: a log
-seldom begins and ends on a whole minute. Memory grows with the steps, not with the requests. Source: Little's law for the
-number in flight.
+A step without requests has a rate of 0; it is not a gap. If there are enough steps, the first and the last are dropped, because
+they are usually incomplete. Memory grows with the number of steps, not of requests. Concurrency follows from Little's law.
 """
 
 from __future__ import annotations
@@ -18,12 +16,12 @@ from loggos.base.limits import OBSERVE_GRID_POINTS_MAX
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity, format_duration
 from loggos.planner.types import Floats, Series
 
-_EDGES_FROM: Final = 5  # steps; fewer are all shown
+_EDGES_FROM: Final = 5  # with fewer steps than this, the first and the last are kept
 REQUESTS: Final = "requests"
 
 
 class RequestAggregator:
-    """Of one source, by steps of `step_s`."""
+    """Aggregates the requests of one source in steps of `step_s` seconds."""
 
     def __init__(self, source: str, step_s: float) -> None:
         self.source, self._step_s = source, step_s
@@ -31,7 +29,7 @@ class RequestAggregator:
         self._is_timed = False
 
     def add(self, times_s: Floats, failed: NDArray[np.bool_] | None = None, durations_s: Floats | None = None) -> None:
-        """Requests by the time at which they came. NaN: not known, the request is left out."""
+        """Add requests by their arrival times. Requests whose time is NaN are dropped."""
         known = np.isfinite(times_s)
         if not known.any():
             return
@@ -50,7 +48,7 @@ class RequestAggregator:
             raise self._too_long_error(len(self._steps))
 
     def add_failures(self, times_s: Floats) -> None:
-        """Requests that were added before, or will be, have failed."""
+        """Count failures at these times, for requests that are added separately."""
         for step in np.floor(times_s[np.isfinite(times_s)] / self._step_s).astype(np.int64).tolist():
             self._steps.setdefault(step, [0, 0, 0.0])[1] += 1
 
@@ -58,7 +56,7 @@ class RequestAggregator:
         return InputError(f"{self.source} spans {steps:,} steps of {format_duration(self._step_s)}: take a part of it")
 
     def observation(self, finding_log: FindingLog) -> Observation:
-        """InputError: there was no request."""
+        """Return the aggregated series. Raises InputError if there are no requests or too many steps."""
         if not self._steps:
             raise InputError(f"{self.source} holds no request with a time")
         first, last = min(self._steps), max(self._steps)
@@ -70,7 +68,7 @@ class RequestAggregator:
             finding_log.add(FindingKind.TRUNCATED, Severity.NOTE, what, self.source)
         nothing = [0, 0, 0.0]
         counts, failures, seconds = np.array([self._steps.get(step, nothing) for step in range(first, last + 1)]).T
-        times = (np.arange(first, last + 1) + 1) * self._step_s  # a rate belongs to the end of its step
+        times = (np.arange(first, last + 1) + 1) * self._step_s  # a rate is dated at the end of its step
 
         def series(name: str, unit: str, values: Any, there: Any = slice(None)) -> Series:
             return Series(name, unit, times[there], values[there], {}, self.source)

@@ -1,8 +1,7 @@
-"""What a plan needs of measurements: one series of requests per second, and where every step to it is said. Pure.
+"""Extracts one series of requests per second from an observation. Each conversion adds a finding.
 
-A counter becomes its rate. A unit that is a rate is brought to one second, and one that is none is refused: a share of a
-processor is no number of requests. Series of one name that only labels tell apart are the load of several places: they are
-added up.
+A counter is converted to its rate, and a rate per minute, hour or day to a rate per second. A series in any other unit, such as
+CPU usage, is rejected. Series that differ only in their labels are summed.
 """
 
 from __future__ import annotations
@@ -38,7 +37,10 @@ _NON_RATE_NAMES: Final = re.compile(
 
 
 def select_series(found: Observation, name: str | None) -> tuple[Series, ...]:
-    """The series that `name` names, or those of the only name there is: one, or one for each value of its labels."""
+    """Return the series called `name`, one per combination of labels.
+
+    Without a name, the observation must have only one metric or only one request rate. Raises InputError otherwise.
+    """
     if name is not None:
         wanted = tuple(one for one in found.series if name in (one.name, series_label(one.name, one.labels)))
         return wanted or (found.one(name),)
@@ -53,8 +55,10 @@ def select_series(found: Observation, name: str | None) -> tuple[Series, ...]:
 
 
 def resample_by_option(series: Series, option: str) -> tuple[Series, tuple[Finding, ...]]:
-    """The series in other steps: `said` is their length and what stands for each, as "1h:max" or "15min:mean"; the highest value
-    unless it is said. InputError: it is no such thing."""
+    """Resample a series as an `--every` option specifies, such as "1h:max" or "15min:mean". The default aggregation is max.
+
+    Raises InputError if the option is invalid.
+    """
     length, _, rule = option.partition(":")
     match = _LENGTH.fullmatch(length.strip())
     unit = _PER.get((match[2] or "s").lower().removesuffix("s") or "s") if match else None
@@ -65,15 +69,18 @@ def resample_by_option(series: Series, option: str) -> tuple[Series, tuple[Findi
 
 
 def _is_requests(name: str, unit: str) -> bool:
-    """Is this the series of requests among others? Its name says so, and it is a rate."""
+    """Return whether a series' name and unit mark it as a request rate."""
     return name.lower().startswith(("req", "http_req", "hits")) and (
         rate_period_s(unit) is not None or _IN_NAME.search(name) is not None
     )
 
 
 def request_rate(found: Observation, name: str | None, others: bool = False) -> tuple[Series, tuple[Finding, ...]]:
-    """Requests per second, and what was done on the way. InputError: the series is something else; with `others` a single one is
-    given as it is, in its own unit."""
+    """Return the requests per second, with findings about the conversions.
+
+    Raises InputError if the series measures something else. If `others` is set, a single such series is returned unchanged
+    instead.
+    """
     finding_log = FindingLog()
     rates = []
     selected = select_series(found, name)
@@ -104,7 +111,7 @@ def request_rate(found: Observation, name: str | None, others: bool = False) -> 
 
 
 def _total_or_all(found: tuple[Series, ...]) -> tuple[Series, ...]:
-    """Where one series is the total of the others, it alone."""
+    """Return only the series that is labelled as the total if there is exactly one, and otherwise all."""
     totals = [one for one in found if any(value.lower() in _TOTALS for value in one.labels.values())]
     return tuple(totals) if len(totals) == 1 else found
 
@@ -132,7 +139,7 @@ def _to_per_second(series: Series, finding_log: FindingLog) -> Series:
 
 
 def _explain_non_rate(series: Series) -> str:
-    """How it says that it is no number of requests; "": it may be one."""
+    """Return the start of a message about why a series is not a request rate, or an empty string if it may be one."""
     name = series_label(series.name, series.labels)
     if series.unit.lower() not in _COUNTS:
         return "" if rate_period_s(series.unit) is not None else f"{name} is in {series.unit}, which"
@@ -141,7 +148,7 @@ def _explain_non_rate(series: Series) -> str:
 
 
 def rate_period_s(unit: str) -> float | None:
-    """How long the time is to which a rate's unit refers: 60 for rpm and req/min. None: it is no rate of a number of things."""
+    """Return the period of a rate unit in seconds, such as 60 for rpm and req/min. Returns None if it is not a rate of events."""
     lowered = unit.strip().lower()
     if lowered in _RATES:
         return _RATES[lowered]
@@ -152,7 +159,7 @@ def rate_period_s(unit: str) -> float | None:
 
 
 def _sum_series(rates: list[Series], finding_log: FindingLog) -> Series:
-    """The sum, at the times that most have; where one has no value there, the times are left out."""
+    """Sum the series at the times that all of them have. Raises InputError if that loses more than half of the points."""
     times = rates[0].times_s
     for rate in rates[1:]:
         times = np.intersect1d(times, rate.times_s, assume_unique=True)

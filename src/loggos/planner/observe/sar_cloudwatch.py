@@ -1,8 +1,9 @@
-"""What `sar` prints of a machine: blocks of columns behind a time of day, under a line that names the day; and CloudWatch's
-answers.
+"""Reads host metrics from the output of `sar` and from CloudWatch responses.
 
-`sadf -d` writes a table, and is read as one. Source: sar(1), sadf(1) of sysstat 12; the AWS CLI's reference,
-get-metric-statistics and get-metric-data.
+`sar` prints a header with the date, followed by blocks of columns whose rows start with a time of day. The output of `sadf -d` is
+an ordinary table and needs no special reader.
+
+Sources: sar(1) and sadf(1) of sysstat 12; the AWS CLI reference for get-metric-statistics and get-metric-data.
 """
 
 from __future__ import annotations
@@ -38,15 +39,16 @@ _LABEL_COLUMNS: Final = (
     "TEMP",
     "INTR",
     "FILESYSTEM",
-)  # whose rows are told apart by a first cell
+)  # in blocks with these headings, the first cell of a row is a label
 
 
 def is_sar(first_lines: Sequence[str]) -> bool:
+    """Return whether a file with these first lines is the output of sar."""
     return any(_HEAD.match(line) for line in first_lines[:3])
 
 
 def read_sar(path: Path) -> Observation:
-    """A series for each column; those of processors, disks and so on are told apart by a label. InputError: it names no day."""
+    """Read one series per column, labelled by processor, disk or other device. Raises InputError if there are no rows or no date."""
     finding_log, source = FindingLog(), str(path)
     builder = SeriesBuilder(source, finding_log)
     day_s, last_s, label = 0.0, -1.0, ""
@@ -60,7 +62,7 @@ def read_sar(path: Path) -> Observation:
             continue
         row = _ROW.match(line)
         if row is None or "RESTART" in line:
-            continue  # empty lines, averages, starts of the machine
+            continue  # an empty line, an average or a reboot marker
         cells = row[3].split()
         if PLAIN.number(cells[-1]) is None:
             label = cells[0].lower() if cells[0] in _LABEL_COLUMNS else ""
@@ -101,7 +103,7 @@ class _CloudWatchResult(msgspec.Struct):
 
 
 class _CloudWatchResponse(msgspec.Struct):
-    """Of get-metric-data, or of get-metric-statistics."""
+    """A response to get-metric-data or get-metric-statistics."""
 
     MetricDataResults: list[_CloudWatchResult] | None = None
     Label: str | None = None
@@ -109,12 +111,13 @@ class _CloudWatchResponse(msgspec.Struct):
 
 
 def is_cloudwatch(first_lines: Sequence[str]) -> bool:
+    """Return whether a file with these first lines is a CloudWatch response."""
     text = "".join(first_lines)
     return '"MetricDataResults"' in text or '"Datapoints"' in text
 
 
 def read_cloudwatch(path: Path) -> Observation:
-    """Each metric, and each statistic of it, is a series. A sum over a period is a number in it, not a rate."""
+    """Read one series per metric and statistic. A Sum stays a count per period; it is not converted to a rate."""
     finding_log, source = FindingLog(), str(path)
     builder = SeriesBuilder(source, finding_log)
     answer = decode_json(read_json_document(path), _CloudWatchResponse, source, "answer of CloudWatch")
@@ -144,7 +147,7 @@ def _add_points(
     source: str,
     finding_log: FindingLog,
 ) -> None:
-    """In the order of their times: CloudWatch gives the newest first, or any order."""
+    """Add points in time order. CloudWatch returns them newest first or unordered."""
     found = []
     for when, value in points:
         moment = parse_timestamp(str(when), None)

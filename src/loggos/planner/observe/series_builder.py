@@ -1,8 +1,8 @@
-"""Points in any order to series with strictly increasing times: what all readers share.
+"""Collects points in any order into series with strictly increasing times.
 
-Rules: values that are missing (NaN) or without bound are left out; points are sorted; of several at one time the last line
-counts, unless told otherwise. Each of these leaves a finding with its line. The number of points and of series is bounded before
-they are kept. Pure.
+Missing (NaN) and infinite values are dropped, points are sorted, and by default the last of several values at one time wins. Each
+of these repairs adds a finding with its line. The numbers of points and series are checked against their limits before anything
+is stored.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ Duplicates = Literal["last", "first", "mean", "max", "sum"]
 LineNumbers = NDArray[np.int64]
 Labels = tuple[tuple[str, str], ...]
 
-GAP_STEPS = 1.5  # a step longer than this many usual steps is a gap
-VALUE_MAX = 1e150  # no measurement is larger; beyond it squares overflow
+GAP_STEPS = 1.5  # a step longer than this many median steps is a gap
+VALUE_MAX = 1e150  # the squares of larger values would overflow
 TIME_MAX_S = 1e12  # 30,000 years
 
 
 class SeriesKey(NamedTuple):
-    """What tells one series of a source from another."""
+    """The identity of a series within one source."""
 
     name: str
     unit: str
@@ -40,11 +40,11 @@ class SeriesKey(NamedTuple):
 class _Points(NamedTuple):
     times_s: array[float]
     values: array[float]
-    line_numbers: array[int]  # line numbers, or positions
+    line_numbers: array[int]  # or positions, if the source has no lines
 
 
 class SeriesBuilder:
-    """Points in, series out. InputError when there are more than the limits allow: take a coarser step or a shorter span."""
+    """Builds series from points. Raises InputError if the number of points or series exceeds its limit."""
 
     def __init__(
         self, source: str, finding_log: FindingLog, points_max: int = OBSERVE_POINTS_MAX, series_max: int = OBSERVE_SERIES_MAX
@@ -56,7 +56,7 @@ class SeriesBuilder:
         self._points = 0
 
     def add(self, key: SeriesKey, time_s: float, value: float, line: int) -> None:
-        """One point; `place`: its line (0: the source has none). A value that is not finite is left out, and counted."""
+        """Add a point from this line (0 if the source has no lines). A value that is not finite is dropped and reported."""
         points = self._series.get(key)
         if points is None:
             if len(self._series) >= self._series_max:
@@ -64,7 +64,7 @@ class SeriesBuilder:
                     f"{self.source} holds more than {self._series_max:,} series; select fewer by name or label, or sum them first"
                 )
             points = self._series[key] = _Points(array("d"), array("d"), array("q"))
-        if not -VALUE_MAX <= value <= VALUE_MAX:  # NaN is not either
+        if not -VALUE_MAX <= value <= VALUE_MAX:  # also true for NaN
             where = self._where(line) or format_time(time_s)
             name = series_label(key.name, dict(key.labels))
             if math.isnan(value):
@@ -83,7 +83,7 @@ class SeriesBuilder:
         points.line_numbers.append(line)
 
     def series(self, duplicates: Duplicates = "last") -> tuple[Series, ...]:
-        """All series that have a value, in the order in which they first came."""
+        """Return the series that have at least one value, in order of first appearance."""
         done = []
         for key, points in self._series.items():
             times = np.frombuffer(points.times_s, dtype=np.float64) if points.times_s else np.empty(0)
@@ -118,7 +118,7 @@ def sort_and_deduplicate(
     where: Callable[[int], str] = lambda line: "",
     duplicates: Duplicates = "last",
 ) -> tuple[Floats, Floats]:
-    """The same points with strictly increasing times. `places`: line numbers, shown through `where` in findings."""
+    """Sort points by time and merge those with equal times. `where` formats an entry of `line_numbers` for findings."""
     assert len(times_s) == len(values), "as many times as values"
     line_numbers = np.arange(len(times_s)) if line_numbers is None else line_numbers
     back = np.flatnonzero(times_s < np.maximum.accumulate(times_s)) if len(times_s) else np.empty(0, dtype=np.int64)
@@ -164,7 +164,7 @@ def _merge(values: Floats, starts: LineNumbers, duplicates: Duplicates) -> Float
 
 
 def note_gaps(series: Series, finding_log: FindingLog) -> None:
-    """A finding on the gaps of a series, judged by its median step: how many, the longest, what share of the span is missing."""
+    """Add a finding if a series has gaps, with their number, the longest one and the missing fraction of the time span."""
     if len(series.times_s) < 3:
         return
     steps = np.diff(series.times_s)

@@ -1,8 +1,8 @@
-"""A table's column of times to seconds since the epoch, block by block.
+"""Converts a table's time column to seconds since the epoch, block by block.
 
-Rules: how times are written is decided once, from the column's first cells. Times without a zone are UTC, or of the zone that
-was named; then the hour that happens twice is told apart by the order of the lines, for each series of its own. A cell that
-is no time becomes NaN and a finding with its line.
+The format is detected once, from the first cells. Times without a zone are in the configured zone, or else UTC. An ambiguous
+local hour is resolved by the order of the lines, separately for each series. An invalid cell becomes NaN and adds a finding with
+its line.
 """
 
 from __future__ import annotations
@@ -20,13 +20,16 @@ from loggos.planner.observe.series_builder import TIME_MAX_S, Labels
 from loggos.planner.observe.timestamps import EPOCH_UNITS, UNIT_SECONDS, LocalClock, detect_epoch_unit
 from loggos.planner.types import Floats
 
-_MEMO_MAX = 1 << 16  # texts whose times are remembered: rows of many series repeat them
+_MEMO_MAX = 1 << 16  # cached timestamps; long-format tables repeat each one many times
 _ISO_BYTES = b"0123456789-:. TZ\n"
-_SAMPLE_CELLS = 1_000  # that show whether times are numbers
+_SAMPLE_CELLS = 1_000  # cells read to decide whether the times are numbers
 
 
 class TimeColumnParser:
-    """`cells`: those that decide. `unit`: of numbers, if it is known. `naive`: how many times named no zone."""
+    """Parses a time column whose format is detected from `cells`.
+
+    `unit` is the unit of numeric times, if it is known. The attribute `naive` counts the times that had no zone.
+    """
 
     def __init__(
         self, cells: Sequence[str], marks: NumberFormat, source: str, finding_log: FindingLog,
@@ -40,7 +43,7 @@ class TimeColumnParser:
         few = cells[:_SAMPLE_CELLS]
         are_numbers = sum(marks.number(cell) is not None for cell in few) * 2 >= len(few)
         numbers = [value for cell in cells if (value := marks.number(cell)) is not None] if are_numbers else []
-        self._scale: tuple[float, float] | None = None  # of numbers: seconds in one, and when 0 is
+        self._scale: tuple[float, float] | None = None  # for numeric times: seconds per unit, and the time of 0
         self._order: DateOrder | None = order
         if numbers:
             self._scale = self._detect_scale(numbers, unit)
@@ -62,7 +65,7 @@ class TimeColumnParser:
         return 1.0, 0.0
 
     def read(self, cells: Sequence[str], lines: Sequence[int], labels: Sequence[Labels] | None = None) -> Floats:
-        """NaN: the cell is no time; it was said. `labels`: of each row, where a zone was named."""
+        """Parse a block of cells. Invalid cells become NaN. If a zone is configured, `labels` identifies each row's series."""
         if self._scale is not None:
             scale, zero = self._scale
             numbers = np.frombuffer(number_formats.parse_column(cells, self._marks).values)
@@ -78,7 +81,7 @@ class TimeColumnParser:
         return np.array([self._parse_checked(cell, line, key) for cell, line, key in zip(cells, lines, keys, strict=True)])
 
     def _parse_iso_block(self, cells: Sequence[str]) -> Floats | None:
-        """All at once, where each is an ISO date and time, all in UTC or all without a zone. None: some are not."""
+        """Parse all cells at once if they are ISO 8601 and either all UTC or all without a zone. Otherwise return None."""
         text = "\n".join(cells)
         zoned = text.count("Z")
         if zoned not in (0, len(cells)) or text.count("-") != 2 * len(cells) or cells[0][4:5] != "-":
@@ -96,13 +99,13 @@ class TimeColumnParser:
         return found.astype(np.int64) / 1e6
 
     def _has_other_units(self, numbers: Floats) -> bool:
-        """Is a time so large that it must be in a smaller unit than the others?"""
+        """Return whether any number is so large that it must be in a smaller unit than the others."""
         assert self._scale is not None
         scale, zero = self._scale
         return not zero and bool((np.abs(numbers) * scale >= 1e11).any())
 
     def _memoise_all(self, cells: Sequence[str], memo: dict[str, float]) -> bool:
-        """Remember the time of every cell; False: one of them is none."""
+        """Parse every cell into `memo`. Returns False if a cell is invalid."""
         if len(memo) > _MEMO_MAX:
             memo.clear()
         for cell in cells:

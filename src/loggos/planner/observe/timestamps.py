@@ -1,10 +1,10 @@
-"""Times as machines and people write them, to seconds since the epoch: epoch numbers and ISO 8601, with zones.
+"""Converts epoch numbers and ISO 8601 timestamps to seconds since the epoch.
 
-Rules: a time with an offset is exact. One without is local time of the zone that was named, or UTC if none was, and the reader
-says so. A local hour that happens twice (the clock goes back) is told apart by the order of the lines; one that never happens
-(the clock goes forward) is read with the offset before the change. Dates here have the year first; others are read by dates.py.
+A time without an offset is local time in the configured zone, or else UTC. When clocks go back and an hour occurs twice, the
+order of the lines decides which one is meant. A time that is skipped when clocks go forward is read with the earlier offset.
+Dates that do not start with the year are handled in dates.py.
 
-Source: ISO 8601-1:2019 §5.2-5.4 (calendar dates, basic and extended format); RFC 3339.
+Sources: ISO 8601-1:2019 §5.2-5.4; RFC 3339.
 """
 
 from __future__ import annotations
@@ -34,27 +34,27 @@ _OTHER_CLOCK = re.compile(
 )
 _NUMBER = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 _OFFSET = re.compile(r"([+-])(\d{2}):?(\d{2})?", re.ASCII)
-_TEXT_MAX = 64  # no time is longer; keeps a hostile cell from the expressions above
+_TEXT_MAX = 64  # no timestamp is longer; this keeps oversized cells away from the regular expressions
 
-# Of a number that may be seconds, milliseconds, microseconds or nanoseconds since 1970: the unit in which it lies in 1973-5138.
+# For each unit of epoch time: its name, the range of values that fall in the years 1973 to 5138, and its length in seconds.
 EPOCH_UNITS = (("s", 1e8, 1e11, 1.0), ("ms", 1e11, 1e14, 1e-3), ("us", 1e14, 1e17, 1e-6), ("ns", 1e17, 1e20, 1e-9))
 UNIT_SECONDS = {"s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
 
 
 class Timestamp(NamedTuple):
-    """A time that was read. `offset_s` None: `seconds` is wall-clock time of a zone that was not written."""
+    """A parsed time. If `offset_s` is None, the text had no zone and `seconds` is wall-clock time."""
 
     seconds: float
     offset_s: float | None
 
 
 def parse_number(text: str) -> float | None:
-    """A plain decimal number (no underscores, no words), or None."""
+    """Parse a plain decimal number. Returns None for anything else, including underscores, "nan" and "inf"."""
     return float(text) if len(text) <= _TEXT_MAX and _NUMBER.fullmatch(text) else None
 
 
 def parse_iso8601(text: str) -> Timestamp | None:
-    """An ISO 8601 date or date and time; None if it is none, or names a day or an hour that does not exist."""
+    """Parse an ISO 8601 date with an optional time. Returns None if it is invalid."""
     text = text.strip()
     match = (_EXTENDED.fullmatch(text) or _BASIC.fullmatch(text)) if len(text) <= _TEXT_MAX else None
     if match is None:
@@ -65,7 +65,7 @@ def parse_iso8601(text: str) -> Timestamp | None:
 
 
 def parse_time_of_day(day_s: float, text: str) -> Timestamp | None:
-    """That day, at the time of day that stands behind it in other forms than ISO's; none is midnight. None: it is no time."""
+    """Add a time of day in a non-ISO format to the day that starts at `day_s`. Empty text means midnight, and None means invalid."""
     match = _OTHER_CLOCK.fullmatch(text)
     if match is None:
         return None
@@ -93,14 +93,15 @@ def _build_timestamp(
 
 @lru_cache(maxsize=4_096)
 def days_since_epoch(year: int, month: int, day: int) -> int | None:
+    """Return the number of days from 1970-01-01 to this date, or None if the date does not exist."""
     try:
         return int(np.datetime64(f"{year:04d}-{month:02d}-{day:02d}", "D").astype(np.int64))
     except ValueError:
-        return None  # the 30th of February
+        return None  # such as 30 February
 
 
 def _offset_s(zone: str) -> float | None:
-    """ "Z", "UTC", "+02:00", "+0200", "+02" to seconds east of Greenwich."""
+    """Convert "Z", "UTC", "+02:00", "+0200" or "+02" to seconds east of UTC, or return None."""
     if zone.upper() in ("Z", "UTC", "GMT"):
         return 0.0
     match = _OFFSET.fullmatch(zone)
@@ -110,16 +111,16 @@ def _offset_s(zone: str) -> float | None:
 
 
 def detect_epoch_unit(numbers: list[float]) -> str | None:
-    """The unit of a column of epoch times by the size of its median; None: too small for times since 1970 (elapsed seconds?)."""
+    """Detect the unit of epoch times from their median. Returns None if it is outside the plausible range of every unit."""
     finite = sorted(abs(value) for value in numbers if math.isfinite(value))
     middle = finite[len(finite) // 2] if finite else 0.0
     return next((unit for unit, low, high, _ in EPOCH_UNITS if low <= middle < high), None)
 
 
 class LocalClock:
-    """Wall-clock times of one zone, in the order of the lines, to seconds since the epoch.
+    """Converts a sequence of wall-clock times in one zone to seconds since the epoch.
 
-    `zone`: "UTC", an offset ("+02:00") or an IANA name ("Europe/Berlin"). ConfigError if there is no such zone.
+    `zone` is "UTC", an offset such as "+02:00", or an IANA name such as "Europe/Berlin". Raises ConfigError for an unknown zone.
     """
 
     def __init__(self, zone: str) -> None:
@@ -136,12 +137,12 @@ class LocalClock:
                 ) from error
 
     def utc(self, local_s: float) -> tuple[float, str]:
-        """Seconds since the epoch, and what is odd about this local time: "", "twice" or "never"."""
+        """Return seconds since the epoch, and "twice" for an ambiguous local time, "never" for a skipped one, or else ""."""
         if self._fixed_s is not None:
             return local_s - self._fixed_s, ""
         first, second = self._offsets(local_s)
         time_s, anomaly = local_s - first, ""
-        if first > second:  # the hour happens twice: the first of them, until the lines go back
+        if first > second:  # ambiguous: use the first occurrence until the times go backwards
             anomaly = "twice"
             if time_s <= self._previous_s:
                 time_s = local_s - second
@@ -151,7 +152,7 @@ class LocalClock:
         return time_s, anomaly
 
     def _offsets(self, local_s: float) -> tuple[float, float]:
-        """Seconds east of Greenwich before and after a change around this local time; equal when there is none."""
+        """Return the UTC offsets in seconds before and after a transition at this local time. They are equal if there is none."""
         assert self._named is not None
         if not -6e10 < local_s < 2.5e11:  # outside the years 1 to 9999
             return 0.0, 0.0

@@ -1,18 +1,19 @@
-"""From an intent to a plan: how many nodes of which type, voters, partitions and replicas, what they cost, and why.
+"""Turns an intent into a capacity plan: the number and type of nodes, voters, partitions and replicas, and their cost.
 
-    toml_reader.py     TOML to records; what is wrong is named by file, line and key
-    intent.py      what a user wants, tolerates, has measured and could buy
-    scenarios.py      how much load will come: low, middle and high
-    capacity.py    how much load one node carries within the objective, and what latency that gives
-    fault_tolerance.py    what is left after losses, and how likely that is
-    quorum.py      voters and replicas over zones and regions
-    placement.py   partitions over nodes and zones; few moves when the nodes change
-    sizing_rules.py      the sizing rules of well-known systems
-    node_count.py     one node type to the number of nodes that every requirement asks for
-    make.py        all of it: a plan, or a refusal that says what nearly does
-    crosschecks.py what other rules say of the plan
-    sensitivity.py how the plan changes when one input does
-    formatting.py       numbers as they are written
+    intent.py            the input: objectives, tolerated failures, measurements and node types
+    quick_intent.py      an intent from only a node's throughput and price
+    toml_reader.py       TOML parsing with errors that name the file, line and key
+    scenarios.py         low, middle and high load scenarios at the horizon
+    capacity.py          the load that a node can serve within the objective, and the resulting latency
+    fault_tolerance.py   the nodes that remain after failures, and availability
+    quorum.py            the number of voters and replicas
+    placement.py         replica placement across nodes and zones, and reassignment
+    node_count.py        the number of nodes of one type that meets every requirement
+    make.py              the entry point, which returns a plan or a refusal
+    sizing_rules.py      published sizing rules of other systems
+    crosschecks.py       compares a plan with those rules
+    sensitivity.py       how the plan changes when one input changes
+    formatting.py        number formatting
 
-Pure: text and numbers in, records out.
+Nothing in this package does I/O.
 """

@@ -1,12 +1,16 @@
-"""How much load nodes of one type carry within the objective, and what latency a load gives.
+"""Capacity models: the load that nodes of one type can serve within the objective, and the latency at a given load.
 
-Three kinds of evidence, one answer:
-- a service time: each node is a station G/G/c with its cores as servers (Allen-Cunneen; exact for M/M/c and M/G/1), and a
-  quantile of the response is that of a gamma service after a wait that is exponential for those who wait (exact for M/M/c);
-- the scalability law over the requests in one node: R(N) = N / X(N) by Little's law, up to the law's peak;
-- the scalability law over nodes: throughput only, it says nothing of latency.
-Rules: more load never needs fewer nodes; utilisation stays within `utilisation_max`; what no load meets is a `UnreachableLatencyError`.
-Source: planner/maths/queues.py, usl.py; Whitt, Approximations for the GI/G/m queue (1993), section 4, for the wait's tail.
+The model depends on what was measured:
+
+- A service time gives `QueueModel`. Each node is a G/G/c queue with its cores as servers (Allen-Cunneen, exact for M/M/c and
+  M/G/1). Quantiles assume a gamma service time and an exponential wait, which is exact for M/M/c.
+- A scalability law over concurrent requests gives `ConcurrencyUslModel`. By Little's law R(N) = N / X(N), up to the peak.
+- A scalability law over nodes gives `ClusterUslModel`, which predicts throughput but not latency.
+
+More load never needs fewer nodes, and utilisation stays within `utilisation_max`.
+
+Sources: planner/maths/queues.py and usl.py; Whitt, Approximations for the GI/G/m queue (1993), section 4, for the tail of the
+wait.
 """
 
 from __future__ import annotations
@@ -22,17 +26,17 @@ from loggos.planner.maths import queues
 from loggos.planner.maths.usl import limit, usl
 from loggos.planner.plan.intent import Demand, NodeType, Objective, Quantity, Scaling, ServiceTime, estimate
 
-CONSTANT_CV2: Final = 1e-3  # below it a service time counts as constant: the gamma density would be too narrow to compute with
-NO_BETA: Final = 1e-18  # a peak beyond 10^9 is none
-RANGE_FACTOR: Final = 2.0  # times the largest measured N: as planner/fit, which refuses predictions beyond it
-TOLERANCE: Final = 1e-9  # relative: how closely a load is searched
+CONSTANT_CV2: Final = 1e-3  # below this, service time counts as constant: the gamma density would be too narrow to compute
+NO_BETA: Final = 1e-18  # a smaller beta puts the peak beyond 10^9, which counts as no peak
+RANGE_FACTOR: Final = 2.0  # times the largest measured N; planner/fit uses the same limit
+TOLERANCE: Final = 1e-9  # the relative precision of the search for the maximum load
 
 IntervalEnd = Literal["low", "value", "high"]
 OPPOSITE: Final[dict[IntervalEnd, IntervalEnd]] = {"low": "high", "value": "value", "high": "low"}
 
 
 class UnreachableLatencyError(InputError):
-    """The objective is below the latency that a request has when it is alone."""
+    """The latency objective is below the latency of a single request on an idle node."""
 
     def __init__(self, zero_load_ms: float, objective: Objective) -> None:
         self.zero_load_ms = zero_load_ms
@@ -43,32 +47,32 @@ class UnreachableLatencyError(InputError):
 
 
 class CapacityModel(ABC):
-    """Nodes of one type under one load. Loads in requests per second of all nodes together; latencies in ms."""
+    """A model of nodes of one type. Loads are requests per second across all nodes, and latencies are in ms."""
 
     @abstractmethod
     def zero_load_ms(self) -> float:
-        """The latency, mean or quantile as the objective says, of a request that is alone."""
+        """Return the latency on an idle node, as the mean or the quantile that the objective uses."""
 
     @abstractmethod
     def max_load(self, nodes: int) -> float:
-        """The most that so many nodes carry within objective and utilisation."""
+        """Return the highest load that this many nodes can serve within the objective and the utilisation limit."""
 
     @abstractmethod
     def nodes_needed(self, load_per_s: float) -> int | None:
-        """The fewest nodes that carry this load; None if no number does."""
+        """Return the fewest nodes that can serve this load, or None if no number can."""
 
     @abstractmethod
     def latency_ms(self, load_per_s: float, nodes: int) -> float:
-        """Mean or quantile as the objective says; inf beyond saturation; nan where the model says nothing of it."""
+        """Return the objective's mean or quantile of the latency. It is infinite at saturation, and NaN if it is not modelled."""
 
     @abstractmethod
     def utilisation(self, load_per_s: float, nodes: int) -> float:
-        """The share of what the nodes could do at the most, without objective."""
+        """Return the load as a fraction of the nodes' maximum throughput."""
 
 
 @dataclass(frozen=True, slots=True)
 class QueueModel(CapacityModel):
-    """Each node a station of `servers` cores, the load split evenly."""
+    """Models each node as a G/G/c queue with `servers` cores and an equal share of the load."""
 
     service_ms: float
     cv2: float
@@ -77,7 +81,7 @@ class QueueModel(CapacityModel):
     floor_ms: float
     objective: Objective
     utilisation_max: float
-    per_node: float = 0.0  # carried by one node; found once by `station`
+    per_node: float = 0.0  # the maximum load per node, computed by `build_queue_model`
 
     def zero_load_ms(self) -> float:
         return self.floor_ms + service_quantile(self.service_ms, self.cv2, self.objective.quantile)
@@ -96,7 +100,7 @@ class QueueModel(CapacityModel):
         if load >= self.servers:
             return inf
         waits = queues.erlang_c(load, self.servers)
-        wait_ms = (self.arrival_cv2 + self.cv2) / 2 * self.service_ms / (self.servers - load)  # of those who wait
+        wait_ms = (self.arrival_cv2 + self.cv2) / 2 * self.service_ms / (self.servers - load)  # for requests that wait
         if self.objective.quantile is None:
             return self.floor_ms + self.service_ms + waits * wait_ms
         return self.floor_ms + response_quantile(self.service_ms, self.cv2, waits, wait_ms, self.objective.quantile)
@@ -105,7 +109,10 @@ class QueueModel(CapacityModel):
 def build_queue_model(
     service: ServiceTime, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd
 ) -> QueueModel:
-    """The model of a node type; raises ZeroLoad. `level`: which end of the service time's interval."""
+    """Build the queue model of a node type, with the service time at the end `level` of its interval.
+
+    Raises UnreachableLatencyError if even an idle node misses the objective.
+    """
     mean = getattr(estimate(service.mean_ms), level) / kind.speed
     bare = QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max)
     if bare.zero_load_ms() >= objective.latency_ms:
@@ -120,7 +127,7 @@ def build_queue_model(
 
 
 def service_quantile(mean: float, cv2: float, quantile: float | None) -> float:
-    """Of a gamma distribution with this mean and squared coefficient of variation (1: exponential); the mean without quantile."""
+    """Return a quantile of the gamma distribution with this mean and cv2, or the mean if `quantile` is None."""
     if quantile is None or cv2 < CONSTANT_CV2:
         return mean
     from scipy.special import gammaincinv
@@ -129,7 +136,7 @@ def service_quantile(mean: float, cv2: float, quantile: float | None) -> float:
 
 
 def response_quantile(mean: float, cv2: float, waits: float, wait: float, quantile: float) -> float:
-    """Of a service, after an exponential wait of mean `wait` for the share `waits` of the requests. By bisection of the tail."""
+    """Return a response time quantile, by bisection. The fraction `waits` of requests has an exponential wait with mean `wait`."""
     low = service_quantile(mean, cv2, quantile)
     if waits <= 0 or wait <= 0:
         return low
@@ -144,10 +151,10 @@ def response_quantile(mean: float, cv2: float, waits: float, wait: float, quanti
 
 
 def response_tail(mean: float, cv2: float, waits: float, wait: float, at: float) -> float:
-    """P(response > at): (1 - C) P(S > t) + C P(S + W > t), S gamma, W exponential of mean `wait`.
+    """Return P(response > at) = (1 - C) P(S > t) + C P(S + W > t), for a gamma S and an exponential W with mean `wait`.
 
-    P(S + W > t) = P(S > t) + integral of f_S(s) exp(-(t - s) / w) over s < t, which is an incomplete gamma function where the
-    wait is the longer tail, and Kummer's function where the service is.
+    P(S + W > t) is P(S > t) plus the integral of f_S(s) exp(-(t - s) / w) over s < t. The integral is an incomplete gamma
+    function if the wait has the longer tail, and Kummer's function otherwise.
     """
     if cv2 < CONSTANT_CV2:
         return 1.0 if at < mean else waits * exp(-(at - mean) / wait)
@@ -165,13 +172,13 @@ def response_tail(mean: float, cv2: float, waits: float, wait: float, at: float)
 
 
 def peak_load(alpha: float, beta: float) -> float:
-    """Where the scalability law is largest: N = sqrt((1 - alpha) / beta); inf if coherency costs next to nothing."""
+    """Return the N at which the scalability law peaks, sqrt((1 - alpha) / beta), or infinity if beta is negligible."""
     return inf if beta < NO_BETA else sqrt(max(0.0, 1 - alpha) / beta)
 
 
 @dataclass(frozen=True, slots=True)
 class ConcurrencyUslModel(CapacityModel):
-    """Each node follows the scalability law over the requests that are in it."""
+    """Models each node by the universal scalability law over its concurrent requests."""
 
     alpha: float
     beta: float
@@ -179,21 +186,22 @@ class ConcurrencyUslModel(CapacityModel):
     floor_ms: float
     objective: Objective
     utilisation_max: float
-    valid_up_to: float = inf  # the largest N that the measurements speak of
+    valid_up_to: float = inf  # the largest N that the measurements support
 
     @property
     def peak_concurrency(self) -> float:
-        """The N that carries most, as far as the law was measured."""
+        """The concurrency with the highest throughput, within the range that the measurements support."""
         return min(self.valid_up_to, peak_load(self.alpha, self.beta))
 
     @property
     def quantile_factor(self) -> float:
-        """From the mean to the objective: of an exponential response, when a quantile is asked for."""
+        """The ratio of the objective's quantile to the mean, assuming exponential response times. It is 1 for a mean objective."""
         quantile = self.objective.quantile
         return 1.0 if quantile is None else -log(1 - quantile)
 
     @property
     def peak_throughput(self) -> float:
+        """The highest throughput of one node."""
         if self.peak_concurrency == inf:
             return limit(self.alpha, self.gamma)
         return usl(self.peak_concurrency, self.alpha, self.beta, self.gamma)
@@ -202,7 +210,10 @@ class ConcurrencyUslModel(CapacityModel):
         return self.floor_ms + self.quantile_factor * 1000 / self.gamma
 
     def concurrency(self, load_per_s: float) -> float:
-        """The lower N with X(N) = load: beta X N^2 + (alpha X - beta X - gamma) N + (1 - alpha) X = 0, below the peak."""
+        """Return the concurrency N below the peak at which one node serves the load X, or infinity if there is none.
+
+        It is the smaller root of beta X N^2 + (alpha X - beta X - gamma) N + (1 - alpha) X = 0.
+        """
         square, linear = self.beta * load_per_s, (self.alpha - self.beta) * load_per_s - self.gamma
         constant = (1 - self.alpha) * load_per_s
         inside = linear * linear - 4 * square * constant
@@ -211,8 +222,8 @@ class ConcurrencyUslModel(CapacityModel):
         return 2 * constant / (-linear + sqrt(inside))
 
     def per_node(self) -> float:
-        """What one node carries: the load whose response meets the objective, or the utilisation's share of the peak."""
-        # R(N) gamma = 1 + alpha (N - 1) + beta N (N - 1) may reach this
+        """Return the highest load on one node that meets both the latency objective and the utilisation limit."""
+        # The objective bounds the slowdown R(N) gamma = 1 + alpha (N - 1) + beta N (N - 1).
         slowdown_max = (self.objective.latency_ms - self.floor_ms) / 1000 / self.quantile_factor * self.gamma
         square, linear, constant = self.beta, self.alpha - self.beta, 1 - self.alpha - slowdown_max
         if square > 0:
@@ -240,13 +251,13 @@ class ConcurrencyUslModel(CapacityModel):
 
 @dataclass(frozen=True, slots=True)
 class ClusterUslModel(CapacityModel):
-    """All nodes follow the scalability law over their number: beyond its peak, more nodes carry less."""
+    """Models the cluster by the universal scalability law over its node count. Beyond the peak, more nodes serve less."""
 
     alpha: float
     beta: float
     gamma: float
     utilisation_max: float
-    valid_up_to: float = inf  # the most nodes that the measurements speak of
+    valid_up_to: float = inf  # the largest node count that the measurements support
 
     def zero_load_ms(self) -> float:
         return 0.0
@@ -267,7 +278,7 @@ class ClusterUslModel(CapacityModel):
         return high
 
     def best_node_count(self) -> int:
-        """The number of nodes that carries most, as far as the law was measured."""
+        """Return the node count with the highest throughput, within the range that the measurements support."""
         top = min(self.valid_up_to, peak_load(self.alpha, self.beta), PLANNER_MEMBERS_MAX)
         return max(int(top), int(min(top + 1, self.valid_up_to)), 1, key=self.max_load) if top >= 1 else 1
 
@@ -279,7 +290,10 @@ class ClusterUslModel(CapacityModel):
 
 
 def model(demand: Demand, kind: NodeType, objective: Objective, utilisation_max: float, level: IntervalEnd) -> CapacityModel:
-    """The model of one node type. `level`: "high" takes the demand at the costly end of its interval. Raises ZeroLoad."""
+    """Build the capacity model of a node type. The `level` "high" selects the pessimistic end of the demand's interval.
+
+    Raises UnreachableLatencyError if even an idle node misses the objective.
+    """
     if demand.service is not None:
         return build_queue_model(demand.service, kind, demand, objective, utilisation_max, level)
     scaling = demand.scaling
@@ -290,6 +304,8 @@ def model(demand: Demand, kind: NodeType, objective: Objective, utilisation_max:
 def build_usl_model(
     scaling: Scaling, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd
 ) -> CapacityModel:
+    """Build a capacity model from a scalability law. Raises UnreachableLatencyError if even an idle node misses the objective."""
+
     def at(quantity: Quantity, end: IntervalEnd) -> float:
         return float(getattr(estimate(quantity), end))
 

@@ -1,7 +1,9 @@
-"""What other rules say of a plan: the queueing laws' rules of thumb, and the sizing rules of well-known systems, in words.
+"""Compares a plan with queueing rules of thumb and with the published sizing rules of other systems.
 
-A rule that disagrees does not change the plan; it says where the plan rests on something that the rule does not know, or where
-the rule was made for another load. Pure. Sources: sizing_rules.py; Halfin and Whitt (1981) for square-root staffing.
+A failed check does not change the plan. It shows that the plan depends on something that the rule ignores, or that the rule was
+made for another workload.
+
+Sources: sizing_rules.py; Halfin and Whitt (1981) for square-root staffing.
 """
 
 from __future__ import annotations
@@ -17,11 +19,11 @@ from loggos.planner.plan.intent import estimate
 from loggos.planner.plan.make import Plan
 from loggos.planner.plan.scenarios import LoadScenario
 
-STAFFING_QUALITY: Final = 1.0  # Q of the square-root rule: about one request in five waits
+STAFFING_QUALITY: Final = 1.0  # Q of square-root staffing: about one request in five waits
 
 
 class CrossCheck(NamedTuple):
-    """`agrees`: the plan is within the rule; None: the rule tells something, and nothing to compare it with was planned."""
+    """The result of one rule. `agrees` is None if the rule is informational, with nothing in the plan to compare."""
 
     rule: str
     agrees: bool | None
@@ -29,7 +31,7 @@ class CrossCheck(NamedTuple):
 
 
 def crosschecks(plan: Plan) -> list[CrossCheck]:
-    """Every rule that has something to say of this plan."""
+    """Return the result of every rule that applies to this plan."""
     rules: tuple[Callable[[Plan], Iterator[CrossCheck]], ...] = (
         check_headroom,
         check_staffing,
@@ -43,11 +45,12 @@ def crosschecks(plan: Plan) -> list[CrossCheck]:
 
 
 def middle_scenario(plan: Plan) -> LoadScenario:
+    """Return the plan's middle load scenario."""
     return plan.expected.middle
 
 
 def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
-    """Utilisation before losses must leave room for them."""
+    """Check that the utilisation leaves headroom for the tolerated failures."""
     best, intent = plan.chosen, plan.intent
     left = min(survivors(best.nodes, intent.site, case) for case in loss_cases(intent.survive))
     allowed = utilisation_before_loss(best.nodes, best.nodes - left, intent.utilisation_max)
@@ -57,7 +60,7 @@ def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
-    """c = a + Q sqrt(a) cores, if one queue fed them all."""
+    """Check the cores against square-root staffing, c = a + Q sqrt(a), which assumes one shared queue."""
     service, best = plan.intent.demand.service, plan.chosen
     if service is None:
         return
@@ -69,6 +72,7 @@ def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
+    """Check cores and memory against Google's sizing rule for Kafka."""
     if plan.intent.streams is None:
         return
     flow, best = middle_scenario(plan), plan.chosen
@@ -80,6 +84,7 @@ def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_partitions(plan: Plan) -> Iterator[CrossCheck]:
+    """Check the partition count against Confluent's rule."""
     streams = plan.intent.streams
     if streams is None or plan.partitions is None:
         return
@@ -90,6 +95,7 @@ def check_partitions(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_redpanda(plan: Plan) -> Iterator[CrossCheck]:
+    """Check memory against Redpanda's rules per partition and per core."""
     if plan.partitions is None:
         return
     best = plan.chosen
@@ -103,6 +109,7 @@ def check_redpanda(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
+    """Check the node count and memory against the HDFS rules for DataNode density and NameNode heap."""
     if plan.intent.data is None:
         return
     best, replication = plan.chosen, plan.groups["data"].total
@@ -117,6 +124,7 @@ def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_voters(plan: Plan) -> Iterator[CrossCheck]:
+    """Check the voters against ZooKeeper's ensemble sizes and etcd's hardware recommendations."""
     group = plan.groups.get("voters")
     if group is None:
         return

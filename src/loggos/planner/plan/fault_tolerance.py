@@ -1,10 +1,13 @@
-"""What is left of nodes over zones and regions after losses, and how much of the time enough is left.
+"""Computes how many nodes remain after node, zone and region failures, and how often enough of them are up.
 
-Rules: nodes are spread over all zones so that no two differ by more than one; the worst losses take the largest zones. Zones fail
-with all their nodes, regions with all their zones, and apart from that every part fails on its own. Probabilities are exact for
-one part of a system; for several parts that must all work they are a lower bound, close because it is exact in the failures that
-they share: given which zones work, parts that each need enough of the same nodes help each other (Harris' inequality).
-Source: planner/maths/availability.py; Harris, A lower bound for the critical probability (1960), lemma 4.1.
+Nodes are spread so that zones differ by at most one node, and the worst case loses the largest zones. A failed zone takes down
+its nodes, and a failed region its zones; all other failures are independent.
+
+Availability is exact for one k-of-n system. For several systems that must all work it is a close lower bound. Shared zone
+failures are treated exactly, and given the working zones, systems on the same nodes are positively correlated (Harris'
+inequality).
+
+Sources: planner/maths/availability.py; Harris, A lower bound for the critical probability (1960), lemma 4.1.
 """
 
 from __future__ import annotations
@@ -19,11 +22,11 @@ from loggos.planner.maths import availability, checks
 from loggos.planner.plan.intent import Survive, Topology
 from loggos.planner.types import Floats
 
-ZONES_JOINT_MAX: Final = 14  # 2^14 states of zones are enumerated; with more zones parts are multiplied
+ZONES_JOINT_MAX: Final = 14  # up to 2^14 zone states are enumerated; with more zones, availabilities are multiplied
 
 
 class Losses(NamedTuple):
-    """So many at once."""
+    """The numbers of nodes, zones and regions that fail at the same time."""
 
     nodes: int
     zones: int = 0
@@ -35,14 +38,14 @@ class Losses(NamedTuple):
 
 
 class KOfN(NamedTuple):
-    """Something that works while `needed` of its `total` equal members do, spread over the zones."""
+    """A system that works while `needed` of its `total` identical members are up."""
 
     needed: int
     total: int
 
 
 def loss_cases(survive: Survive) -> list[Losses]:
-    """The losses to be survived: each kind alone, or all at once."""
+    """Return the failure cases to survive: each kind separately, or all at once if `together` is set."""
     if survive.together:
         return [Losses(survive.nodes, survive.zones, survive.regions)]
     alone = [Losses(survive.nodes), Losses(0, survive.zones), Losses(0, 0, survive.regions)]
@@ -50,7 +53,7 @@ def loss_cases(survive: Survive) -> list[Losses]:
 
 
 def spread_over_zones(total: int, site: Topology) -> list[list[int]]:
-    """How many members stand in each zone of each region; regions take turns, then zones."""
+    """Return the number of members in each zone of each region, assigned round-robin over regions first and then zones."""
     sizes = [[0] * site.zones for _ in range(site.regions)]
     order = [(region, zone) for zone in range(site.zones) for region in range(site.regions)]
     for index, (region, zone) in enumerate(order):
@@ -59,14 +62,14 @@ def spread_over_zones(total: int, site: Topology) -> list[list[int]]:
 
 
 def survivors(total: int, site: Topology, lost: Losses) -> int:
-    """How many of `total` members are left when the fullest regions, then the fullest zones, then nodes are lost."""
+    """Return how many of `total` members remain after losing the largest regions, then the largest zones, then single nodes."""
     regions = sorted(spread_over_zones(total, site), key=sum, reverse=True)[lost.regions :]
     zones = sorted((size for region in regions for size in region), reverse=True)[lost.zones :]
     return max(0, sum(zones) - lost.nodes)
 
 
 def min_total(needed: int, site: Topology, survive: Survive) -> int | None:
-    """The fewest members of which `needed` are left in every case; None if no number of them does it."""
+    """Return the fewest members of which `needed` remain in every failure case, or None if no number is enough."""
     low, high = needed - 1, max(1, needed)
 
     def enough(total: int) -> bool:
@@ -83,7 +86,7 @@ def min_total(needed: int, site: Topology, survive: Survive) -> int | None:
 
 
 def utilisation_before_loss(nodes: int, lost: int, utilisation_max: float = 0.8) -> float:
-    """How busy nodes may be so that those left after `lost` failures are not busier than `utilisation_max`: U (n - f) / n."""
+    """Return U (n - f) / n: the highest utilisation that stays within `utilisation_max` after `lost` nodes fail."""
     checks.count("nodes", nodes)
     if not 0 <= lost < nodes:
         raise InputError(f"{lost} of {nodes} nodes lost: at least one must be left")
@@ -91,7 +94,7 @@ def utilisation_before_loss(nodes: int, lost: int, utilisation_max: float = 0.8)
 
 
 def failure_domains(total: int, site: Topology) -> tuple[availability.FailureDomain, ...]:
-    """The same layout as a tree of what fails together."""
+    """Return the tree of failure domains for `total` members that are spread over the zones."""
     regions = []
     for sizes in spread_over_zones(total, site):
         zones = availability.zones([size for size in sizes if size], site.node_availability, site.zone_availability)
@@ -101,14 +104,14 @@ def failure_domains(total: int, site: Topology) -> tuple[availability.FailureDom
 
 
 def k_of_n_availability(part: KOfN, site: Topology) -> float:
-    """The share of time in which enough members of one part work: exact."""
+    """Return the exact availability of one k-of-n system."""
     if part.needed > part.total:
         return 0.0
     return joint_availability([part], site)
 
 
 def joint_availability(parts: list[KOfN], site: Topology) -> float:
-    """The share of time in which every part works: exact for one part, a lower bound for several (see the top of this file)."""
+    """Return the fraction of time during which all these systems work: exact for one system, and a lower bound for several."""
     if any(part.needed > part.total for part in parts):
         return 0.0
     if site.regions * site.zones > ZONES_JOINT_MAX:
@@ -119,7 +122,7 @@ def joint_availability(parts: list[KOfN], site: Topology) -> float:
     from scipy.special import bdtrc
 
     states, shares = zone_states(site)
-    # unlikely states come first in the sum, so that small digits are kept
+    # The final sum adds the smallest terms first, to preserve precision.
     failing = np.ones(len(states))
     for part in parts:
         reached = states @ np.array([size for region in spread_over_zones(part.total, site) for size in region], dtype=np.float64)
@@ -132,7 +135,7 @@ def joint_availability(parts: list[KOfN], site: Topology) -> float:
 
 
 def zone_states(site: Topology) -> tuple[Floats, Floats]:
-    """Every pattern of zones that work (one row each, 1 or 0), and how likely it is."""
+    """Return every combination of working (1) and failed (0) zones as a row, and the probability of each."""
     zones = site.regions * site.zones
     patterns = np.arange(1 << zones)[:, None] >> np.arange(zones) & 1
     up, down = site.zone_availability, 1 - site.zone_availability

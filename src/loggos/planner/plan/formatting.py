@@ -1,4 +1,4 @@
-"""Numbers in words: how plans, advice and reports write a figure. Pure."""
+"""Number formatting for plans, advice and reports."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from math import isinf, isnan
 
 
 def format_number(value: float, unit: str = "") -> str:
-    """A number for people: four significant digits, thousands apart, never an exponent for large ones."""
+    """Format a number with four significant digits, or from 1,000 on as a whole number with thousands separators."""
     if isnan(value):
         return "not known"
     if isinf(value):

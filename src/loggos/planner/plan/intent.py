@@ -1,8 +1,8 @@
-"""What a user wants of a system, tolerates, has measured, and could buy: the input of a plan.
+"""The input of a plan: objectives, tolerated failures, measurements, and the node types that can be bought.
 
-An intent states the objective and leaves the numbers of machines to the planner, so that it stays true when the load or the
-prices change (Site Reliability Engineering, ch. 18). Rules: unknown keys are refused; a quantity is a number, which counts as
-exact, or a table {value, low, high}, whose interval is carried through; units are the end of every name. Knows no algorithm.
+An intent states objectives rather than machine counts, so it stays valid when the load or the prices change (Site Reliability
+Engineering, ch. 18). Unknown keys are rejected. A quantity is either an exact number or a table {value, low, high}, whose
+interval is propagated through the plan. Names end with their unit.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ LossCount = Annotated[int, Meta(ge=0, le=20)]
 
 
 class Interval(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A quantity that was inferred: its value, and the interval that holds it."""
+    """An estimated quantity with its interval."""
 
     value: float
     low: float
@@ -35,8 +35,11 @@ Quantity = float | Interval
 
 
 class Objective(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`latency_ms` of the mean, or of the named quantile; `availability`: the share of time in which the service carries its
-    peak."""
+    """The service level objective.
+
+    `latency_ms` applies to `quantile`, or to the mean if there is none. `availability` is the fraction of time during which the
+    service must be able to serve its peak load.
+    """
 
     latency_ms: Positive
     quantile: Share | None = None
@@ -44,22 +47,23 @@ class Objective(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def words(self) -> str:
+        """The name of the latency statistic, such as "p99" or "mean"."""
         return f"p{100 * self.quantile:g}" if self.quantile is not None else "mean"
 
 
 class LoadIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Requests per second at the peak of today, unless a measured series is handed in; its growth; and the size of a request."""
+    """Today's peak request rate, its growth, and the request sizes. A measured series replaces `per_s`."""
 
     per_s: Quantity | None = None
     growth_per_year: Quantity = 0.0  # 0.4: 40 % more each year
-    extra_per_s: Quantity = 0.0  # what is known to come on top: a launch, a new customer
+    extra_per_s: Quantity = 0.0  # known additional load, such as a launch or a new customer
     request_kb: NotNegative = 1.0
     response_kb: NotNegative = 1.0
     write_share: Annotated[float, Meta(ge=0, le=1)] = 0.2
 
 
 class Survive(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The losses under which the objective still holds: each kind alone, or all of them at once."""
+    """The failures under which the objective must hold: each kind separately, or all at once if `together` is set."""
 
     nodes: LossCount = 1
     zones: LossCount = 0
@@ -68,7 +72,7 @@ class Survive(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Where nodes can stand, and the share of time in which each part works, apart from the failure of what it stands in."""
+    """The regions and zones for nodes. Each availability excludes failures of the enclosing zone or region."""
 
     regions: Annotated[int, Meta(ge=1, le=50)] = 1
     zones: Annotated[int, Meta(ge=1, le=50)] = 1  # in each region
@@ -78,17 +82,17 @@ class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NodeType(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A machine that could be had. `speed`: of one core, relative to the machine that the demand was measured on."""
+    """A machine type that can be bought. `speed` is its single-core speed, relative to the machine that was measured."""
 
     name: str
     price_per_month: Positive
     cores: Count
     memory_gb: Positive
     disk_gb: NotNegative = 0.0
-    disk_mb_per_s: NotNegative = 0.0  # sequential writes; 0: not known, not planned
-    network_mb_per_s: NotNegative = 0.0  # each way; 0: not known, not planned
+    disk_mb_per_s: NotNegative = 0.0  # sequential writes; 0 leaves them out of the plan
+    network_mb_per_s: NotNegative = 0.0  # in each direction; 0 leaves the network out of the plan
     speed: Positive = 1.0
-    most: Count | None = None  # how many can be had
+    most: Count | None = None  # the maximum number available
 
 
 class ServiceTime(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -96,22 +100,24 @@ class ServiceTime(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     mean_ms: Quantity
     cv2: NotNegative = 1.0
-    arrival_cv2: NotNegative = 1.0  # 1: independent users; more: bursts
+    arrival_cv2: NotNegative = 1.0  # 1 for independent users, more for bursty arrivals
 
 
 class Scaling(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Universal scalability law X(N) = gamma N / (1 + alpha (N - 1) + beta N (N - 1)), in requests per second. `over`: N counts
-    the requests in one node at once, or nodes that work on one load."""
+    """The universal scalability law X(N) = gamma N / (1 + alpha (N - 1) + beta N (N - 1)), in requests per second.
+
+    `over` selects whether N counts the concurrent requests on one node, or the nodes of the cluster.
+    """
 
     gamma: Quantity
     alpha: Quantity
     beta: Quantity
     over: Literal["requests", "nodes"] = "requests"
-    measured_to: Positive | None = None  # the largest N that was measured: the law is not used beyond twice that
+    measured_to: Positive | None = None  # the largest measured N; the law is used up to twice that
 
 
 class LoadTestPoints(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A measured load test, to which the scalability law is fitted. `extrapolate`: use it beyond twice the largest N, too."""
+    """Load test results to fit the scalability law to. `extrapolate` allows its use beyond twice the largest N."""
 
     n: list[Positive]
     per_s: list[Positive]
@@ -120,30 +126,32 @@ class LoadTestPoints(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Demand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What one request costs: exactly one of service, scaling, points. `floor_ms`: the part of the latency that no machine here
-    shortens (network, other services)."""
+    """The cost of one request, given by exactly one of `service`, `scaling` and `points`.
+
+    `floor_ms` is the part of the latency that more nodes cannot reduce, such as the network and other services.
+    """
 
     service: ServiceTime | None = None
     scaling: Scaling | None = None
     points: LoadTestPoints | None = None
     floor_ms: NotNegative = 0.0
-    memory_mb_per_request: NotNegative = 0.0  # while it is worked on
-    memory_base_gb: NotNegative = 1.0  # of a node that does nothing
+    memory_mb_per_request: NotNegative = 0.0  # while the request is in flight
+    memory_base_gb: NotNegative = 1.0  # used by an idle node
 
 
 class DataIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What is kept: before replication."""
+    """The stored data, before replication."""
 
     size_gb: Quantity
     growth_per_year: Quantity = 0.0
-    replication: Annotated[int, Meta(ge=1, le=15)] = 3  # at least; more if the losses ask for it
-    in_sync_min: Annotated[int, Meta(ge=1, le=15)] = 2  # replicas without which nothing is written
-    memory_share: Annotated[float, Meta(ge=0, le=1)] = 0.0  # of every replica, held in memory
-    fill_max: Share = 0.75  # of a disk: compaction and repair need room
+    replication: Annotated[int, Meta(ge=1, le=15)] = 3  # a minimum; the tolerated failures may need more
+    in_sync_min: Annotated[int, Meta(ge=1, le=15)] = 2  # the replicas needed to accept a write
+    memory_share: Annotated[float, Meta(ge=0, le=1)] = 0.0  # the fraction of each replica that is kept in memory
+    fill_max: Share = 0.75  # of each disk; compaction and repair need free space
 
 
 class StreamsIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Topics: what flows in and out, and what one partition was measured to carry."""
+    """The throughput of all topics, and the measured throughput of one partition."""
 
     produce_mb_per_s: Quantity
     consume_mb_per_s: Quantity
@@ -157,13 +165,13 @@ class StreamsIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class VotersIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A cell of voters (Paxos, Raft, ZooKeeper) is planned too. `most`: voters cost every write a message each."""
+    """Adds a quorum of voters (Paxos, Raft, ZooKeeper) to the plan. `most` limits them, since each costs a message per write."""
 
     most: Annotated[int, Meta(ge=1, le=15)] = 7
 
 
 class Intent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The whole of it. Parts that are left out are not planned."""
+    """The complete input of a plan. Optional sections that are omitted are not planned."""
 
     name: str
     objective: Objective
@@ -176,31 +184,31 @@ class Intent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     streams: StreamsIntent | None = None
     voters: VotersIntent | None = None
     horizon_months: Annotated[float, Meta(ge=0, le=120)] = 12.0
-    lead_time_days: NotNegative = 14.0  # from an order to a node that serves
-    utilisation_max: Share = 0.8  # of any resource, after the losses
-    shortfall_factor: Annotated[float, Meta(ge=1)] = 3.0  # what a node costs that is bought in a hurry, to one that was planned
+    lead_time_days: NotNegative = 14.0  # from ordering a node until it serves
+    utilisation_max: Share = 0.8  # of any resource, after the tolerated failures
+    shortfall_factor: Annotated[float, Meta(ge=1)] = 3.0  # the price factor for a node that is bought at short notice
     currency: str = "EUR"
 
     @property
     def zones(self) -> int:
-        """Of all regions."""
+        """The total number of zones in all regions."""
         return self.site.regions * self.site.zones
 
     @property
     def years(self) -> float:
-        """How far ahead the plan must hold: to the horizon, and until what is ordered then would serve."""
+        """The planning period in years: the horizon plus the lead time."""
         return self.horizon_months / 12 + self.lead_time_days / 365.25
 
 
 def estimate(quantity: Quantity) -> Estimate:
-    """With its interval; what was given as one number has none, and its three values are equal."""
+    """Convert a quantity to an Estimate. An exact number gets an interval of zero width."""
     if isinstance(quantity, Interval):
         return Estimate(quantity.value, quantity.low, quantity.high)
     return Estimate(float(quantity), float(quantity), float(quantity))
 
 
 def parse(text: str, where: str = "intent") -> Intent:
-    """The intent that a TOML text states; InputError says what is wrong, on which line, and what to write or measure."""
+    """Parse an intent from TOML. Raises InputError with the line of the first problem."""
     intent = read(text, Intent, where)
     for path, problem in find_problems(intent):
         raise InputError(f"{locate(text, where, path)}: {problem}")
@@ -211,7 +219,7 @@ Problem = tuple[tuple[str | int, ...], str]
 
 
 def find_problems(intent: Intent) -> list[Problem]:
-    """What types and ranges cannot say."""
+    """Return (key path, message) for each inconsistency that the field types and ranges cannot express."""
     found = demand_problems(intent.demand)
     named: dict[str, Quantity | None] = {
         "load.per_s": intent.load.per_s,
@@ -233,6 +241,7 @@ def find_problems(intent: Intent) -> list[Problem]:
 
 
 def quantity_problems(key: str, quantity: Quantity | None) -> list[Problem]:
+    """Check that a quantity is within its own interval and within the valid range for its key."""
     if quantity is None:
         return []
     path = tuple(key.split("."))
@@ -250,6 +259,7 @@ def quantity_problems(key: str, quantity: Quantity | None) -> list[Problem]:
 
 
 def demand_problems(demand: Demand) -> list[Problem]:
+    """Check that the demand has exactly one model, and that a load test has enough points."""
     given = [key for key in ("service", "scaling", "points") if getattr(demand, key) is not None]
     if len(given) != 1:
         listed = " and ".join(given) if given else "none of them"
@@ -267,6 +277,7 @@ def demand_problems(demand: Demand) -> list[Problem]:
 
 
 def replica_problems(intent: Intent) -> list[Problem]:
+    """Check that `in_sync_min` does not exceed the replication factor."""
     found: list[Problem] = []
     for key, kept in (("data", intent.data), ("streams", intent.streams)):
         if kept is not None and kept.in_sync_min > kept.replication:
@@ -276,6 +287,7 @@ def replica_problems(intent: Intent) -> list[Problem]:
 
 
 def site_problems(intent: Intent) -> list[Problem]:
+    """Check that at least one zone remains after the tolerated failures."""
     found: list[Problem] = []
     if intent.survive.zones >= intent.zones:
         words = f"survive.zones is {intent.survive.zones}, and the site has {intent.zones} in all: nothing would be left"
@@ -291,6 +303,7 @@ def site_problems(intent: Intent) -> list[Problem]:
 
 
 def node_problems(intent: Intent) -> list[Problem]:
+    """Check that node types have unique names and enough memory to run."""
     found: list[Problem] = []
     names = [kind.name for kind in intent.node]
     for number, kind in enumerate(intent.node):

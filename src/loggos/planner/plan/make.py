@@ -1,10 +1,10 @@
-"""An intent to a plan, or to a refusal that says why and what nearly does.
+"""Builds a plan from an intent, or a refusal that explains why there is none and which changes would allow one.
 
-Rules: every node type is tried with the number of nodes that each demand scenario needs; the option with the least regret leads.
-The regret of an option in a scenario is its cost there above that of the best choice in hindsight, where nodes that turn out to
-be missing are bought in a hurry at `shortfall_factor` times their price; options are ranked by largest regret, then by cost.
-Pure: an intent and a forecast in, a plan out.
-Source: Savage, The theory of statistical decision (1951), for minimax regret; Site Reliability Engineering, ch. 18, for intents.
+Every node type is tried at the node count that each scenario needs. An option's regret in a scenario is its cost above that of
+the best option in hindsight, where missing nodes are bought late at `shortfall_factor` times their price. Options are ranked by
+their maximum regret, and then by cost.
+
+Sources: Savage, The theory of statistical decision (1951), for minimax regret; Site Reliability Engineering, ch. 18, for intents.
 """
 
 from __future__ import annotations
@@ -30,8 +30,12 @@ from loggos.planner.types import Estimate
 
 
 class PlanOption(NamedTuple):
-    """So many nodes of one type. `latency_ms`, `after_loss_ms`, `utilisation`: middle scenario, interval from low to high.
-    `slack`: of the load that is carried after losses, above the middle scenario. `fails`: scenarios it does not carry."""
+    """A number of nodes of one type, with its cost and performance.
+
+    `latency_ms`, `after_loss_ms` and `utilisation` belong to the middle scenario, with an interval from the low to the high one.
+    `slack` is the spare capacity after failures, as a fraction of the middle load. `fails` names the scenarios that the option
+    cannot serve.
+    """
 
     kind: NodeType
     nodes: int
@@ -48,12 +52,16 @@ class PlanOption(NamedTuple):
 
     @property
     def binding(self) -> NodeCount:
-        """The need of the most demanding scenario that this number of nodes is for."""
+        """The calculation for the most demanding scenario that needs exactly this many nodes."""
         return next((need for need in reversed(self.needs) if need.nodes == self.nodes), self.needs[-1])
 
 
 class PartitionPlan(NamedTuple):
-    """Partition replicas over the chosen nodes; `moved` of them when today's nodes grow to the plan's."""
+    """The distribution of partition replicas over the chosen nodes.
+
+    `per_node` and `leaders` are (minimum, maximum) per node. `moved` counts the replicas that move when today's cluster grows to
+    the planned size.
+    """
 
     total: int
     replication: int
@@ -66,7 +74,7 @@ class PartitionPlan(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The answer. `options`: best first, the first one is chosen. `groups`: voters and replicas."""
+    """A capacity plan. `options` is sorted best first, and `groups` holds the voter and replica counts."""
 
     intent: Intent
     expected: ExpectedLoad
@@ -76,18 +84,19 @@ class Plan:
     per_zone: tuple[tuple[int, ...], ...]
     today: NodeCount | None
     partitions: PartitionPlan | None
-    unreached: dict[str, str]  # scenarios that no node type carries, and why
-    points: LoadTestPoints | None  # what was measured, if the demand was fitted to it
+    unreached: dict[str, str]  # the scenarios that no node type can serve, with the reason
+    points: LoadTestPoints | None  # the load test, if the demand was fitted to one
     notes: tuple[str, ...]
 
     @property
     def chosen(self) -> PlanOption:
+        """The recommended option."""
         return self.options[0]
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """No plan satisfies the intent. `nearly`: changes of the intent that would, each with what they give."""
+    """The result when no plan satisfies the intent. `why` gives the reasons, and `nearly` lists changes that would allow a plan."""
 
     intent: Intent
     why: tuple[str, ...]
@@ -97,7 +106,11 @@ class Refusal:
 def plan_text(
     text: str, where: str, forecast: Estimate | None = None, source: str = "", measured_per_s: float | None = None
 ) -> Plan | Refusal:
-    """`make` for a TOML text; InputError with its line for what cannot be used, an objective below the zero-load latency too."""
+    """Parse an intent from TOML and return a `Plan`, or a `Refusal` if none satisfies it.
+
+    `where` names the file in messages; see `make_plan` for the other arguments. Raises InputError with a line number if the
+    intent is invalid, or if its latency objective is below the latency of an idle node.
+    """
     intent = parse(text, where)
     try:
         return make_plan(intent, forecast, source, measured_per_s)
@@ -108,9 +121,12 @@ def plan_text(
 def make_plan(
     intent: Intent, forecast: Estimate | None = None, source: str = "", measured_per_s: float | None = None
 ) -> Plan | Refusal:
-    """A plan for the intent. `forecast`: the peak of the load until the horizon, in requests per second, instead of the intent's
-    own load; `source`: where it is from; `measured_per_s`: today's peak. Raises ZeroLoad if no node type is quick enough when
-    idle, InputError without a load."""
+    """Return a plan for the intent, or a `Refusal` if none satisfies it.
+
+    `forecast` is the peak load up to the horizon in requests per second, and replaces the intent's own load. `source` describes
+    the forecast, and `measured_per_s` is today's peak. Raises UnreachableLatencyError if no node type is fast enough even when
+    idle, and InputError if the load is unknown.
+    """
     points = intent.demand.points
     intent, notes = fit_load_test(intent)
     demand_forecast = project_load(intent, forecast, source, measured_per_s)
@@ -146,7 +162,7 @@ def make_plan(
 
 
 def unreached_scenarios(needs: list[NodeCount], bad: list[InfeasibleType]) -> dict[str, str]:
-    """Scenarios that no type carries."""
+    """Return the scenarios that no node type can serve, each with a reason."""
     carried = [one.scenario for one in needs]
     return {one.scenario: one.why for one in bad if one.scenario not in carried}
 
@@ -154,7 +170,11 @@ def unreached_scenarios(needs: list[NodeCount], bad: list[InfeasibleType]) -> di
 def search_node_counts(
     intent: Intent, demand_forecast: ExpectedLoad
 ) -> tuple[list[NodeCount | InfeasibleType], dict[str, QuorumGroup], list[str]]:
-    """What each type needs in each scenario, with the fewest voters and replicas that leave room for the nodes' own failures."""
+    """Return the node count per type and scenario, the voter and replica groups, and the reasons if no groups are feasible.
+
+    Failures of the nodes use part of the allowed downtime. If no type can serve the middle scenario, the search is repeated with
+    half the downtime allowed for the groups.
+    """
     outage = 1 - intent.objective.availability
     found: list[NodeCount | InfeasibleType] = []
     groups: dict[str, QuorumGroup] = {}
@@ -170,7 +190,7 @@ def search_node_counts(
 
 
 def fit_load_test(intent: Intent) -> tuple[Intent, list[str]]:
-    """Measured points replaced by the law that was fitted to them, with its intervals."""
+    """Replace an intent's load test with the scalability law fitted to it. Returns the new intent, and notes for the report."""
     points = intent.demand.points
     if points is None:
         return intent, []
@@ -180,7 +200,7 @@ def fit_load_test(intent: Intent) -> tuple[Intent, list[str]]:
 
     law = fit(USL, pairs(points.n, points.per_s))
     values = {name: Interval(value.value, max(0.0, value.low), value.high) for name, value in law.parameters.items()}
-    least = 1e-3 * values["gamma"].value  # an interval that reaches 0 says that one request was not measured well
+    least = 1e-3 * values["gamma"].value  # keeps gamma positive if its interval reaches 0
     gamma = Interval(values["gamma"].value, max(least, values["gamma"].low), values["gamma"].high)
     measured_to = None if points.extrapolate else max(points.n)
     scaling = Scaling(gamma, values["alpha"], values["beta"], points.over, measured_to)
@@ -192,7 +212,7 @@ def fit_load_test(intent: Intent) -> tuple[Intent, list[str]]:
 def rank_options(
     intent: Intent, demand_forecast: ExpectedLoad, needs: list[NodeCount], groups: dict[str, QuorumGroup]
 ) -> list[PlanOption]:
-    """Every type at every scenario's number of nodes, least regret first."""
+    """Return an option for each node type and each scenario's node count, with the smallest maximum regret first."""
     by_kind = {kind.name: [one for one in needs if one.kind.name == kind.name] for kind in intent.node}
     reached = [scenario for scenario in demand_forecast.scenarios if any(one.scenario == scenario.name for one in needs)]
     best = {}
@@ -207,7 +227,7 @@ def rank_options(
 
 
 def cost_in_scenario(intent: Intent, nodes: int, needs: list[NodeCount], scenario: str) -> float:
-    """The cost per month if this scenario comes true: missing nodes are bought in a hurry."""
+    """Return the monthly cost if this scenario occurs, including the surcharge on nodes that must be bought late."""
     wanted = next((one.nodes for one in needs if one.scenario == scenario), None)
     if wanted is None:
         return inf
@@ -222,6 +242,7 @@ def build_option(
     regret: float,
     groups: dict[str, QuorumGroup],
 ) -> PlanOption:
+    """Evaluate a number of nodes of one type in every scenario."""
     kind = needs[0].kind
     left = min(survivors(nodes, intent.site, case) for case in loss_cases(intent.survive))
     before: list[float] = []
@@ -261,7 +282,7 @@ def build_option(
 def plan_partitions(
     intent: Intent, demand_forecast: ExpectedLoad, nodes: int, today: int, groups: dict[str, QuorumGroup]
 ) -> PartitionPlan | None:
-    """How many partitions, and how evenly they lie; planned for the high scenario, since their number is hard to change."""
+    """Choose the partition count and place the replicas. It uses the high scenario, because the count is hard to change later."""
     streams = intent.streams
     if streams is None:
         return None
@@ -290,12 +311,12 @@ def plan_partitions(
 
 
 def zones_in_order(intent: Intent, nodes: int) -> list[int]:
-    """The zone of each node: nodes take turns, so that the first so many of them are spread as evenly."""
+    """Assign nodes to zones round-robin, so that every prefix of the nodes is also spread evenly."""
     return [node % intent.zones for node in range(nodes)]
 
 
 def suggest_relaxations(intent: Intent, demand_forecast: ExpectedLoad) -> tuple[str, ...]:
-    """Changes of the intent, one at a time, with which there is a plan."""
+    """Describe the single changes to the intent that would allow a plan, each with the resulting nodes and cost."""
     survive, objective = intent.survive, intent.objective
     tries: list[tuple[str, Intent]] = []
     for key in ("regions", "zones", "nodes"):
@@ -329,7 +350,7 @@ def suggest_relaxations(intent: Intent, demand_forecast: ExpectedLoad) -> tuple[
 
 
 def describe_groups(groups: dict[str, QuorumGroup]) -> list[str]:
-    """One line for each: how many, where, and how often they are up."""
+    """Return one line per group of voters or replicas, with its size, placement and availability."""
     lines = []
     for key, group in groups.items():
         where = "; ".join("+".join(str(size) for size in region) for region in group.per_zone)

@@ -1,8 +1,8 @@
-"""One node type to the number of nodes that every requirement asks for: latency, memory, disks, network, losses, availability.
+"""Computes how many nodes of one type meet every requirement: latency, memory, disk, network, failures and availability.
 
-Rules: each requirement names the fewest nodes that must be alive for it, with its reason in words; the largest one binds. Then so
-many nodes are added that this number is left after every tolerated loss, that replicas find nodes of their own, and that enough
-nodes are up for the availability asked for. More load, a tighter objective or more losses never give fewer nodes of a type. Pure.
+Each resource needs a minimum number of working nodes, and the largest of these is the binding constraint. Nodes are then added
+until that number remains after every tolerated failure, every replica has its own node, and the availability objective is met.
+More load, a stricter objective or more failures never reduce the count.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from loggos.planner.plan.quorum import QuorumGroup
 from loggos.planner.plan.scenarios import LoadScenario
 
 GB: Final = 1024.0  # MB of memory in one GB
-ROUND: Final = 1e-9  # relative: what arithmetic may add before a number is rounded up
+ROUND: Final = 1e-9  # the relative floating-point error to ignore when rounding up
 
 
 class Requirement(NamedTuple):
-    """`alive` nodes are needed for this, because."""
+    """A constraint `what` that needs `alive` nodes, for the reason `why`."""
 
     what: str
     alive: int
@@ -31,8 +31,11 @@ class Requirement(NamedTuple):
 
 
 class NodeCount(NamedTuple):
-    """How many nodes of a type one scenario needs. `alive` of them must work; `availability` is the share of time they do, voters
-    and replicas included; `steps` are the numbers on the way with their reasons."""
+    """The number of nodes of one type that a scenario needs.
+
+    `alive` of them must be working, and `availability` is the fraction of time during which they are and all quorums are up.
+    `steps` explains each increase from `alive` to `nodes`.
+    """
 
     kind: NodeType
     scenario: str
@@ -44,11 +47,12 @@ class NodeCount(NamedTuple):
 
     @property
     def binding(self) -> Requirement:
+        """The resource requirement that needs the most nodes."""
         return max(self.requirements, key=lambda requirement: requirement.alive)
 
 
 class InfeasibleType(NamedTuple):
-    """This type cannot do it, because. `zero_load_ms`: if the objective is below it."""
+    """The reason why a node type cannot serve a scenario. `zero_load_ms` is set if even an idle node misses the objective."""
 
     kind: NodeType
     scenario: str
@@ -57,13 +61,14 @@ class InfeasibleType(NamedTuple):
 
 
 def round_up(amount: float) -> int:
+    """Round up to a whole number of at least 1, ignoring floating-point error."""
     return max(1, ceil(amount * (1 - ROUND)))
 
 
 def resource_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement] | InfeasibleType:
-    """What each resource asks for."""
+    """Return the number of working nodes that each resource needs, or the reason why no number is enough."""
     try:
         model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
     except capacity.UnreachableLatencyError as error:
@@ -83,6 +88,7 @@ def resource_requirements(
 
 
 def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> str:
+    """Explain that a scenario's load exceeds the peak of the cluster's scalability law."""
     assert isinstance(model, capacity.ClusterUslModel), "other models carry twice as much with twice the nodes"
     best = model.best_node_count()
     far = f", as far as it is known (to {model.valid_up_to:g} nodes, twice what was measured)" if model.valid_up_to < inf else ""
@@ -96,7 +102,7 @@ def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> 
 def memory_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Requests in flight (Little's law, at the objective's latency) and the share of the data that is held in memory."""
+    """Return the nodes needed for in-memory data and for requests in flight (by Little's law, at the objective's latency)."""
     in_flight_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / GB
     held_gb = 0.0
     if intent.data is not None:
@@ -112,7 +118,7 @@ def memory_requirements(
 def disk_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Room for every replica, and the rate at which replicas are written."""
+    """Return the nodes needed for the disk space and the write throughput of all replicas."""
     kept_gb, written, fill = 0.0, 0.0, 0.75
     if intent.data is not None:
         kept_gb += scenario.data_gb * groups["data"].total
@@ -135,7 +141,7 @@ def disk_requirements(
 def network_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Requests, answers, and copies to the other replicas; the busier direction counts."""
+    """Return the nodes needed for requests, responses and replication traffic in the busier direction."""
     if not kind.network_mb_per_s:
         return []
     inward, outward = scenario.per_s * intent.load.request_kb / 1000, scenario.per_s * intent.load.response_kb / 1000
@@ -154,7 +160,7 @@ def network_requirements(
 def count_nodes(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> NodeCount | InfeasibleType:
-    """The fewest nodes of this type that satisfy the intent in this scenario, or why none do."""
+    """Return the fewest nodes of this type that satisfy the intent in this scenario, or the reason why no number does."""
     found = resource_requirements(intent, kind, scenario, groups)
     if isinstance(found, InfeasibleType):
         return found
@@ -186,16 +192,17 @@ def count_nodes(
 
 
 def member_noun(key: str) -> str:
+    """Return the word for the members of a group: "voters" or "replicas"."""
     return "voters" if key == "voters" else "replicas"
 
 
 def availability(intent: Intent, nodes: int, alive: int, groups: dict[str, QuorumGroup]) -> float:
-    """Of nodes, voters and replicas together."""
+    """Return the fraction of time during which `alive` nodes, the voter quorum and the replica quorums are all up."""
     return joint_availability([KOfN(alive, nodes), *(group.part for group in groups.values())], intent.site)
 
 
 def nodes_for_availability(intent: Intent, least: int, alive: int, groups: dict[str, QuorumGroup]) -> int | None:
-    """The fewest nodes, `least` or more, with which the whole is available enough; None if no number is."""
+    """Return the fewest nodes, at least `least`, that meet the availability objective, or None if no number does."""
     asked = intent.objective.availability
     if availability(intent, least, alive, groups) >= asked:
         return least

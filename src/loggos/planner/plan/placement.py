@@ -1,11 +1,11 @@
-"""Partitions over nodes and zones: spread, even, and with few moves when nodes come or go.
+"""Places partition replicas evenly across nodes and zones, and reassigns as few as possible when the nodes change.
 
-Rules: the replicas of a partition stand on different nodes, and no zone holds more of them than it must (one, if there are as
-many zones as replicas). Under that, zones get replicas by their number of nodes, and the nodes of a zone differ by at most one.
-When the nodes change, as many replicas move as the new numbers make necessary, and none leaves a node that has not too many. The
-same input gives the same placement. Pure; quick enough for a million replicas.
-Source: the wrap-around rule of McNaughton, Scheduling with deadlines and loss functions (1959), for the spread; the rest is
-counting: where one node has more partitions than another, one of them is on the first and not on the second.
+The replicas of a partition are on different nodes, and no zone holds more of them than necessary. Within that constraint, zones
+get replicas in proportion to their node count, and the nodes of a zone differ by at most one replica. Placement is deterministic,
+and fast enough for a million replicas.
+
+The initial spread uses the wrap-around rule of McNaughton, Scheduling with deadlines and loss functions (1959). Reassignment
+relies on a counting argument: if one node has more partitions than another, it has one that the other lacks.
 """
 
 from __future__ import annotations
@@ -20,34 +20,38 @@ from loggos.base.errors import InputError
 from loggos.planner.maths import checks
 
 Replicas = NDArray[np.int32]
-LEADER_PASSES: Final = 3  # hand-overs after which leaders are even in practice; the choice of leaders moves no data
+LEADER_PASSES: Final = 3  # passes after which leaders are balanced in practice; changing a leader moves no data
 
 
 class Placement(NamedTuple):
-    """`replicas[p]`: the nodes of partition p, the preferred leader first. `zone_of[n]`: the zone of node n."""
+    """A replica placement. `replicas[p]` lists the nodes of partition p, preferred leader first. `zone_of[n]` is node n's zone."""
 
     replicas: Replicas
     zone_of: tuple[int, ...]
 
     @property
     def per_node(self) -> NDArray[np.int64]:
+        """The number of replicas on each node."""
         return np.bincount(self.replicas.ravel(), minlength=len(self.zone_of))
 
     @property
     def leaders(self) -> NDArray[np.int64]:
+        """The number of partitions that each node leads."""
         return np.bincount(self.replicas[:, 0], minlength=len(self.zone_of))
 
 
 class Reassignment(NamedTuple):
-    """A placement after its nodes changed, and how many replicas moved."""
+    """A placement after a change of nodes, with the number of replicas that moved."""
 
     placement: Placement
     moved: int
 
 
 def zone_shares(total: int, capacities: Sequence[int], nodes: Sequence[int], held: Sequence[int]) -> list[int]:
-    """`total` replicas over zones of so many nodes: evenly per node, but at most `room` in a zone. Sums to `total`. What is left
-    over by rounding goes to the zones that hold most beyond their share."""
+    """Divide `total` replicas among zones in proportion to their node counts, up to each zone's capacity.
+
+    The remainder from rounding goes to the zones that already hold the most above their share, which minimises moves.
+    """
     shares = [0] * len(nodes)
     open_zones = [zone for zone, size in enumerate(nodes) if size]
     left = total
@@ -59,7 +63,7 @@ def zone_shares(total: int, capacities: Sequence[int], nodes: Sequence[int], hel
             for zone in open_zones:
                 shares[zone] = left * nodes[zone] // size
             missing = left - sum(shares[zone] for zone in open_zones)
-            # none of these is full: its exact share is at most its room, and a share that is rounded down is less
+            # No zone here overflows: its exact share is within its capacity, and it was rounded down.
             uneven = [zone for zone in open_zones if left * nodes[zone] % size]
             order = sorted(uneven, key=lambda zone: (shares[zone] - held[zone], -(left * nodes[zone] % size), zone))
             for zone in order[:missing]:
@@ -74,7 +78,7 @@ def zone_shares(total: int, capacities: Sequence[int], nodes: Sequence[int], hel
 
 
 def per_zone_max(replication: int, nodes: Sequence[int]) -> int:
-    """How many replicas of one partition a zone must take: the least number with which all find room. InputError if none does."""
+    """Return the smallest limit on a partition's replicas per zone with which all fit. Raises InputError if nodes are too few."""
     for most in range(1, replication + 1):
         if sum(min(most, size) for size in nodes) >= replication:
             return most
@@ -82,20 +86,22 @@ def per_zone_max(replication: int, nodes: Sequence[int]) -> int:
 
 
 def place_replicas(partitions: int, replication: int, zone_of: Sequence[int]) -> Placement:
-    """A fresh placement. `zone_of[n]`: the zone of node n, from 0. InputError if there are fewer nodes than replicas."""
+    """Place replicas from scratch. `zone_of[n]` is node n's zone, from 0. Raises InputError if there are fewer nodes than
+    replicas.
+    """
     checks.count("partitions", partitions)
     checks.count("replication", replication)
     members = [[node for node, zone in enumerate(zone_of) if zone == number] for number in range(max(zone_of) + 1)]
     most = per_zone_max(replication, [len(nodes) for nodes in members])
-    # a zone that takes several replicas of a partition is cut into as many parts that take one each
+    # A zone that takes several replicas of a partition is split into that many parts, which take one each.
     parts = [nodes[cut::most] for nodes in members for cut in range(most) if nodes[cut::most]]
     shares = zone_shares(partitions * replication, [partitions] * len(parts), [len(part) for part in parts], [0] * len(parts))
-    columns: list[list[NDArray[np.int32]]] = [[], []]  # partition numbers, and the node of each, part after part
+    columns: list[list[NDArray[np.int32]]] = [[], []]  # partition numbers, and the node for each
     slot = 0
     for turn, (part, share) in enumerate(zip(parts, shares, strict=True)):
         places = np.arange(share)
         rounds, within = places // len(part), places % len(part)
-        # every round is another rotation of the part's nodes, so that two nodes share few partitions
+        # Each round rotates the part's nodes differently, so that any two nodes share few partitions.
         nodes = np.array(part, dtype=np.int32)[(within + rounds * (turn + 1)) % len(part)]
         columns[0].append(((slot + places) % partitions).astype(np.int32))
         columns[1].append(nodes)
@@ -103,13 +109,15 @@ def place_replicas(partitions: int, replication: int, zone_of: Sequence[int]) ->
     order = np.argsort(np.concatenate(columns[0]), kind="stable")
     replicas = np.concatenate(columns[1])[order].reshape(partitions, replication)
     placed = balance_leaders(Placement(replicas, tuple(zone_of)))
-    # parts of one zone may differ in size by a node: then some of its nodes hold more, until that is evened out
+    # The parts of a zone can differ in size by one node, which leaves an imbalance to correct.
     return placed if most == 1 else reassign(placed, zone_of).placement
 
 
 def balance_leaders(placement: Placement) -> Placement:
-    """The same replicas with leaders chosen evenly: who leads least so far leads next, and then hands over what it leads beyond
-    its share wherever one of the other replicas leads less."""
+    """Choose leaders evenly, without moving replicas.
+
+    Each partition goes to the replica that leads the fewest so far. Later passes transfer leadership from overloaded nodes.
+    """
     led = [0] * len(placement.zone_of)
     rows: list[list[int]] = placement.replicas.tolist()
     for row in rows:
@@ -127,8 +135,11 @@ def balance_leaders(placement: Placement) -> Placement:
 
 
 def reassign(placement: Placement, zone_of: Sequence[int], gone: Sequence[int] = ()) -> Reassignment:
-    """The placement when nodes were added (`zone_of` is longer than before) or are `gone`. Replicas leave only nodes that have
-    more than their new share, and zones that hold too many of one partition. InputError if replicas outnumber the nodes left."""
+    """Rebalance after nodes were added (`zone_of` has grown) or removed (`gone`).
+
+    Replicas leave only nodes that exceed their new share, and zones that hold too many of one partition. Raises InputError if
+    fewer nodes than replicas remain.
+    """
     assert tuple(zone_of[: len(placement.zone_of)]) == placement.zone_of, "a node keeps its number and its zone"
     move = _Reassigner(placement, tuple(zone_of), tuple(sorted(gone)))
     move.separate_crowded()
@@ -139,7 +150,7 @@ def reassign(placement: Placement, zone_of: Sequence[int], gone: Sequence[int] =
 
 
 class _Reassigner:
-    """One change of the nodes: what each holds, what it should hold, and the moves from the one to the other."""
+    """The state of one reassignment: the replicas on each node, each node's target count, and the moves so far."""
 
     def __init__(self, placement: Placement, zone_of: tuple[int, ...], gone: tuple[int, ...]) -> None:
         self.zone_of, self.moved = zone_of, 0
@@ -169,7 +180,7 @@ class _Reassigner:
         return len(self.holds[node]) - self.target[node]
 
     def separate_crowded(self) -> None:
-        """Move replicas of one partition apart that stand too close for the zones there are now."""
+        """Move replicas out of zones that hold more of one partition than the limit allows."""
         zones = np.sort(np.array(self.zone_of)[np.array(self.rows)], axis=1)
         crowded = (zones[:, self.most :] == zones[:, : -self.most]).any(axis=1)
         for partition in np.flatnonzero(crowded).tolist():
@@ -181,7 +192,7 @@ class _Reassigner:
                     self.move(partition, max(close, key=self.surplus), min(targets, key=self.surplus))
 
     def move_surplus(self, node: int, crossing: bool) -> None:
-        """Move what a node has too much to nodes that have too little: of other zones that lack replicas, or of its own."""
+        """Move a node's surplus to nodes below their target: in other zones if `crossing` is set, otherwise in its own zone."""
         own = self.zone_of[node]
         if self.surplus(node) <= 0 or (crossing and self.zone_held[own] <= self.zone_target[own]):
             return
@@ -194,7 +205,7 @@ class _Reassigner:
                 self.move(partition, node, to)
 
     def find_target(self, partition: int, own: int, crossing: bool) -> int | None:
-        """The neediest node that may take the partition."""
+        """Return the node furthest below its target that may take the partition, or None if there is none."""
         zones = [own]
         if crossing:
             lacking = [zone for zone in range(len(self.members)) if self.zone_held[zone] < self.zone_target[zone]]

@@ -1,6 +1,6 @@
-"""An intent out of two numbers, for a first answer: what one of your machines carries, and what it costs. Pure.
+"""Generates an intent from one machine's throughput and price, for a first estimate.
 
-Its text is what a person would write into a file, so it can be kept and made more exact.
+The result is ordinary TOML, which the user can save and refine.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from math import isfinite
 
 from loggos.base.errors import InputError
 
-LATENCY_FACTOR = 6.0  # times that of a lone request: reached where machines are 5/6 busy, and 80 % binds before
+LATENCY_FACTOR = 6.0  # times the idle latency; reached at 5/6 utilisation, so the 80 % limit binds first
 
 
 def describe_assumptions(per_node: float) -> str:
-    """What the intent adds to what was said."""
+    """Describe the assumptions that the generated intent makes."""
     alone = 1000 / per_node
     return (
         f"Of a machine only its {per_node:g} requests/s were given: a request is taken to keep it busy for {alone:.4g} ms, and"
@@ -22,8 +22,10 @@ def describe_assumptions(per_node: float) -> str:
 
 
 def quick_intent(per_node: float, price: float, months: float) -> str:
-    """`per_node`: requests per second at which one machine is busy all the time; `price`: of one for a month. InputError: not
-    above 0."""
+    """Return an intent as TOML. `per_node` is the request rate that saturates one machine, and `price` is its monthly price.
+
+    Raises InputError if an argument is not positive.
+    """
     for name, value in (("--per-node", per_node), ("--price", price), ("--months", months)):
         if not (isfinite(value) and value > 0):
             raise InputError(f"{name} {value:g}: write a number above 0")

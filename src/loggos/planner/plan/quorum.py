@@ -1,8 +1,9 @@
-"""How many voters, how many replicas, and where: the fewest that survive the tolerated losses and are up often enough.
+"""Chooses the fewest voters and replicas that survive the tolerated failures and meet the availability objective.
 
-A cell of voters works while a majority does; replicated data can be written while `in_sync_min` replicas are there, and read
-while one is. Voters and replicas are spread over zones and regions like nodes. Pure.
-Source: Lamport, Paxos Made Simple (2001), for majorities; Apache Kafka, "Replication", for replicas in sync.
+Voters are available while a majority is up. Replicated data is writable while `in_sync_min` replicas are up, and readable while
+one is. Voters and replicas are spread over zones and regions in the same way as nodes.
+
+Sources: Lamport, Paxos Made Simple (2001), for majorities; Apache Kafka, "Replication", for in-sync replicas.
 """
 
 from __future__ import annotations
@@ -16,8 +17,11 @@ from loggos.planner.plan.intent import Intent, Survive, Topology
 
 
 class QuorumGroup(NamedTuple):
-    """Voters of a cell, or replicas of one partition. `per_zone`: how many in each zone of each region. `read`: availability if
-    one member is enough."""
+    """The voters of a cluster, or the replicas of one partition, of which `needed` must be up.
+
+    `per_zone` holds the members per zone of each region. `read` is the availability if one member is enough. `why` explains why a
+    smaller group is not enough.
+    """
 
     total: int
     needed: int
@@ -28,24 +32,26 @@ class QuorumGroup(NamedTuple):
 
     @property
     def part(self) -> KOfN:
+        """The group as a k-of-n system."""
         return KOfN(self.needed, self.total)
 
 
 class InfeasibleQuorum(NamedTuple):
-    """None will do, and why; `nearly`: the best of those that were tried."""
+    """The reason why no group size is enough. `nearly` is the most available group that was tried."""
 
     why: str
     nearly: QuorumGroup
 
 
 def majority(total: int) -> int:
+    """Return the size of a majority of `total` members."""
     return total // 2 + 1
 
 
 def choose_voters(
     site: Topology, survive: Survive, availability: float, most: int, least: int = 1
 ) -> QuorumGroup | InfeasibleQuorum:
-    """The smallest odd cell whose majority survives the losses and is up for that share of time."""
+    """Return the smallest odd number of voters whose majority survives the failures and has this availability."""
     counts = [count for count in range(1, most + 1, 2) if count >= least] or [most]
     return smallest_group(counts, majority, site, survive, availability, "voters")
 
@@ -53,7 +59,7 @@ def choose_voters(
 def choose_replicas(
     site: Topology, survive: Survive, availability: float, least: int, in_sync_min: int
 ) -> QuorumGroup | InfeasibleQuorum:
-    """The fewest replicas, `least` or more, of which `in_sync_min` are left after the losses and for that share of time."""
+    """Return the fewest replicas, at least `least`, of which `in_sync_min` survive the failures and have this availability."""
     counts = range(least, PLAN_REPLICAS_EACH_MAX + 1)
     return smallest_group(counts, lambda count: min(in_sync_min, count), site, survive, availability, "replicas")
 
@@ -61,7 +67,7 @@ def choose_replicas(
 def smallest_group(
     counts: Iterable[int], needed_of: Callable[[int], int], site: Topology, survive: Survive, availability: float, what: str
 ) -> QuorumGroup | InfeasibleQuorum:
-    """The first number that will do; what was wrong with the one before it is the reason for it."""
+    """Return a group of the first size in `counts` that is enough. Its reason is the shortcoming of the previous size."""
     before, nearly = "", None
     for count in counts:
         group = evaluate_group(count, needed_of(count), site, before)
@@ -76,13 +82,14 @@ def smallest_group(
 
 
 def evaluate_group(total: int, needed: int, site: Topology, why: str = "") -> QuorumGroup:
+    """Spread a group of this size over the zones, and compute its availability."""
     sizes = tuple(tuple(region) for region in spread_over_zones(total, site))
     up, read = k_of_n_availability(KOfN(needed, total), site), k_of_n_availability(KOfN(1, total), site)
     return QuorumGroup(total, needed, sizes, up, read, why)
 
 
 def find_shortcoming(group: QuorumGroup, site: Topology, survive: Survive, availability: float) -> str:
-    """What is wrong with it, or nothing."""
+    """Describe why a group is not enough, or return an empty string if it is."""
     for case in loss_cases(survive):
         left = survivors(group.total, site, case)
         if left < group.needed:
@@ -93,7 +100,7 @@ def find_shortcoming(group: QuorumGroup, site: Topology, survive: Survive, avail
 
 
 def explain_infeasible(last: str, what: str, site: Topology, survive: Survive) -> str:
-    """The reason when no number of members will do."""
+    """Explain why no group size is enough, and what would help."""
     lost = next((case for case in loss_cases(survive) if case.zones or case.regions), Losses(0))
     zones = site.regions * site.zones
     if what == "voters" and 2 * (lost.zones + lost.regions * site.zones) >= zones:
@@ -104,7 +111,7 @@ def explain_infeasible(last: str, what: str, site: Topology, survive: Survive) -
 
 
 def choose_groups(intent: Intent, availability: float) -> tuple[dict[str, QuorumGroup], list[str]]:
-    """Voters and replicas as far as they are planned; and reasons if one of them is impossible."""
+    """Return the groups of voters and replicas that the intent asks for, and the reason for each infeasible one."""
     found: dict[str, QuorumGroup | InfeasibleQuorum] = {}
     if intent.voters is not None:
         found["voters"] = choose_voters(intent.site, intent.survive, availability, intent.voters.most)

@@ -1,7 +1,7 @@
-"""How much will come: the load and the data at the horizon, in three scenarios.
+"""Projects the load and the data size to the horizon, in a low, a middle and a high scenario.
 
-Low and high are the ends of the interval that was measured or given, of load, growth, service time and data alike, each at its
-convenient or its costly end; middle is their values. What was given as one exact number is the same in all three. Pure.
+The middle scenario uses the point estimates of load, growth, service time and data size. The low and high scenarios use the
+optimistic and the pessimistic end of every interval. An input without an interval is the same in all three.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ LEVELS: Final[dict[str, IntervalEnd]] = {"low": "low", "middle": "value", "high"
 
 
 class LoadScenario(NamedTuple):
-    """What one scenario asks for at the horizon. Data and flows before replication."""
+    """The demand at the horizon in one scenario. Data size and throughput exclude replication."""
 
     name: str
     level: IntervalEnd
@@ -28,8 +28,11 @@ class LoadScenario(NamedTuple):
 
 
 class ExpectedLoad(NamedTuple):
-    """The three scenarios, the load of today (None: only a forecast was handed in), and where the figures come from. `is_grown`:
-    the growth that the intent states gave more than the forecast."""
+    """The three scenarios, today's load, and a description of their source.
+
+    `today` is None if the intent states no current load. `is_grown` is true if the intent's growth rate gave a higher load than
+    the forecast.
+    """
 
     scenarios: tuple[LoadScenario, ...]
     today: LoadScenario | None
@@ -39,20 +42,24 @@ class ExpectedLoad(NamedTuple):
 
     @property
     def middle(self) -> LoadScenario:
+        """The middle scenario."""
         return self.scenarios[1]
 
 
 def apply_growth(now: Quantity, growth: Quantity, years: float, level: IntervalEnd) -> float:
-    """After compound growth, all at one end of its interval."""
+    """Apply compound growth, taking both the quantity and the rate at the same end of their intervals."""
     return float(getattr(estimate(now), level) * (1 + getattr(estimate(growth), level)) ** years)
 
 
 def project_load(
     intent: Intent, forecast: Estimate | None = None, source: str = "", measured_per_s: float | None = None
 ) -> ExpectedLoad:
-    """The scenarios of an intent. `forecast`: the peak of the load until the horizon, in requests per second, and `source` where
-    it is from; without it the load is that of the intent, grown. `measured_per_s`: today's peak; a growth that the intent states
-    counts where it gives more than the forecast, which knows the past alone. InputError: there is no load."""
+    """Build the scenarios of an intent. Raises InputError if neither the intent nor `forecast` gives a load.
+
+    `forecast` is the peak load up to the horizon in requests per second, and `source` describes it. Without a forecast, the
+    intent's load and growth rate are used. A forecast knows only the past, so the intent's growth rate is also applied to today's
+    peak, `measured_per_s`, and the higher result is used.
+    """
     if forecast is None and intent.load.per_s is None:
         raise InputError("the load is not known: write load.per_s, or hand in a measured series with --data")
     scenarios, is_grown = [], False
@@ -79,6 +86,7 @@ def project_load(
 
 
 def scenario(intent: Intent, name: str, level: IntervalEnd, per_s: float, years: float) -> LoadScenario:
+    """Build a scenario with this request rate, and with data size and stream throughput grown over `years`."""
     data, streams = intent.data, intent.streams
     return LoadScenario(
         name,
@@ -91,6 +99,7 @@ def scenario(intent: Intent, name: str, level: IntervalEnd, per_s: float, years:
 
 
 def describe_growth(intent: Intent) -> str:
+    """Describe the intent's growth assumption."""
     growth = estimate(intent.load.growth_per_year)
     exact = growth.low == growth.high
     rate = f"{100 * growth.value:g} %" if exact else f"{100 * growth.value:g} % ({100 * growth.low:g} to {100 * growth.high:g} %)"

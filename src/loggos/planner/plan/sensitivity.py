@@ -1,4 +1,4 @@
-"""How the plan changes when one of its inputs does: which of them are worth measuring better. Pure."""
+"""Sensitivity analysis: how the plan changes with each input, which shows the inputs that are worth measuring better."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from loggos.planner.plan.scenarios import ExpectedLoad
 
 
 class SensitivityResult(NamedTuple):
-    """One input changed, and the plan then: `nodes` of `kind`; None: no plan."""
+    """The best option after the change `what`: `nodes` nodes of the type `kind`. `nodes` is None if there is no plan."""
 
     what: str
     nodes: int | None
@@ -24,7 +24,7 @@ class SensitivityResult(NamedTuple):
 
 
 def sensitivity(plan: Plan) -> list[SensitivityResult]:
-    """The best option under each change of one input, all else equal."""
+    """Return the best option for each change of a single input."""
     changes = []
     for what, intent, demand_forecast in variations(plan.intent, plan.expected):
         found, groups, why = search_node_counts(intent, demand_forecast)
@@ -41,6 +41,7 @@ def sensitivity(plan: Plan) -> list[SensitivityResult]:
 
 
 def variations(intent: Intent, demand_forecast: ExpectedLoad) -> Iterator[tuple[str, Intent, ExpectedLoad]]:
+    """Yield a description, an intent and the load scenarios for each change of a single input."""
     replace = msgspec.structs.replace
     for factor in (0.5, 1.25, 1.5, 2.0):
         scaled = tuple(scenario._replace(per_s=scenario.per_s * factor) for scenario in demand_forecast.scenarios)
@@ -64,12 +65,13 @@ def variations(intent: Intent, demand_forecast: ExpectedLoad) -> Iterator[tuple[
 
 
 def scale_quantity(quantity: Quantity, factor: float) -> Interval:
+    """Multiply a quantity and its interval by a factor."""
     value = estimate(quantity)
     return Interval(value.value * factor, value.low * factor, value.high * factor)
 
 
 def scale_demand(demand: Demand, factor: float) -> Demand:
-    """Every request costs `factor` times as much."""
+    """Return a demand in which every request costs `factor` times as much."""
     if demand.service is not None:
         service: ServiceTime = msgspec.structs.replace(demand.service, mean_ms=scale_quantity(demand.service.mean_ms, factor))
         return msgspec.structs.replace(demand, service=service)

@@ -1,7 +1,7 @@
-"""The sizing rules of well-known systems, as their makers publish them: one small function each, with its source.
+"""The published sizing rules of Kafka, Redpanda, HDFS, etcd and ZooKeeper, each with its source.
 
-They are rules of thumb from other people's machines. A plan is not made from them; it is held against them (crosschecks.py).
-Units: MB are 10^6 bytes where data flow, GB of memory and heap as the source counts them. Pure.
+They are rules of thumb from other hardware, so crosschecks.py only compares a finished plan with them. For throughput, 1 MB is
+10^6 bytes. Memory and heap sizes use the units of their source.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ REDPANDA_GB_PER_CORE: Final = 2
 
 
 class KafkaCluster(NamedTuple):
-    """Google's sizing of a Kafka cluster. Flows in MB/s; memory in GiB."""
+    """The size of a Kafka cluster by Google's rule. Throughputs are in MB/s."""
 
     write: float
     read: float
@@ -33,10 +33,10 @@ class KafkaCluster(NamedTuple):
 def kafka_cluster(
     produce_mb_per_s: float, consume_mb_per_s: float, replication: int = 3, utilisation: float = 0.5, core_mb_per_s: float = 20.0
 ) -> KafkaCluster:
-    """Cores and memory of a Kafka cluster: replicas write what is produced; consumers and followers read; a read costs a quarter
-    of a write; a core carries 20 MB/s of writes, and 4 GiB go with it.
+    """Return the cores and memory that a Kafka cluster needs.
 
-    Source: Google Cloud, Managed Service for Apache Kafka, "Plan your cluster size".
+    Every replica writes what is produced, and both consumers and followers read. A read costs a quarter of a write. One core
+    handles 20 MB/s of writes and needs 4 GiB. Source: Google Cloud, Managed Service for Apache Kafka, "Plan your cluster size".
     """
     checks.count("replication", replication)
     checks.not_negative("produce_mb_per_s", produce_mb_per_s)
@@ -51,7 +51,7 @@ def kafka_cluster(
 
 
 def partitions(target_mb_per_s: float, produce_mb_per_s: float, consume_mb_per_s: float) -> int:
-    """Partitions of a topic: at least max(t/p, t/c), where p and c are what one partition was measured to take in and give out.
+    """Return max(t/p, t/c) partitions for the throughput t, where p and c are one partition's produce and consume throughput.
 
     Source: Confluent, "5 Common Pitfalls When Using Apache Kafka".
     """
@@ -61,45 +61,45 @@ def partitions(target_mb_per_s: float, produce_mb_per_s: float, consume_mb_per_s
 
 
 def redpanda_memory_gb(partitions: int, replication: int, mb_per_replica: float = REDPANDA_MB_PER_REPLICA) -> float:
-    """Memory of the whole cluster that its partition replicas need (older releases: 4 MB each). Source: Redpanda, "Sizing"."""
+    """Return the cluster-wide memory for these partition replicas. Older releases need 4 MB each. Source: Redpanda, "Sizing"."""
     checks.count("partitions", partitions)
     checks.count("replication", replication)
     return partitions * replication * checks.positive("mb_per_replica", mb_per_replica) / 1000
 
 
 def redpanda_core_memory_gb(cores: int) -> float:
-    """The least memory of a node with so many cores. Source: Redpanda, "Sizing"."""
+    """Return the minimum memory in GB of a node with this many cores. Source: Redpanda, "Sizing"."""
     return checks.count("cores", cores) * float(REDPANDA_GB_PER_CORE)
 
 
 def namenode_bytes(files: int, blocks: int) -> int:
-    """Memory for that many inodes and blocks at 150 bytes an object. Source: Cloudera, "HDFS overview", NameNode heap."""
+    """Return the NameNode memory for these inodes and blocks, at 150 bytes each. Source: Cloudera, "HDFS overview"."""
     return (checks.count("files", files, 0) + checks.count("blocks", blocks, 0)) * HDFS_OBJECT_BYTES
 
 
 def hdfs_blocks(raw_mb: float, block_mb: float = 128, replication: int = 3) -> float:
-    """How many different blocks fit on disks of `raw_mb` in all. Source: Cloudera, "HDFS overview"."""
+    """Return how many distinct blocks fit in `raw_mb` of disk space. Source: Cloudera, "HDFS overview"."""
     checks.count("replication", replication)
     return checks.not_negative("raw_mb", raw_mb) / (checks.positive("block_mb", block_mb) * replication)
 
 
 def namenode_heap_gb(blocks: float) -> float:
-    """1 GB of heap for each million blocks. Source: Cloudera, "HDFS overview"."""
+    """Return the NameNode heap, at 1 GB per million blocks. Source: Cloudera, "HDFS overview"."""
     return checks.not_negative("blocks", blocks) / HDFS_BLOCKS_PER_GB
 
 
 def datanode_extra_heap_gb(replicas: int) -> float:
-    """Heap beyond the default: 1 GB for each million replicas above 4 million. Source: Cloudera, "HDFS", DataNode heap."""
+    """Return the extra DataNode heap: 1 GB per million replicas above 4 million. Source: Cloudera, "HDFS", DataNode heap."""
     return max(0, checks.count("replicas", replicas, 0) - DATANODE_REPLICAS_FREE) / 1_000_000
 
 
 def datanodes(raw_tb: float) -> int:
-    """The least number of DataNodes: none should hold more than 100 TB. Source: Cloudera, "HDFS", DataNode density."""
+    """Return the fewest DataNodes that hold at most 100 TB each. Source: Cloudera, "HDFS", DataNode density."""
     return max(1, ceil(checks.not_negative("raw_tb", raw_tb) / DATANODE_TB_MAX))
 
 
 class EtcdMember(NamedTuple):
-    """What one member of an etcd cluster should have. `fsync_ms_max`: p99 of fdatasync of an 8 KB write."""
+    """The recommended hardware for an etcd member. `fsync_ms_max` bounds the p99 fdatasync time of an 8 KB write."""
 
     cores: tuple[int, int]
     memory_gb: tuple[int, int]
@@ -108,8 +108,11 @@ class EtcdMember(NamedTuple):
 
 
 def etcd_member(heavy: bool) -> EtcdMember:
-    """Heavy: thousands of clients or tens of thousands of requests a second. Sources: etcd, "Hardware recommendations"; Red Hat,
-    OpenShift, "Recommended etcd practices" (fdatasync under 10 ms, 2 ms when heavily loaded)."""
+    """Return etcd's recommended hardware. `heavy` means thousands of clients, or tens of thousands of requests per second.
+
+    Sources: etcd, "Hardware recommendations"; Red Hat OpenShift, "Recommended etcd practices" (fdatasync under 10 ms, or 2 ms
+    under heavy load).
+    """
     return EtcdMember((8, 16), (16, 64), 500, 2.0) if heavy else EtcdMember((2, 4), (8, 8), 50, 10.0)
 
 
@@ -117,13 +120,15 @@ ETCD_FSYNC_P99_MS_MAX: Final = 20.0  # Red Hat: p99 of the fsync that etcd itsel
 
 
 def etcd_recovery_s(data_mb: float, disk_mb_per_s: float = 10.0) -> float:
-    """How long a failed member needs to catch up: 100 MB in 15 s at 10 MB/s, two thirds of the disk's rate. Source: etcd,
-    "Hardware recommendations"."""
+    """Return the seconds that a failed member needs to catch up, at two thirds of the disk's throughput.
+
+    Source: etcd, "Hardware recommendations" (100 MB in 15 s at 10 MB/s).
+    """
     return checks.not_negative("data_mb", data_mb) * 1.5 / checks.positive("disk_mb_per_s", disk_mb_per_s)
 
 
 class ZooKeeperMember(NamedTuple):
-    """One server of an ensemble."""
+    """The recommended setup of one ZooKeeper server."""
 
     heap_gb: float
     more_heap: bool
@@ -134,15 +139,20 @@ ZOOKEEPER_ENSEMBLES: Final = (3, 5, 7)
 
 
 def zookeeper_member(ephemerals: int, clients: int) -> ZooKeeperMember:
-    """1 GB of heap, more from 10,000 ephemeral nodes or 1,000 clients on; the log on a disk of its own. Sources: Apache Kafka,
-    "ZooKeeper" in Operations; Cloudera, ZooKeeper service requirements."""
+    """Recommend 1 GB of heap, or more from 10,000 ephemeral znodes or 1,000 clients, and a dedicated disk for the log.
+
+    Sources: Apache Kafka, "ZooKeeper" in Operations; Cloudera, ZooKeeper service requirements.
+    """
     checks.count("ephemerals", ephemerals, 0)
     checks.count("clients", clients, 0)
     return ZooKeeperMember(1.0, ephemerals >= 10_000 or clients >= 1_000, True)
 
 
 def zookeeper_ensemble(losses: int) -> int:
-    """3, 5 or 7 servers to survive 1, 2 or 3 losses; InputError beyond that. Source: Apache Kafka, "ZooKeeper" in Operations."""
+    """Return the ensemble size, 3, 5 or 7, that survives this many failures. Raises InputError for more than 3 failures.
+
+    Source: Apache Kafka, "ZooKeeper" in Operations.
+    """
     checks.count("losses", losses, 0)
     for servers in ZOOKEEPER_ENSEMBLES:
         if (servers - 1) // 2 >= losses:

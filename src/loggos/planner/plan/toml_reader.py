@@ -1,8 +1,7 @@
-"""TOML to records: what cannot be used is refused with the file, the line, the key and what to write instead.
+"""Parses TOML into msgspec structs, with errors that name the file, the line and the key.
 
-Rules: unknown keys are errors that name the nearest known one; types and ranges are those that the record's annotations say.
-Pure: text in, a record out; who calls it reads the file. Lines are found by a scan of the text, since the TOML parser keeps none:
-a key inside an inline table has the line of that table.
+An unknown key is an error that suggests the closest known key. Types and ranges come from the struct's annotations. The TOML
+parser keeps no line numbers, so they are found by scanning the text. A key inside an inline table gets the line of that table.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ AT: Final = re.compile(r"^(.*?)(?: - at `(?:key in )?\$(.*)`)?$", re.DOTALL)
 
 
 def read(text: str, kind: type[T], where: str) -> T:
-    """One record of `kind` from TOML; InputError names the place. `where`: the file's name, for messages."""
+    """Parse TOML into a struct of type `kind`. `where` names the file in messages. Raises InputError if the text is invalid."""
     try:
         data = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -45,11 +44,12 @@ def read(text: str, kind: type[T], where: str) -> T:
 
 
 def dotted(path: KeyPath) -> str:
+    """Format a key path with dots."""
     return ".".join(str(part) for part in path)
 
 
 def non_finite_paths(value: object, path: KeyPath) -> Iterator[KeyPath]:
-    """Where a number is infinite or none: TOML can write both."""
+    """Yield the key path of every infinite or NaN number, both of which TOML allows."""
     if isinstance(value, dict):
         for name, inner in value.items():
             yield from non_finite_paths(inner, (*path, name))
@@ -61,13 +61,13 @@ def non_finite_paths(value: object, path: KeyPath) -> Iterator[KeyPath]:
 
 
 def locate(text: str, where: str, path: KeyPath) -> str:
-    """ "file:line" of a key, or the file alone when the key is not written."""
+    """Return "file:line" for a key, or only the file name if the key is absent."""
     line = find_line(text, path)
     return f"{where}:{line}" if line else where
 
 
 def find_line(text: str, path: KeyPath) -> int:
-    """The line (from 1) on which a key stands, or on which the nearest table around it does; 0 if neither is written."""
+    """Return the line of a key (from 1), or else that of its nearest enclosing table, or else 0."""
     names = [part for part in path if isinstance(part, str)]
     wanted = {len(path): tuple(path)} | {depth: tuple(path[:depth]) for depth in range(1, len(path))}
     best, depth_best = 0, 0
@@ -93,7 +93,7 @@ def find_line(text: str, path: KeyPath) -> int:
 
 
 def with_array_indices(parts: tuple[str, ...], arrays: dict[tuple[str, ...], int]) -> KeyPath:
-    """A table's path with the numbers of the arrays of tables it is in."""
+    """Return a table's key path, including its index in each enclosing array of tables."""
     path: list[str | int] = []
     for depth, part in enumerate(parts, 1):
         path.append(part)
@@ -103,17 +103,18 @@ def with_array_indices(parts: tuple[str, ...], arrays: dict[tuple[str, ...], int
 
 
 def split_key(key: str) -> tuple[str, ...]:
+    """Split a dotted TOML key into its unquoted parts."""
     return tuple(part.strip().strip("\"'") for part in key.split("."))
 
 
 def parse_path(message: str) -> KeyPath:
-    """msgspec's `.load.per_s` or `.node[1].price` as a path."""
+    """Convert a msgspec error path, such as `.node[1].price`, to a key path."""
     found = re.findall(r"\.([A-Za-z0-9_]+)|\[(\d+)\]", message)
     return tuple(int(index) if index else name for name, index in found)
 
 
 def reject_unknown_keys(data: dict[str, Any], kind: type[msgspec.Struct], text: str, where: str, path: KeyPath) -> None:
-    """InputError for the first key that the record does not know, at any depth."""
+    """Raise InputError for the first key, at any depth, that the struct does not define."""
     known = get_type_hints(kind)
     for name, value in data.items():
         here = (*path, name)
@@ -133,7 +134,7 @@ def reject_unknown_keys(data: dict[str, Any], kind: type[msgspec.Struct], text: 
 
 
 def struct_in(hint: object) -> type[msgspec.Struct] | None:
-    """The record that an annotation holds, behind lists and unions."""
+    """Return the struct type within an annotation, looking inside lists and unions, or None if there is none."""
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
         return hint
     found: Sequence[type[msgspec.Struct] | None] = [struct_in(part) for part in get_args(hint)]

@@ -1,12 +1,13 @@
-"""A plan or an advice as one HTML page, or as Markdown: the answer first, then why, what else, and what to measure next.
+"""Renders plans and advice as HTML, Markdown or JSON. A report gives the answer first, then reasons and alternatives.
 
-    blocks.py      what a report is made of: headings, words, tables, tiles, plots
-    html.py        blocks to a self-contained page
-    markdown.py    blocks to Markdown; a plot becomes its numbers
-    of_plan.py     a plan, or a refusal, to blocks
-    of_advice.py   an advice to blocks
-    json_output.py        both as plain data for programs
-    figures.py     the plots of a plan
+    blocks.py        the elements of a report: paragraphs, lists, tables, tiles and plots
+    of_plan.py       builds the report of a plan or a refusal
+    of_advice.py     builds the report of an advice
+    figures.py       the plots of a plan
+    growth.py        the schedule of when more nodes are needed
+    html.py          renders a report as a self-contained page
+    markdown.py      renders a report as Markdown
+    json_output.py   plans and advice as JSON-compatible data
 
-Pure: records in, text out.
+Nothing in this package does I/O.
 """

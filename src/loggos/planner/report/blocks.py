@@ -1,6 +1,6 @@
-"""What a report is made of. Pure records; html.py and markdown.py render them.
+"""The elements of a report, which html.py and markdown.py render.
 
-Rules: words are plain text, escaped by the renderer; a plot carries its own SVG and, for Markdown, the words that say the same.
+All text is plain text, which the renderer escapes. A plot carries its SVG and a caption, which replaces it in Markdown.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from loggos.planner.types import Estimate
 
 @dataclass(frozen=True, slots=True)
 class Paragraph:
-    """A paragraph. `soft`: an aside."""
+    """A paragraph. `soft` shows it as secondary text."""
 
     text: str
     soft: bool = False
@@ -23,21 +23,21 @@ class Paragraph:
 
 @dataclass(frozen=True, slots=True)
 class BulletList:
-    """A list of sentences."""
+    """A bulleted list."""
 
     lines: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
 class Tiles:
-    """The few numbers to remember: (number, what it is)."""
+    """The headline numbers, as (value, label) pairs."""
 
     shown: Sequence[tuple[str, str]]
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Columns in `words`, and the first one, are text; the others numbers."""
+    """A table. The first column and those whose indices are in `words` hold text, and the others hold numbers."""
 
     columns: Sequence[str]
     rows: Sequence[Sequence[str]]
@@ -46,21 +46,21 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Checklist:
-    """Claims that hold, fail, or only inform: (claim, evidence, True, False or None)."""
+    """A list of (claim, evidence, result). The result is True if the claim holds, False if not, and None if it is informational."""
 
     shown: Sequence[tuple[str, str, bool | None]]
 
 
 @dataclass(frozen=True, slots=True)
 class DefinitionList:
-    """Sentences under short names: (name, sentences)."""
+    """Bulleted lists under short headings, as (heading, lines) pairs."""
 
     shown: Sequence[tuple[str, Sequence[str]]]
 
 
 @dataclass(frozen=True, slots=True)
 class Plot:
-    """Inline SVG, and its message in words."""
+    """An inline SVG chart, and a caption that states its message."""
 
     svg: str
     words: str
@@ -71,6 +71,8 @@ Block = Paragraph | BulletList | DefinitionList | Tiles | Table | Checklist | Pl
 
 @dataclass(frozen=True, slots=True)
 class Section:
+    """A heading, an optional introductory note, and the blocks below them."""
+
     title: str
     note: str
     blocks: Sequence[Block]
@@ -78,7 +80,7 @@ class Section:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """`question`: what was asked; `answer`: the answer in a sentence or two, which comes before everything else."""
+    """A complete report. `answer` responds to `question` in one or two sentences, and is shown before the details."""
 
     title: str
     question: str
@@ -88,17 +90,19 @@ class Report:
 
 
 def format_interval(estimate: Estimate, unit: str = "") -> str:
-    """A number with its interval; alone if it is exact."""
+    """Format an estimate with its interval, or only its value if it is exact."""
     if isnan(estimate.value) or estimate.low == estimate.value == estimate.high:
         return format_number(estimate.value, unit)
     return f"{format_number(estimate.value)} [{format_number(estimate.low)}, {format_number(estimate.high)}] {unit}".rstrip()
 
 
 def format_percent(value: float) -> str:
+    """Format a fraction as a whole percentage."""
     return f"{100 * value:.0f} %"
 
 
 def format_percent_interval(estimate: Estimate) -> str:
+    """Format a utilisation and its interval as percentages."""
     if estimate.low == estimate.value == estimate.high:
         return format_percent(estimate.value)
     high = format_percent(estimate.high) if not isinf(estimate.high) else "overloaded"

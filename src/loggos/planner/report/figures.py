@@ -1,4 +1,4 @@
-"""The plots of a plan. Pure: a plan in, inline SVG with its message in words out."""
+"""Builds the plots of a plan report, each as inline SVG with a caption."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from loggos.planner.plan.make import Plan, PlanOption
 from loggos.planner.report.blocks import Plot, format_interval
 
 CURVE_POINTS: Final = 60
-RECENT_S: Final = 28 * 86_400.0  # in which today's peak is looked for
+RECENT_S: Final = 28 * 86_400.0  # today's peak is the highest load within this period
 OPTIONS_SHOWN_MAX: Final = 8
-TICKS_MAX: Final = 7  # of an axis of time
-POINTS_MAX: Final = 300  # of a measured load and its forecast: more are gathered, the highest of each group
+TICKS_MAX: Final = 7  # on a time axis
+POINTS_MAX: Final = 300  # longer series are downsampled to the maximum of each group
 
 
 class PeakUntil(NamedTuple):
-    """The highest load until a time that is ahead, with its interval."""
+    """The highest load up to the future time `at`, with its interval."""
 
     at: float
     value: float
@@ -34,8 +34,11 @@ class PeakUntil(NamedTuple):
 
 
 class Outlook(NamedTuple):
-    """A measured load and its forecast: (time, value), and (time, value, low, high). `say`: a time in words. `findings`: what was
-    odd about them. `peaks`: the highest load until some times ahead, where it is known better than by the forecast."""
+    """A measured load as (time, value) rows, and its forecast as (time, value, low, high) rows.
+
+    `say` formats a time, and `findings` lists data quality problems. `peaks` optionally gives the running peak from the simulated
+    paths, which is more accurate than the running maximum of the forecast.
+    """
 
     history: Sequence[tuple[float, float]]
     forecast: Sequence[tuple[float, float, float, float]]
@@ -45,12 +48,12 @@ class Outlook(NamedTuple):
 
     @property
     def begin(self) -> float:
-        """Of what is ahead."""
+        """The time at which the forecast period starts."""
         return self.history[-1][0] if self.history else self.forecast[0][0]
 
     @property
     def today(self) -> float:
-        """The highest load of late."""
+        """The highest load of the last 28 days."""
         since = self.begin - RECENT_S
         return max((value for at, value in self.history if at > since), default=self.forecast[0][1])
 
@@ -62,7 +65,7 @@ def load_plot(
     levels: Sequence[ReferenceLine],
     moments: Sequence[ReferenceLine],
 ) -> Plot:
-    """What comes, what is carried (`levels`), and when that is too little (`moments`). `path`: the highest load so far."""
+    """Plot the load over time. `path` is the running peak, `levels` marks capacities, and `moments` marks when they run out."""
     middle = plan.expected.load
     words = f"At the horizon's peak {format_interval(middle, 'requests/s')} are expected."
     if outlook is None:
@@ -84,7 +87,7 @@ def load_plot(
 
 
 def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
-    """The names of a time axis: months, days or hours that begin, in UTC. None, where times are no dates."""
+    """Return ticks for a time axis at the starts of months, days or hours in UTC. The list is empty if the times are not dates."""
     if not 1e8 <= begin <= end <= 1e11:
         return []
     first, last = (int(np.datetime64(int(at), "s").astype("M8[M]").astype(np.int64)) for at in (begin, end))
@@ -109,19 +112,21 @@ def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
 
 
 def _month(text: str) -> str:
-    """Of a time that is written as ISO 8601 has it."""
+    """Return the abbreviated name of the month of an ISO 8601 date."""
     return ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"][int(text[5:7]) - 1]
 
 
 def rows_per_span(span: float, rows: Sequence[Sequence[float]]) -> int:
-    """How many of these come in so much time, one at least: a forecast may have longer steps than its history."""
+    """Return how many rows cover the time `span`, at least 1. A forecast may have longer steps than its history."""
     whole = rows[-1][0] - rows[0][0] if rows else 0.0
     return max(1, int(len(rows) * span / whole)) if whole else 1
 
 
 def downsample_max(points: Sequence[tuple[float, float]], each: int) -> list[tuple[float, float]]:
-    """The highest of about every so many values, at the first of their times: capacity is for peaks. The line goes on to the
-    last time, and no short rest makes it dip there."""
+    """Downsample to the maximum of each group of about `each` points, dated at the group's start.
+
+    The groups have nearly equal sizes, so a short last group cannot make the line dip. The line is extended to the last time.
+    """
     count = max(len(points) // each, 1)
     groups = [points[len(points) * number // count : len(points) * (number + 1) // count] for number in range(count)]
     found = [(group[0][0], max(value for _, value in group)) for group in groups]
@@ -129,7 +134,7 @@ def downsample_max(points: Sequence[tuple[float, float]], each: int) -> list[tup
 
 
 def latency_plot(plan: Plan) -> Plot | None:
-    """Latency against load, with all nodes and after the losses."""
+    """Plot latency against load, with all nodes and after failures. Returns None if there is no latency to plot."""
     best, objective = plan.chosen, plan.intent.objective
     model = capacity.model(plan.intent.demand, best.kind, objective, plan.intent.utilisation_max, "value")
     if isinstance(model, capacity.ClusterUslModel):
@@ -151,7 +156,7 @@ def latency_plot(plan: Plan) -> Plot | None:
 
 
 def cost_plot(plan: Plan) -> Plot:
-    """What each option costs, and for what."""
+    """Plot each option's monthly cost, split into required nodes and redundancy."""
     rows = [cost_bar(plan, option) for option in plan.options[:OPTIONS_SHOWN_MAX]]
     parts = ("carries the load", "for losses and availability")
     words = "Each option's price a month: nodes that must be alive, and those that are there to be lost."
@@ -159,6 +164,7 @@ def cost_plot(plan: Plan) -> Plot:
 
 
 def cost_bar(plan: Plan, option: PlanOption) -> StackedBar:
+    """Return the bar of one option in the cost plot."""
     price = option.kind.price_per_month
     alive = min(option.nodes, option.binding.alive)
     note = "chosen" if option is plan.chosen else f"fails {', '.join(option.fails)}" if option.fails else ""
@@ -166,7 +172,7 @@ def cost_bar(plan: Plan, option: PlanOption) -> StackedBar:
 
 
 def scaling_plot(plan: Plan) -> Plot | None:
-    """Measured points and the law that was fitted to them."""
+    """Plot the load test and the scalability law fitted to it. Returns None if there was no load test."""
     law, points = plan.intent.demand.scaling, plan.points
     if law is None or points is None:
         return None

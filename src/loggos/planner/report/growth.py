@@ -1,4 +1,4 @@
-"""From when on how many nodes are needed: the load that comes, against what each number of nodes carries. Pure."""
+"""Computes when the projected load outgrows each node count, and so when more nodes are needed."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from loggos.planner.report.blocks import Table
 from loggos.planner.report.figures import Outlook, PeakUntil
 from loggos.planner.types import Floats
 
-STEPS: Final = 60  # at which the load ahead is looked at
-ROWS_MAX: Final = 10  # of the table; of more steps some are shown
+STEPS: Final = 60  # the number of future times at which the load is evaluated
+ROWS_MAX: Final = 10  # a longer schedule is sampled down to this many rows
 YEAR_S: Final = 365.25 * 86_400.0
 
 
 class ScaleUpStep(NamedTuple):
-    """So many nodes are needed from this time on, as expected and at the earliest; None: not before the horizon."""
+    """The expected and the earliest time from which `nodes` nodes are needed. None means not before the horizon."""
 
     nodes: int
     expected: float | None
@@ -35,7 +35,7 @@ class ScaleUpStep(NamedTuple):
 
 
 class GrowthSchedule(NamedTuple):
-    """`today`: nodes that today's peak needs; `steps`: more of them, one after another; `say`: a time in words."""
+    """The node count that today's peak needs, and the later increases in order."""
 
     today: int
     steps: tuple[ScaleUpStep, ...]
@@ -43,7 +43,7 @@ class GrowthSchedule(NamedTuple):
 
 
 def peaks_from_paths(times: Floats, paths: Floats, level: float = 0.95) -> list[PeakUntil]:
-    """The highest load until each of some times, out of simulated futures (count × steps), with its interval."""
+    """Return the running peak with its interval at up to `STEPS` times, from simulated paths (paths × steps)."""
     found: list[PeakUntil] = []
     highest = np.full(len(paths), -np.inf)
     edges = np.unique(np.linspace(0, len(times), min(STEPS, len(times)) + 1).astype(int)).tolist()
@@ -55,14 +55,14 @@ def peaks_from_paths(times: Floats, paths: Floats, level: float = 0.95) -> list[
 
 
 def running_peaks(forecast: Sequence[Sequence[float]]) -> list[PeakUntil]:
-    """The highest of a forecast (time, value, low, high) until times ahead."""
+    """Return the running maximum of a forecast's (time, value, low, high) rows, sampled at about `STEPS` times."""
     rows = np.asarray(forecast, dtype=np.float64)
     rows[:, 1:] = np.maximum.accumulate(rows[:, 1:], axis=0)
     return [PeakUntil(*row) for row in rows[:: -max(1, len(rows) // STEPS)][::-1].tolist()]
 
 
 def projected_peaks(plan: Plan, outlook: Outlook | None) -> list[PeakUntil]:
-    """The highest load until times ahead: the forecast, or the growth that the intent states, if that counts."""
+    """Return the running peak load over time, from the forecast or from the intent's growth rate where that is higher."""
     load, years = plan.intent.load, plan.intent.years
     extra = estimate(load.extra_per_s)
     if outlook is None:
@@ -81,7 +81,7 @@ def projected_peaks(plan: Plan, outlook: Outlook | None) -> list[PeakUntil]:
 
 
 def growth_schedule(plan: Plan, outlook: Outlook | None) -> GrowthSchedule | None:
-    """None: it is not known when what comes."""
+    """Return when each node count is needed, or None if the load over time is unknown."""
     path = projected_peaks(plan, outlook)
     if not path:
         return None
@@ -102,14 +102,14 @@ def growth_schedule(plan: Plan, outlook: Outlook | None) -> GrowthSchedule | Non
 
 
 def nodes_needed(plan: Plan, name: str, per_s: float, years: float) -> int | None:
-    """Nodes of the chosen type for a load some years from now. None: no number does."""
+    """Return how many nodes of the chosen type a load needs `years` from today, or None if no number is enough."""
     load_scenario = scenario(plan.intent, name, LEVELS[name], per_s, years)
     found = count_nodes(plan.intent, plan.chosen.kind, load_scenario, plan.groups)
     return found.nodes if isinstance(found, NodeCount) else None
 
 
 def max_load_after_losses(plan: Plan, nodes: int) -> float:
-    """The load that so many nodes carry even after the losses that are to be survived."""
+    """Return the highest load that this many nodes can serve after the tolerated failures."""
     intent = plan.intent
     try:
         model = capacity.model(intent.demand, plan.chosen.kind, intent.objective, intent.utilisation_max, "value")
@@ -120,7 +120,7 @@ def max_load_after_losses(plan: Plan, nodes: int) -> float:
 
 
 def describe_schedule(plan: Plan, found: GrowthSchedule) -> str:
-    """When the number that does today no longer does, and what then."""
+    """Describe when today's node count stops being enough, and how many nodes are needed then."""
     kind, format_time = plan.chosen.kind.name, found.format_time
     begin = f"Today's peak needs {found.today} × {kind}"
     if not found.steps:
@@ -140,7 +140,7 @@ def describe_schedule(plan: Plan, found: GrowthSchedule) -> str:
 
 
 def schedule_table(plan: Plan, found: GrowthSchedule) -> Table:
-    """A row for each number of nodes."""
+    """Return the schedule as a table with one row per node count."""
     shown = found.steps
     if len(shown) > ROWS_MAX:
         shown = tuple(shown[round(place * (len(shown) - 1) / (ROWS_MAX - 1))] for place in range(ROWS_MAX))

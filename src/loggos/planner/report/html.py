@@ -1,4 +1,4 @@
-"""Blocks to one self-contained HTML page in the style of lib/charts/page.py. Pure; everything from outside is escaped."""
+"""Renders a report as one self-contained HTML page. All text is escaped."""
 
 from __future__ import annotations
 
@@ -21,13 +21,14 @@ from loggos.planner.report.blocks import (
 
 
 def render(report: Report) -> str:
-    """The whole document."""
+    """Return the report as a complete HTML document."""
     head = f"<h1>{escape(report.title)}</h1><p class='soft'>{escape(report.question)}</p>"
     head += f'<p class="answer">{escape(report.answer)}</p>'
     return page(report.title, head + render_block(report.tiles) + "".join(render_section(part) for part in report.sections))
 
 
 def render_section(part: Section) -> str:
+    """Render a section with its heading, note and blocks."""
     note = f'<p class="soft">{escape(part.note)}</p>' if part.note else ""
     inner = "".join(
         f'<div class="card">{render_block(one)}</div>' if needs_card(one) else render_block(one) for one in part.blocks
@@ -36,10 +37,12 @@ def render_section(part: Section) -> str:
 
 
 def needs_card(one: Block) -> bool:
+    """Return whether a block is shown inside a bordered card."""
     return not isinstance(one, Paragraph | Tiles)
 
 
 def render_block(one: Block) -> str:
+    """Render one block."""
     match one:
         case Paragraph(text, soft):
             return f'<p class="soft">{escape(text)}</p>' if soft else f"<p>{escape(text)}</p>"
@@ -60,15 +63,19 @@ def render_block(one: Block) -> str:
 
 
 def render_list(lines: Sequence[str]) -> str:
+    """Render a bulleted list."""
     return '<ul class="words">' + "".join(f"<li>{escape(line)}</li>" for line in lines) + "</ul>"
 
 
 def render_check(claim: str, evidence: str, holds: bool | None) -> str:
+    """Render one item of a checklist."""
     kind, mark = {True: ("holds", "✓"), False: ("fails", "✗"), None: ("", "·")}[holds]
     return f'<li class="{kind}"><span class="mark">{mark}</span><b>{escape(claim)}</b><div>{escape(evidence)}</div></li>'
 
 
 def render_table(one: Table) -> str:
+    """Render a table. In numeric columns, an interval in brackets is shown below its value."""
+
     def cell(tag: str, column_index: int, text: str) -> str:
         kind = ' class="words"' if column_index in one.words else ""
         value, bracket, interval = text.partition(" [")

@@ -1,6 +1,6 @@
-"""A plan, a refusal or an advice as plain data for programs: dictionaries, lists, numbers, words. Pure.
+"""Converts plans, refusals and advice to JSON-compatible data.
 
-Rules: what was inferred is {value, low, high}; what is not known or without bound is None, since JSON has neither.
+An estimate becomes {value, low, high}. NaN and infinity become None, because JSON has neither.
 """
 
 from __future__ import annotations
@@ -16,15 +16,17 @@ from loggos.planner.types import Estimate
 
 
 def finite_or_none(value: float) -> float | None:
+    """Return the value, or None if it is NaN or infinite."""
     return value if isfinite(value) else None
 
 
 def estimate_to_dict(estimate: Estimate) -> dict[str, float | None]:
+    """Return an estimate as {value, low, high}."""
     return {"value": finite_or_none(estimate.value), "low": finite_or_none(estimate.low), "high": finite_or_none(estimate.high)}
 
 
 def plan_to_dict(answer: Plan | Refusal) -> dict[str, Any]:
-    """What `loggos plan make --json` prints."""
+    """Return the data that `loggos plan make --json` prints."""
     if isinstance(answer, Refusal):
         return {"name": answer.intent.name, "plan": None, "why": list(answer.why), "nearly": list(answer.nearly)}
     return {
@@ -46,6 +48,7 @@ def plan_to_dict(answer: Plan | Refusal) -> dict[str, Any]:
 
 
 def option_to_dict(option: PlanOption) -> dict[str, Any]:
+    """Return the data of one option of a plan."""
     return {
         "type": option.kind.name,
         "nodes": option.nodes,
@@ -62,7 +65,7 @@ def option_to_dict(option: PlanOption) -> dict[str, Any]:
 
 
 def advice_to_dict(advice: Advice) -> dict[str, Any]:
-    """What `loggos plan advise --json` prints."""
+    """Return the data that `loggos plan advise --json` prints."""
     return {
         "name": advice.needs.name,
         "summary": advice.summary,

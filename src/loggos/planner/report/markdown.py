@@ -1,4 +1,4 @@
-"""Blocks to Markdown that reads well as plain text. Pure. A plot becomes the words that say the same."""
+"""Renders a report as Markdown that is also readable as plain text. Each plot is replaced by its caption."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from loggos.planner.report.blocks import Block, BulletList, Checklist, Definitio
 
 
 def render(report: Report) -> str:
-    """The whole document, with a line break at its end."""
+    """Return the report as a Markdown document that ends with a newline."""
     parts = [
         f"# {escape(report.title)}",
         f"*{escape(report.question)}*",
@@ -24,11 +24,12 @@ def render(report: Report) -> str:
 
 
 def escape(text: str) -> str:
-    """Text that Markdown shows as it is."""
+    """Collapse whitespace and escape Markdown's special characters."""
     return re.sub(r"([\\`*_<\[\]|])", r"\\\1", " ".join(text.split()))
 
 
 def render_block(one: Block) -> str:
+    """Render one block."""
     match one:
         case Paragraph(text):
             return escape(text)
@@ -52,4 +53,5 @@ MARKS = {True: "✓", False: "✗", None: "·"}
 
 
 def escape_row(row: Sequence[str]) -> list[str]:
+    """Escape each cell of a table row."""
     return [escape(cell) for cell in row]

@@ -1,4 +1,4 @@
-"""An advice to the blocks of a report: which services, how configured, why, what is given up, and where voters go. Pure."""
+"""Builds the report of an advice: the services to use, their configuration and trade-offs, and the voter placement."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from loggos.planner.report.blocks import Block, DefinitionList, Paragraph, Plot,
 
 
 def report(advice: Advice) -> Report:
-    """The whole report."""
+    """Return the report of an advice."""
     needs = advice.needs
     where = f"in {len(needs.regions)} regions" if len(needs.regions) > 1 else "in one region"
     question = (
@@ -30,11 +30,13 @@ def report(advice: Advice) -> Report:
 
 
 def heading(verdict: ServiceVerdict) -> str:
+    """Return the heading of a service's section."""
     instead = f" ({verdict.instead} today)" if verdict.instead else ""
     return f"{verdict.service.name.capitalize()}: {verdict.answer}{instead}"
 
 
 def verdict_blocks(verdict: ServiceVerdict) -> list[Block]:
+    """Return a service's reasons, configuration, trade-offs, limits and suggested measurements."""
     named = (
         ("Why", verdict.why),
         ("Configure", verdict.configure),
@@ -46,6 +48,7 @@ def verdict_blocks(verdict: ServiceVerdict) -> list[Block]:
 
 
 def tiles(advice: Advice) -> Tiles:
+    """Return the headline numbers."""
     shown = [(str(sum(v.answer == "use it" for v in advice.verdicts)), "services from Loggos today")]
     if advice.layouts:
         best = advice.layouts[0]
@@ -59,12 +62,14 @@ def tiles(advice: Advice) -> Tiles:
 
 
 def voters_note(advice: Advice) -> str:
+    """Return the introduction of the section on voter placement."""
     if advice.meets:
         return "The first one is recommended: it survives and is available as asked, and writes from home are quickest."
     return "None survives and is available as asked. The first one comes nearest."
 
 
 def layout_blocks(advice: Advice) -> list[Block]:
+    """Return the table of voter layouts, with a plot if there are several regions."""
     needs = advice.needs
     columns = ("layout", "write, home", "write, worst region", "survives", "available", "minutes a year without")
     rows = []
@@ -90,6 +95,7 @@ def layout_blocks(advice: Advice) -> list[Block]:
 
 
 def latency_plot(needs: Needs, shown: tuple[VoterLayout, ...]) -> Plot:
+    """Plot the network time of a write for each layout."""
     rows = []
     for layout in shown:
         where = "+".join(str(count) for count in layout.voters)
@@ -103,5 +109,6 @@ def latency_plot(needs: Needs, shown: tuple[VoterLayout, ...]) -> Plot:
 
 
 def state_table() -> Table:
+    """Return the table of all services and their status."""
     rows = [(service.name, service.what, service.state, service.instead) for service in SERVICES]
     return Table(("service", "what it does", "state", "the well-known system for it"), rows, words=(1, 2, 3))

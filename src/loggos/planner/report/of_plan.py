@@ -1,5 +1,8 @@
-"""A plan, or a refusal, to the blocks of a report: the question, the answer first, why, alternatives, sensitivity, cross-checks,
-what was measured and what assumed, what to measure next. Pure."""
+"""Builds the report of a plan or a refusal.
+
+A plan's report gives the answer first, followed by the growth schedule, alternatives, sensitivity analysis, reasons,
+cross-checks, assumptions and suggested measurements.
+"""
 
 from __future__ import annotations
 
@@ -38,11 +41,12 @@ TITLE: Final = "The load, and what is carried"
 
 
 def report(answer: Plan | Refusal, outlook: Outlook | None = None) -> Report:
-    """The whole report. `outlook`: the measured load and its forecast, if there was one."""
+    """Return the report of a plan or a refusal. `outlook` adds the measured load and its forecast."""
     return refusal_report(answer) if isinstance(answer, Refusal) else plan_report(answer, outlook)
 
 
 def question(intent: Intent) -> str:
+    """State the intent as the question that the report answers."""
     objective = intent.objective
     lost = " or ".join(str(case) for case in loss_cases(intent.survive))
     return (
@@ -52,7 +56,7 @@ def question(intent: Intent) -> str:
 
 
 def answer_text(plan: Plan) -> str:
-    """The answer."""
+    """State the chosen option and its cost."""
     best, currency = plan.chosen, plan.intent.currency
     zones = [size for region in plan.per_zone for size in region]
     where = f" over {len(zones)} zones ({' + '.join(str(size) for size in zones)})" if 1 < len(zones) <= 12 else ""
@@ -61,6 +65,7 @@ def answer_text(plan: Plan) -> str:
 
 
 def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
+    """Return the report of a plan."""
     best = plan.chosen
     down = downtime_s_per_year(min(1.0, best.availability)) / 60
     tiles = [
@@ -98,14 +103,14 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
 
 
 def interval_suffix(estimate: Estimate) -> str:
-    """The interval of a number that stands elsewhere; nothing if it is exact."""
+    """Format an estimate's interval to follow a label, or return an empty string if the estimate is exact."""
     if estimate.low == estimate.high or isnan(estimate.value):
         return ""
     return f" [{format_number(estimate.low)}, {format_number(estimate.high)}]"
 
 
 def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
-    """When the load outgrows the machines: the plot, the same in words, and in numbers."""
+    """Return the section on when the load outgrows the nodes, with a plot and a table."""
     path = growth.projected_peaks(plan, outlook)
     ahead = growth.growth_schedule(plan, outlook)
     if ahead is None:
@@ -128,7 +133,7 @@ def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
 
 
 def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
-    """What is asked for in each; only what there is."""
+    """Return a table of each scenario's demand, omitting columns that do not apply."""
     needed = {need.scenario: str(need.nodes) for need in plan.chosen.needs}
     columns = {
         "scenario": [one.name for one in expected_load.scenarios],
@@ -142,7 +147,7 @@ def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
 
 
 def reason_blocks(plan: Plan) -> Iterator[Block]:
-    """What each requirement asks for, and how it became the number of nodes."""
+    """Yield the blocks that explain how the requirements lead to the node count."""
     need = plan.chosen.binding
     binding = need.binding
     yield Paragraph(f"{binding.what.capitalize()} binds: {binding.why} ask for {binding.alive} nodes that are alive.")
@@ -157,6 +162,7 @@ def reason_blocks(plan: Plan) -> Iterator[Block]:
 
 
 def describe_partitions(placed: PartitionPlan) -> list[str]:
+    """Describe the partition count, the balance of replicas, and the moves needed to grow."""
     low, high = placed.per_node
     led = f"leads {placed.leaders[0]} to {placed.leaders[1]}"
     lines = [f"{placed.total:,} partitions: {placed.why}. A node holds {low} to {high} replicas and {led}."]
@@ -168,6 +174,7 @@ def describe_partitions(placed: PartitionPlan) -> list[str]:
 
 
 def describe_regret(plan: Plan) -> str:
+    """Explain how the options are ranked."""
     return (
         "Ranked by the largest regret over the scenarios: the cost above the best choice in hindsight, where a node that is"
         f" missing then costs {plan.intent.shortfall_factor:g} times its price."
@@ -175,6 +182,7 @@ def describe_regret(plan: Plan) -> str:
 
 
 def alternatives_table(plan: Plan) -> Table:
+    """Return a table of the best options and the infeasible node types."""
     columns = ("option", "fails in", "cost", "regret", "latency ms", "after losses", "busy", "slack", "available")
     rows = []
     for option in plan.options[: figures.OPTIONS_SHOWN_MAX]:
@@ -198,6 +206,8 @@ def alternatives_table(plan: Plan) -> Table:
 
 
 def sensitivity_table(plan: Plan) -> Table:
+    """Return a table of the best option for each change of one input."""
+
     def cells(change: SensitivityResult) -> tuple[str, ...]:
         if change.nodes is None:
             return (change.what, "none", "–", "–", change.words.split(":")[0])
@@ -209,11 +219,12 @@ def sensitivity_table(plan: Plan) -> Table:
 
 
 def crosscheck_list(plan: Plan) -> Checklist:
+    """Return the cross-checks as a checklist."""
     return Checklist([(check.rule, check.words, check.agrees) for check in crosschecks(plan)])
 
 
 def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
-    """What the figures rest on."""
+    """Yield the measurements and assumptions that the plan depends on."""
     intent = plan.intent
     yield f"Load: {plan.expected.source}: {format_interval(plan.expected.load, 'requests/s')} at the horizon."
     yield from outlook.findings if outlook is not None else ()
@@ -245,7 +256,7 @@ def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
 
 
 def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
-    """What would make the plan surer, the most telling first."""
+    """Yield the measurements that would improve the plan, the most useful first."""
     intent, best = plan.intent, plan.chosen
     load, service = plan.expected.load, intent.demand.service
     has_exact_growth = plan.expected.is_grown and not isinstance(intent.load.growth_per_year, Interval)
@@ -266,6 +277,7 @@ def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
 
 
 def refusal_report(answer: Refusal) -> Report:
+    """Return the report of a refusal."""
     nearly = list(answer.nearly) or ["Nothing that was tried does: the cause above must go first."]
     sections = [Section("Why", "", [BulletList(list(answer.why))]), Section("What nearly does", "", [BulletList(nearly)])]
     tiles = Tiles([("no plan", "satisfies the intent as it stands")])
