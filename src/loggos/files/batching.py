@@ -1,5 +1,8 @@
-"""A round through the cell or to the disks costs every node the same, however many requests share it. So where many come, rounds
-are kept a little apart; a client that is alone never waits."""
+"""Batching of read barriers and writes.
+
+A round trip through the log or to the disks costs the same however many requests share it. Under load, rounds are therefore
+spaced slightly apart. A single client never waits.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +15,16 @@ from loggos.files.limits import ROUND_GAP_MS, ROUND_GAP_MS_MAX
 
 
 def round_gap_s(waiters: int) -> float:
-    """From the beginning of a round that so many shared to that of the next."""
+    """Return the seconds from the start of a round that served this many requests to the start of the next round."""
     return min((waiters - 1) * ROUND_GAP_MS, ROUND_GAP_MS_MAX) / 1000
 
 
 class ReadBarriers:
-    """Read barriers, one at a time. Who comes while one is out waits for the next, which begins after he came."""
+    """Shares read barriers among requests, with one barrier in flight at a time.
+
+    A request that arrives during a barrier waits for the next one, because only a barrier that starts later makes its read
+    linearizable.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, log: Log) -> None:
         self._loop, self._log = loop, log
@@ -25,7 +32,7 @@ class ReadBarriers:
         self._is_busy = False
 
     def next(self) -> asyncio.Future[bool]:
-        """Gives whether it was passed."""
+        """Return a future for the next barrier. Its result is True if the barrier succeeded."""
         self._waiting.append(passed := self._loop.create_future())
         if not self._is_busy:
             self._is_busy = True

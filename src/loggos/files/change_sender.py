@@ -1,8 +1,9 @@
-"""A data process's changes on their way to the log: in order, and each made once.
+"""Sends a data process's changes to the log, so that each is applied once and in order.
 
-One batch is out at a time, and the next gathers meanwhile. It is proposed again until this process's copy of the state shows its
-receipt, or shows that its epoch is over: then it never will be applied, and goes again under the next. So an election costs
-clients time, and no error. Only who stops waiting is left without knowing.
+One batch is in flight at a time, while the next accumulates. The batch is proposed repeatedly until the local state shows its
+receipt, or shows that its epoch has expired. In the second case it can never be applied, so its changes are sent again in the
+next epoch. A leader election therefore delays clients but causes no error. The outcome is unknown only if the request times out,
+or another process replaces this one.
 """
 
 from __future__ import annotations
@@ -35,31 +36,36 @@ class _PendingChange(NamedTuple):
 
 
 def unwrap_result(result: ChangeResult) -> int:
-    """Refusal: it is one."""
+    """Return a handler's result, or raise it as FilesError if it is an error."""
     if isinstance(result, int):
         return result
     raise FilesError(*result)
 
 
 class ChangeSender(BaseLogListener):
+    """Queues changes, proposes them in batches, and resolves each one's future from the receipt."""
+
     def __init__(self, context: FilesContext) -> None:
         self._context, self._loop = context, context.env.loop
         self._queue: deque[_PendingChange] = deque()
         self._in_flight: list[_PendingChange] = []
         self._batch: ChangeBatch | None = None
         self._serial = 0
-        self._is_proposed = False  # and the log has not said that its fate is unknown
+        self._is_proposed = False  # The batch was proposed, and the log has not reported an outcome yet.
         self._timer: asyncio.TimerHandle | None = None
         context.log.subscribe(FILES, self)
 
     @property
     def epoch(self) -> int:
-        """Under which this process may send; 0: it may not."""
+        """The epoch in which this process may send, or 0 if it may not."""
         receipt = self._context.machine.receipts.get(self._context.config.id)
         return receipt.epoch if receipt is not None and receipt.epoch == self._context.registration.epoch else 0
 
     def send(self, change: Command, *, waits_forever: bool = True) -> asyncio.Future[ChangeResult]:
-        """Nobody need wait for it. `waits_forever`: however long it takes."""
+        """Queue a change and return a future for its result, which need not be awaited.
+
+        Unless `waits_forever` is true, the result is an error after CHANGE_TIMEOUT_MS.
+        """
         if not self._queue and self._batch is None:
             self._loop.call_soon(self._advance)
         until_s = None if waits_forever else self._loop.time() + CHANGE_TIMEOUT_MS / 1000
@@ -68,11 +74,14 @@ class ChangeSender(BaseLogListener):
         return waiting.done
 
     async def submit(self, change: Command) -> int:
-        """For a client. Gives what the rule gave; Refusal."""
+        """Apply a client's change and return its handler's result. Raises FilesError if it is rejected or times out."""
         return unwrap_result(await self.send(change, waits_forever=False))
 
     async def prepare(self, change: Command) -> int:
-        """The same for a step after which the client's own change is still to come."""
+        """Like `submit`, for a step that precedes the client's own change.
+
+        An unknown outcome is therefore reported as retriable.
+        """
         result = await self.send(change, waits_forever=False)
         return unwrap_result(_NOT_SENT if result is _UNKNOWN else result)
 
@@ -94,9 +103,9 @@ class ChangeSender(BaseLogListener):
         if receipt.done == own:
             for waiting, result in zip(self._in_flight, receipt.results, strict=True):
                 if waiting.done.done() and isinstance(waiting.change, BeginUpload | AcquireLease) and isinstance(result, int):
-                    self.send(ReleaseLease(result))  # nobody else knows of this lease
+                    self.send(ReleaseLease(result))  # The requester has timed out, so nothing else would release this lease.
                 resolve_future(waiting.done, result)
-        elif receipt.done > own:  # another process of this node has taken its place
+        elif receipt.done > own:  # Another process of this node has replaced this one.
             for waiting in self._in_flight:
                 resolve_future(waiting.done, _UNKNOWN)
         elif receipt.epoch != batch.epoch:
@@ -126,7 +135,7 @@ class ChangeSender(BaseLogListener):
             self._is_proposed = False
 
     def _tick(self) -> None:
-        """While anything waits."""
+        """Expire requests and propose the batch again. Runs periodically while changes are pending."""
         self._advance()
         now_s = self._loop.time()
         for those, result in ((self._in_flight, _UNKNOWN), (self._queue, _NOT_SENT)):

@@ -1,7 +1,9 @@
-"""What the log carries for files. A data process sends its changes in numbered batches, one at a time: a batch that comes twice,
-or from an epoch that is over, does nothing. So each change is made once and in order, whatever happens to leaders (change_sender.py).
+"""The commands of the files state machine, and the changes that they carry.
 
-Tags are for good. Paths have passed `namespace.paths.checked`.
+A data process sends its changes in numbered batches, one batch at a time. A duplicate batch, or one from an expired epoch, has no
+effect. Each change is therefore applied once and in order, also across leader changes (see change_sender.py).
+
+Tags are stored in the log and must never change. Every path has passed `namespace.paths.validate`.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from loggos.files.blocks.records import AdminState
 
 
 class ChangeOrigin(NamedTuple):
-    """What a rule knows beside its change: who sent it, and the log's wall clock."""
+    """The node and epoch that sent a change, and the log's wall-clock time when it is applied."""
 
     node: int
     epoch: int
@@ -28,7 +30,7 @@ ChangeHandlers = dict[type[Command], Callable[[Any, ChangeOrigin], int]]
 
 
 class ChangeBatch(Command, frozen=True, tag=1):
-    """`changes`: encoded, of the kinds below."""
+    """A numbered batch from one data process. `changes` holds encoded changes of the types below."""
 
     node: int
     epoch: int
@@ -37,14 +39,18 @@ class ChangeBatch(Command, frozen=True, tag=1):
 
 
 class SweepDeleted(Command, frozen=True, tag=2):
-    """Let go of a part of what deleted trees hold."""
+    """Releases a bounded part of the contents of deleted directories."""
 
 
-# --- what users ask for ---------------------------------------------------------------------------------------------------------
+# --- changes that users request -------------------------------------------------------------------------------------------------
 
 
 class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """`token`: of the lock that must be held for a change to count; 0 for none. `address`: for messages."""
+    """The user on whose behalf a change is made.
+
+    `token` is the fencing token of a lock that must be held for the change to apply, or 0. `address` appears only in error
+    messages.
+    """
 
     user: str
     groups: tuple[str, ...] = ()
@@ -54,12 +60,14 @@ class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class UserChange(Command, frozen=True):
+    """The base of all changes that a user makes to a path."""
+
     by: Caller
     path: str
 
 
 class CreateOptions(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """How a file is made. `unmasked`: the mode where a default ACL takes the place of the client's umask."""
+    """The options for creating a file. `unmasked` is the mode to use when a default ACL replaces the client's umask."""
 
     mode: int
     replication: int
@@ -70,43 +78,49 @@ class CreateOptions(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class MakeDirectories(UserChange, frozen=True, tag=10):
+    """Creates a directory and its missing parents (MKDIRS)."""
+
     mode: int = 0o755
     unmasked: int | None = None
 
 
 class RenameMode(IntEnum):
-    """What a rename does where its target exists."""
+    """What a rename does if its target exists."""
 
-    MOVE_INTO = 0  # if that is a folder; whatever is impossible gives 0 and no refusal
+    MOVE_INTO = 0  # Move into a target directory. An impossible rename returns 0 and raises no error.
     REFUSE = 1
     OVERWRITE = 2
 
 
 class Rename(UserChange, frozen=True, tag=11):
+    """Renames a file or directory."""
+
     target: str
     onto: RenameMode = RenameMode.REFUSE
 
 
 class Delete(UserChange, frozen=True, tag=12):
+    """Deletes a file or directory."""
+
     recursive: bool = False
 
 
 class WriteFile(UserChange, frozen=True, tag=13):
-    """A whole upload at once. Without a `creation` it appends."""
+    """Applies a complete upload in one step. If `creation` is None, the extents are appended."""
 
     creation: CreateOptions | None
     extents: bytes
 
 
 class BeginUpload(UserChange, frozen=True, tag=14):
-    """Gives the lease for an upload of at least `size` bytes."""
+    """Starts an upload of at least `size` bytes, and returns its lease id."""
 
     creation: CreateOptions | None
     size: int = 0
 
 
 class CompleteUpload(UserChange, frozen=True, tag=15):
-    """The upload's bytes become the file's, wherever that lies by now, and its lease ends."""
+    """Adds an upload's extents to its file, even if the file was renamed meanwhile, and ends the lease."""
 
     lease: int
     creation: CreateOptions | None
@@ -114,41 +128,53 @@ class CompleteUpload(UserChange, frozen=True, tag=15):
 
 
 class Truncate(UserChange, frozen=True, tag=16):
+    """Shortens a file to `length` bytes."""
+
     length: int
 
 
 class Concat(UserChange, frozen=True, tag=17):
+    """Appends the source files to a file, and deletes them."""
+
     sources: tuple[str, ...]
 
 
 class SetReplication(UserChange, frozen=True, tag=18):
+    """Sets a file's replication factor."""
+
     replication: int
 
 
 class SetPermission(UserChange, frozen=True, tag=20):
+    """Sets the permission bits of a file or directory."""
+
     mode: int
 
 
 class SetOwner(UserChange, frozen=True, tag=21):
+    """Sets the owner and the group. An empty string leaves the value unchanged."""
+
     owner: str
     group: str
 
 
 class SetTimes(UserChange, frozen=True, tag=22):
-    """-1 leaves one as it is."""
+    """Sets the modification and access times. -1 leaves a time unchanged."""
 
     modified_ms: int
     accessed_ms: int
 
 
 class SetQuota(UserChange, frozen=True, tag=23):
-    """None leaves one as it is, -1 lifts it."""
+    """Sets a directory's name and space quotas. None leaves a quota unchanged, and -1 clears it."""
 
     names: int | None
     space: int | None
 
 
 class AclEdit(IntEnum):
+    """The ways to edit an ACL, one for each WebHDFS operation."""
+
     SET = 0
     MODIFY = 1
     REMOVE = 2
@@ -157,11 +183,15 @@ class AclEdit(IntEnum):
 
 
 class EditAcl(UserChange, frozen=True, tag=24):
+    """Edits the ACL of a file or directory."""
+
     edit: AclEdit
     entries: tuple[str, ...] = ()
 
 
 class SetXattr(UserChange, frozen=True, tag=25):
+    """Creates or replaces an extended attribute."""
+
     name: str
     value: bytes
     may_create: bool = True
@@ -169,55 +199,73 @@ class SetXattr(UserChange, frozen=True, tag=25):
 
 
 class RemoveXattr(UserChange, frozen=True, tag=26):
+    """Removes an extended attribute."""
+
     name: str
 
 
 class AllowSnapshots(UserChange, frozen=True, tag=30):
+    """Makes a directory snapshottable, or reverts that."""
+
     is_allowed: bool = True
 
 
 class TakeSnapshot(UserChange, frozen=True, tag=31):
+    """Creates a snapshot of a directory."""
+
     name: str
 
 
 class RenameSnapshot(UserChange, frozen=True, tag=32):
+    """Renames the snapshot `old` to `name`."""
+
     old: str
     name: str
 
 
 class DropSnapshot(UserChange, frozen=True, tag=33):
+    """Deletes a snapshot."""
+
     name: str
 
 
-# --- what data processes do by themselves ---------------------------------------------------------------------------------------
+# --- changes that data processes originate --------------------------------------------------------------------------------------
 
 
 class JoinStore(Command, frozen=True, tag=40):
-    """The sender has said which of its replicas are gone, and the others count. The first to join makes the root."""
+    """Marks the sender as a live data node, after it has reported its missing replicas. The first join creates the root
+    directory.
+    """
 
     rack: str
     superuser: str
 
 
 class SetFull(Command, frozen=True, tag=41):
+    """Records whether the sender's disk is full."""
+
     is_full: bool
 
 
 class SetMode(Command, frozen=True, tag=42):
+    """Sets a data node's administrative state."""
+
     node: int
     mode: AdminState
 
 
 class AcquireLease(Command, frozen=True, tag=43):
-    """Gives a lease for blocks alone."""
+    """Returns a lease that protects blocks and belongs to no file."""
 
 
 class ReleaseLease(Command, frozen=True, tag=44):
+    """Ends a lease, and discards what was written under it that no file uses."""
+
     lease: int
 
 
 class AllocateBlock(Command, frozen=True, tag=45):
-    """Gives a block, which the lease keeps alive."""
+    """Returns the id of an empty block, which exists at least as long as the lease."""
 
     lease: int
     piece: int
@@ -226,7 +274,7 @@ class AllocateBlock(Command, frozen=True, tag=45):
 
 
 class CommitBlock(Command, frozen=True, tag=46):
-    """So much of the block is durable on these nodes, and no other holds it. `is_last`: it will not grow."""
+    """Records that `length` bytes of a block are durable on exactly these holders. `is_last` also seals the block."""
 
     block: int
     length: int
@@ -235,35 +283,43 @@ class CommitBlock(Command, frozen=True, tag=46):
 
 
 class SealBlock(Command, frozen=True, tag=47):
+    """Prevents further writes to a block, so that it can be copied."""
+
     block: int
 
 
 class ReportCorrupt(Command, frozen=True, tag=48):
+    """Reports that a node's replica is corrupt or missing."""
+
     block: int
     node: int
 
 
 class ReplicaCopied(Command, frozen=True, tag=49):
-    """The sender has all of a sealed block on its disk, every piece verified."""
+    """Reports that the sender has a complete, verified copy of a sealed block on its disk."""
 
     block: int
 
 
 class TrimReplicas(Command, frozen=True, tag=50):
-    """Forget the replicas that the block can do without."""
+    """Drops a block's excess replicas."""
 
     block: int
 
 
 class MoveReplica(Command, frozen=True, tag=51):
+    """Requests that a replica be moved from one node to another. The balancer sends it."""
+
     block: int
     source: int
     target: int
 
 
 class RelocateExtents(Command, frozen=True, tag=52):
-    """The same bytes of a file lie elsewhere: `old`, from its extent number `first`, gives way to `new`. It is named by its
-    leaf, so that all snapshots that share this follow."""
+    """Points a file at another copy of the same bytes: `new` replaces the extents `old`, which start at index `first`.
+
+    The file is identified by its leaf and name, so that the change also applies to every snapshot that shares the leaf.
+    """
 
     leaf: int
     name: str

@@ -1,4 +1,7 @@
-"""What files are given in a data process: their section of the configuration, and the process (app/services/base.py has one)."""
+"""What the data process provides to the files service: its configuration section and its context.
+
+`app/` implements the context.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from loggos.node.members.state_machine import MembersStateMachine
 if TYPE_CHECKING:
     from loggos.node.remote.client import RemoteLog
 
-WEBHDFS: Final = "webhdfs"  # protocols, among a part's addresses
+WEBHDFS: Final = "webhdfs"  # This and the next name the protocols among a registration's addresses.
 BLOCKS: Final = "blocks"
 
 Item = TypeVar("Item")
@@ -29,7 +32,7 @@ Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 
 class FilesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[files]; docs/guides/webhdfs.md says what each key means."""
+    """The [files] section of the configuration. docs/guides/webhdfs.md describes each key."""
 
     port: Port = 9870
     block_port: Port = 0
@@ -46,7 +49,7 @@ class FilesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     repack_s: Positive = 600
 
     def __post_init__(self) -> None:
-        """ValueError: a network that is none."""
+        """Raise ValueError if `trusted` contains an invalid network."""
         for network in self.trusted:
             try:
                 ipaddress.ip_network(network, strict=False)
@@ -55,10 +58,18 @@ class FilesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LockBinder(Protocol):
-    def bind(self, path: bytes, token: int, holder: bytes, on_done: Callable[[bool | None], None]) -> None: ...
+    """The part of the lock service that fenced writes need."""
+
+    def bind(self, path: bytes, token: int, holder: bytes, on_done: Callable[[bool | None], None]) -> None:
+        """Bind a held lock to `holder`.
+
+        `answer` receives whether the lock is held with this token, or None if that is unknown.
+        """
 
 
 class FilesContext(Protocol):
+    """The configuration, environment and replicated state of the data process."""
+
     @property
     def config(self) -> NodeConfig: ...
     @property
@@ -78,13 +89,13 @@ class FilesContext(Protocol):
 
 
 def address_of(context: FilesContext, node: int, protocol: str) -> str:
-    """Where a node's data process speaks it, or did last; "" if it does not say."""
+    """Return the last address that a node's data process registered for a protocol, or "" if there is none."""
     part = context.members.registrations.get((node, REGISTRATION))
     return next((address.at for address in part.addresses if address.protocol == protocol), "") if part else ""
 
 
 async def paced(items: Iterable[Item], every: int = SLICE_ITEMS) -> AsyncIterator[Item]:
-    """The same, with turns of the loop in between."""
+    """Yield the items, and let the event loop run after every `every` of them."""
     for count, item in enumerate(items, 1):
         yield item
         if not count % every:
@@ -92,6 +103,6 @@ async def paced(items: Iterable[Item], every: int = SLICE_ITEMS) -> AsyncIterato
 
 
 def resolve_future(future: asyncio.Future[Item], value: Item) -> None:
-    """Unless whoever waited has given up."""
+    """Set the future's result, unless it is already done or cancelled."""
     if not future.done():
         future.set_result(value)

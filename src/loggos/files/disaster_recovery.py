@@ -12,13 +12,13 @@ from loggos.files.blocks.records import AdminState
 from loggos.files.ids import LastId
 from loggos.files.state_machine import FilesStateMachine
 
-REMOVED: Final = 0  # the epoch of a store that a recovery decommissioned; no process has it
+REMOVED: Final = 0  # marks a data node that a recovery decommissioned; no process has this epoch
 
 
 def recover_files(machine: FilesStateMachine, node: int, voters: Collection[int], floor: RecoveryFloor) -> int:
-    """Raise file and block ids, and decommission the stores of removed nodes, so that uploads do not wait for them.
+    """Advance the file and block ids, and decommission removed nodes so that uploads do not wait for them.
 
-    Those stores stay holders of their blocks, and return to service when a later recovery names them as voters. Returns the
+    Those nodes remain holders of their blocks, and return to service when a later recovery names them as voters. Returns the
     number of blocks of which `node` has no replica.
     """
     machine.ids.table.put(LastId(floor.next_id(machine.ids.last)))

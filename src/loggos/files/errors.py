@@ -1,4 +1,6 @@
-"""Why something is not done to a file, by the names of Hadoop's exceptions: clients tell refusals apart by them."""
+"""The errors of the files service. They carry the names of Hadoop's exceptions, because clients distinguish errors by those
+names.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,9 @@ _FS, _HDFS = "org.apache.hadoop.fs", "org.apache.hadoop.hdfs.protocol"
 
 
 class ErrorKind(Enum):
-    """The value is Java's class. One that Java's client does not know reaches its caller as a RemoteException."""
+    """The type of an error. The value is a Java class name; Hadoop's client raises RemoteException for a class that it does not
+    know.
+    """
 
     IO = "java.io.IOException"
     NOT_FOUND = "java.io.FileNotFoundException"
@@ -20,7 +24,7 @@ class ErrorKind(Enum):
     HADOOP_ARGUMENT = "org.apache.hadoop.HadoopIllegalArgumentException"
     ACCESS_DENIED = "org.apache.hadoop.security.AccessControlException"
     IMPERSONATION = "org.apache.hadoop.security.authorize.AuthorizationException"
-    RETRY = "org.apache.hadoop.ipc.RetriableException"  # nothing was done
+    RETRY = "org.apache.hadoop.ipc.RetriableException"  # Nothing was changed.
     BLOCK_MISSING = "org.apache.hadoop.hdfs.BlockMissingException"
     EXISTS = f"{_FS}.FileAlreadyExistsException"
     PATH = f"{_FS}.InvalidPathException"
@@ -37,15 +41,16 @@ class ErrorKind(Enum):
     READ_ONLY = f"{_HDFS}.SnapshotAccessControlException"
     NO_XATTR = f"{_HDFS}.XAttrNotFoundException"
     LOCK_LOST = "loggos.LockLostException"
-    UNKNOWN = "loggos.OutcomeUnknownException"  # it may have been done
+    UNKNOWN = "loggos.OutcomeUnknownException"  # The change may have been applied.
 
     @property
     def class_name(self) -> str:
+        """The Java class name without its package."""
         return self.value.replace("$", ".").rpartition(".")[2]
 
 
 class FilesError(ClientError):
-    """Nothing has changed, unless its kind is UNKNOWN."""
+    """A rejected request. Nothing was changed, unless the kind is UNKNOWN."""
 
     def __init__(self, kind: ErrorKind, reason: str) -> None:
         super().__init__(reason)
@@ -53,4 +58,5 @@ class FilesError(ClientError):
 
 
 def file_not_found(path: str) -> FilesError:
+    """Return Hadoop's error for a path that does not exist."""
     return FilesError(ErrorKind.NOT_FOUND, f"File does not exist: {path}")

@@ -1,4 +1,4 @@
-"""Numbers for files, folders, leaves, blocks and leases: rising, and none given twice."""
+"""Allocates the ids of files, directories, leaves, blocks and leases. Ids increase and are never reused."""
 
 from __future__ import annotations
 
@@ -6,23 +6,29 @@ from typing import Final
 
 from loggos.base.table import Record, Table
 
-ROOT: Final = 16_385  # as in HDFS, where tools know it
+ROOT: Final = 16_385  # HDFS's inode id of the root directory, which some tools rely on
 
 
 class LastId(Record, frozen=True):
+    """The last id that was allocated."""
+
     last: int
 
 
 class IdAllocator:
+    """A counter that is part of the replicated state."""
+
     def __init__(self) -> None:
         self.table: Table[int, LastId] = Table(LastId, lambda given: 0)
 
     @property
     def last(self) -> int:
+        """The highest id allocated so far."""
         given = self.table.get(0)
         return ROOT if given is None else given.last
 
     def next(self) -> int:
+        """Allocate and return the next id."""
         number = self.last + 1
         self.table.put(LastId(number))
         return number

@@ -1,83 +1,84 @@
-"""The bounds of files, each with its reason and unit. Those that users meet stand in docs/guides/webhdfs.md, too."""
+"""The limits of the files service, each with its reason and unit. docs/guides/webhdfs.md lists those that affect users."""
 
 from __future__ import annotations
 
 from typing import Final
 
-# --- names ---
-NAME_BYTES_MAX: Final = 255  # as HDFS
-PATH_CHARS_MAX: Final = 8_000  # as HDFS
-PATH_DEPTH_MAX: Final = 100  # a change updates the sums of every folder above it
-CHILDREN_MAX: Final = 1 << 20  # of one folder, as HDFS
-LEAF_ENTRIES_MAX: Final = 128  # a change copies one leaf
-LEAF_BYTES_MAX: Final = 128 << 10  # of one with several entries: a row must fit a slice of the log's snapshot
-ACL_ENTRIES_MAX: Final = 32  # for access, and as many defaults; as HDFS
-XATTRS_MAX: Final = 32  # of one file or folder, as HDFS
-XATTR_BYTES_MAX: Final = 16_384  # name and value, as HDFS
-SNAPSHOTS_MAX: Final = 65_536  # of one folder, as HDFS
-SNAPSHOTTABLE_DIRECTORIES_MAX: Final = 10_000  # renaming or deleting a folder looks at all their paths
-CONCAT_SOURCES_MAX: Final = 1_000  # one entry removes them all
-EXTENTS_MAX: Final = 16_384  # of one file: deleting it lets go of each in one entry. HDFS allows 10,000 blocks
-SWEEP_ITEMS: Final = 1_000  # of a deleted tree, that one entry lets go of: about 4 ms
-LISTING_ENTRIES: Final = 1_000  # of one page, as HDFS
-FSCK_LISTED_MAX: Final = 1_000  # missing blocks that one reply names
-DIFF_ENTRIES_MAX: Final = 1_000_000  # of one report, which is held whole to find renames
+# --- namespace ------------------------------------------------------------------------------------------------------------------
+NAME_BYTES_MAX: Final = 255  # as in HDFS
+PATH_CHARS_MAX: Final = 8_000  # as in HDFS
+PATH_DEPTH_MAX: Final = 100  # A change updates the usage totals of every ancestor directory.
+CHILDREN_MAX: Final = 1 << 20  # per directory, as in HDFS
+LEAF_ENTRIES_MAX: Final = 128  # A change copies one leaf.
+LEAF_BYTES_MAX: Final = 128 << 10  # for a leaf with several entries, which must fit one slice of the log's snapshot
+ACL_ENTRIES_MAX: Final = 32  # access entries, and as many default entries, as in HDFS
+XATTRS_MAX: Final = 32  # per inode, as in HDFS
+XATTR_BYTES_MAX: Final = 16_384  # name plus value, as in HDFS
+SNAPSHOTS_MAX: Final = 65_536  # per directory, as in HDFS
+SNAPSHOTTABLE_DIRECTORIES_MAX: Final = 10_000  # Renaming or deleting a directory scans all their paths.
+CONCAT_SOURCES_MAX: Final = 1_000  # One log entry removes them all.
+EXTENTS_MAX: Final = 16_384  # per file: one log entry releases them all. HDFS allows 10,000 blocks.
+SWEEP_ITEMS: Final = 1_000  # items of a deleted tree that one log entry releases, in about 4 ms
+LISTING_ENTRIES: Final = 1_000  # per page, as in HDFS
+FSCK_LISTED_MAX: Final = 1_000  # missing blocks listed in one response
+DIFF_ENTRIES_MAX: Final = 1_000_000  # per snapshot diff, which is held in memory to detect renames
 
-# --- changes on their way to the log ---
-BATCH_CHANGES_MAX: Final = 64  # of one entry: about 2 ms to apply
-BATCH_CHANGES_BYTES: Final = 256 << 10  # more begin another entry
-CHANGE_TIMEOUT_MS: Final = 20_000  # then the client is told that the cell does not answer
+# --- proposing changes to the log -----------------------------------------------------------------------------------------------
+BATCH_CHANGES_MAX: Final = 64  # per log entry, which takes about 2 ms to apply
+BATCH_CHANGES_BYTES: Final = 256 << 10  # Further changes go into the next entry.
+CHANGE_TIMEOUT_MS: Final = 20_000  # After this, the client gets the error that there is no quorum.
 RETRY_MS: Final = 100
-ROUND_GAP_MS: Final = 0.5  # between two rounds, for each further request that shared the first
+ROUND_GAP_MS: Final = 0.5  # the delay between two rounds, per additional request in the first
 ROUND_GAP_MS_MAX: Final = 10
-REPLAY_BYTES: Final = 1 << 20  # of changes in the journal, that a restart applies in about 0.2 s: worth a snapshot in a lull
-REPLAY_BUSY_FACTOR: Final = 8  # so many times that are worth one at any time
+REPLAY_BYTES: Final = 1 << 20  # Changes that a restart replays in about 0.2 s. Beyond this, an idle node takes a snapshot.
+REPLAY_BUSY_FACTOR: Final = 8  # At this multiple of REPLAY_BYTES, a busy node takes a snapshot too.
 IDLE_CHECK_MS: Final = 1_000
 
 # --- blocks ---
-REPLICATION_MAX: Final = 512  # as HDFS
-BLOCK_BYTES_MIN: Final = 1 << 20  # as HDFS
-BLOCK_BYTES_MAX: Final = 2 << 30  # a file that asks for larger blocks is stored in these; an extent counts in 32 bits
-MIN_REPLICATION: Final = 2  # before a write is acknowledged, where the file and the cluster have as many
-PIPELINE_PACKETS: Final = 6  # of one upload, sent and not acknowledged
-PACKETS_MAX: Final = 64  # the same of all uploads of a process
-PLACEMENT_TIMEOUT_MS: Final = 10_000  # that a write waits for enough nodes: one that restarts is back by then
-JOIN_WAIT_MS: Final = 3_000  # that it waits for a node that is starting
-REREPLICATION_WAIT_MS: Final = 60_000  # that an upload waits for a second copy of a block whose pipeline shrank to one node
-PACK_IDLE_MS: Final = 300_000  # then a pack is closed, so that its space can come back
-PACKS_OPEN_MAX: Final = 8  # packs are kept apart by replication up to this; beyond, repair adds the further copies
-MERGE_EXTENTS: Final = 64  # so many small appends are rewritten as one
-MERGE_PACKETS_MAX: Final = 16  # if together they are less than this: an append waits for it
-MERGE_GROWTH: Final = 8  # and so many times the first of them, so that no byte is rewritten often
-REPLICA_TIMEOUT_MS: Final = 20_000  # then a disk or a node counts as hung
+REPLICATION_MAX: Final = 512  # as in HDFS
+BLOCK_BYTES_MIN: Final = 1 << 20  # as in HDFS
+BLOCK_BYTES_MAX: Final = 2 << 30  # Larger block sizes are capped at this, because an extent has 32-bit offsets.
+MIN_REPLICATION: Final = 2  # durable replicas before a write is acknowledged, if the file and the cluster have that many
+PIPELINE_PACKETS: Final = 6  # unacknowledged packets per upload
+PACKETS_MAX: Final = 64  # unacknowledged packets per process
+PLACEMENT_TIMEOUT_MS: Final = 10_000  # how long a write waits for enough nodes; a restarting node is back by then
+JOIN_WAIT_MS: Final = 3_000  # how long a write waits for a node that is starting
+REREPLICATION_WAIT_MS: Final = 60_000  # how long an upload waits for a second replica after its pipeline shrank to one node
+PACK_IDLE_MS: Final = 300_000  # An idle pack is closed after this, so that its space can be reclaimed.
+PACKS_OPEN_MAX: Final = 8  # Each replication factor up to this has its own pack. Re-replication adds further replicas.
+MERGE_EXTENTS: Final = 64  # This many small appends are merged into one extent.
+MERGE_PACKETS_MAX: Final = 16  # The appends must total less than this, because the next append waits for the merge.
+MERGE_GROWTH: Final = 8  # They must also total this multiple of the first one, so that no byte is rewritten often.
+REPLICA_TIMEOUT_MS: Final = 20_000  # After this, a disk or a node counts as hung.
 REPLICA_CONNECT_MS: Final = 3_000
-EXCLUSION_MS: Final = 2_000  # a node that failed is the last choice for this long, and for twice the time that it wasted
-PEER_CALLS_MAX: Final = 64  # of one connection, being answered; more are not read
+EXCLUSION_MS: Final = 2_000  # A node that failed is the last choice for this long, plus twice the time that it wasted.
+PEER_CALLS_MAX: Final = 64  # requests in progress per connection; reading pauses at this limit
 PEER_CONNECTIONS_MAX: Final = 64
-CONCURRENT_SCANS_MAX: Final = 8  # long ranges that are read past the page cache at once: each holds up to three strides
-SCANS_REMEMBERED: Final = 128  # that are remembered: about what the page cache of a node could hold of them
-HANDLES_MAX: Final = 64  # block files kept open
+CONCURRENT_SCANS_MAX: Final = 8  # long reads that bypass the page cache at the same time; each holds up to three strides
+SCANS_REMEMBERED: Final = 128  # about as many long ranges as a node's page cache can hold
+HANDLES_MAX: Final = 64  # open block files
 
-# --- upkeep ---
-RECONCILE_INTERVAL_MS: Final = 500  # between two looks at what has changed
-SLICE_ITEMS: Final = 250  # blocks or entries looked at between two turns of the loop
-DELETION_DELAY_MS: Final = 3_000  # a replica that nobody needs stays this long, for reads that have begun
-CONCURRENT_COPIES_MAX: Final = 4  # blocks that one node fetches at once
-COPY_RETRY_MS: Final = 2_000  # doubles with each failure
+# --- background maintenance -----------------------------------------------------------------------------------------------------
+RECONCILE_INTERVAL_MS: Final = 500  # between two passes over the blocks that changed
+SLICE_ITEMS: Final = 250  # blocks or entries processed before yielding to the event loop
+DELETION_DELAY_MS: Final = 3_000  # An unneeded replica is kept this long for reads in progress.
+CONCURRENT_COPIES_MAX: Final = 4  # blocks that one node fetches at the same time
+COPY_RETRY_MS: Final = 2_000  # doubles after each failure
 COPY_RETRY_MS_MAX: Final = 600_000
-COPY_TRIES: Final = 3  # that fail on its own disk, before a node counts as full, so that another repairs
-DISK_ERROR_BACKOFF_MS: Final = 30_000  # for this long; and so long until it tries again to delete what it could not
-MOVES_MAX: Final = 64  # of the balancer, at once
-SCRUB_CHECKPOINT_MS: Final = 60_000  # how often the scrubber notes on disk how far it is
-COMPACTION_MS: Final = 5_000  # between two rounds of compaction while a disk is full: longer than GARBAGE_MS
-COMPACTION_BLOCKS_MAX: Final = 16  # of one round, whose extents are held in memory
-REPACK_BATCH_FILES: Final = 256  # small files that are moved at once, so that they share pieces
+COPY_TRIES: Final = 3  # After this many local disk errors a node reports itself full, so that another node repairs the block.
+# how long the node then reports itself full; also the delay before retrying a failed deletion
+DISK_ERROR_BACKOFF_MS: Final = 30_000
+MOVES_MAX: Final = 64  # balancer moves in progress
+SCRUB_CHECKPOINT_MS: Final = 60_000  # how often the scrubber saves its position
+COMPACTION_MS: Final = 5_000  # between two compaction rounds while a disk is full; must exceed DELETION_DELAY_MS
+COMPACTION_BLOCKS_MAX: Final = 16  # per round; their extents are held in memory
+REPACK_BATCH_FILES: Final = 256  # small files that are moved together, so that they share pieces
 
 # --- HTTP ---
-HTTP_CONNECTIONS_MAX: Final = 1_024  # each may hold about three packets
-HTTP_HEAD_BYTES_MAX: Final = 64 << 10  # as Hadoop
-HTTP_READ_AHEAD_BYTES: Final = 1 << 20  # read from a client and not yet used
-HTTP_IDLE_TIMEOUT_MS: Final = 60_000  # then a connection is closed, and its upload's lease ends
-HTTP_CHUNKS_MAX: Final = 256  # of a body, held apart; more are joined
-SMALL_UPLOAD_MS: Final = 250  # an upload that has not come whole by then takes a lease
-HTTP_PARSE_CACHE_SIZE: Final = 128  # queries and sets of headers that stay parsed: a client sends the same few for all its paths
+HTTP_CONNECTIONS_MAX: Final = 1_024  # Each connection may hold about three packets.
+HTTP_HEAD_BYTES_MAX: Final = 64 << 10  # as in Hadoop
+HTTP_READ_AHEAD_BYTES: Final = 1 << 20  # received from a client and not yet consumed
+HTTP_IDLE_TIMEOUT_MS: Final = 60_000  # After this, the connection is closed and its upload's lease ends.
+HTTP_CHUNKS_MAX: Final = 256  # separate buffers of a body; more are joined into one
+SMALL_UPLOAD_MS: Final = 250  # An upload that is incomplete after this takes a lease.
+HTTP_PARSE_CACHE_SIZE: Final = 128  # parsed queries and header sets; a client sends the same few for all paths

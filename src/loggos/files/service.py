@@ -1,4 +1,4 @@
-"""Files in one data process: its parts put together, and what every request begins with."""
+"""The files service in one data process: its components, and the steps that all requests share."""
 
 from __future__ import annotations
 
@@ -31,7 +31,11 @@ def _no_quorum() -> FilesError:
 
 
 class FileService:
-    """`has_joined`: set once this process has, and there is a root. `superuser`: as a caller."""
+    """Connects the components of the files service.
+
+    `has_joined` is set once this process has joined as a data node, so the root directory exists. `superuser` is the caller for
+    internal operations. Tests replace the component classes to plant bugs.
+    """
 
     SIZES: ClassVar[IoSizes] = IoSizes()
     BLOCK_STORE: ClassVar[type[BlockStore]] = BlockStore
@@ -48,10 +52,11 @@ class FileService:
         self.peers = BlockPeers(context, self.block_store)
         self.pipelines = self.PIPELINES(context, self.sender, self.peers)
         self.reader = self.READER(context, self.sender, self.peers, self.block_store, self.SIZES)
-        self.merging_appends: set[int] = set()  # the files whose appends are being gathered
+        self.merging_appends: set[int] = set()  # the ids of the files whose appends are being merged
         self.packers: dict[int, SmallFilePacker] = {}
 
     def packer(self, replication: int) -> SmallFilePacker:
+        """Return the packer for small files with this replication factor."""
         replication = min(replication, PACKS_OPEN_MAX)
         if replication not in self.packers:
             # On a small volume, packs must be small enough to be compacted within the reserve.
@@ -61,22 +66,28 @@ class FileService:
 
     @property
     def is_first_live_node(self) -> bool:
-        """Of the live stores: it does what one node is enough for. Two that both think so only waste work."""
+        """Whether this is the live data node with the lowest id, which runs the cluster-wide maintenance.
+
+        If two nodes both assume this role for a while, they only duplicate work.
+        """
         return self.node == min([store.node for store in self.machine.blocks.stores if store.is_live], default=0)
 
     async def wait_until_joined(self) -> None:
+        """Wait until this process has joined. Raises FilesError after CHANGE_TIMEOUT_MS."""
         try:
             await asyncio.wait_for(self.has_joined.wait(), CHANGE_TIMEOUT_MS / 1000)
         except TimeoutError:
             raise _no_quorum() from None
 
     async def read_barrier(self) -> None:
-        """Until this copy of the state has all that was acknowledged anywhere. Refusal: that cannot be known."""
+        """Wait until the local state includes every change that any node has acknowledged. Raises FilesError without a quorum."""
         if not await self._barriers.next():
             raise _no_quorum()
 
     async def bind_lock(self, lock: bytes, token: int) -> None:
-        """Let changes name this token while the lock is held with it. Refusal."""
+        """Allow changes to carry this fencing token while the lock is held. Raises FilesError if it is not held, or without a
+        quorum.
+        """
         bound = self.machine.bound_locks.get(token)
         if bound is not None and bound.path == lock:
             return
@@ -91,11 +102,14 @@ class FileService:
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
     def locate(self, content: bytes) -> list[tuple[Block, int, int]]:
-        """Extents that a file has at this moment, as blocks with start and end."""
+        """Return the block, start and end of each extent. The extents must be those of a file in the current state."""
         return [(self.machine.blocks.all[block], offset, offset + size) for block, offset, size in extents.unpack(content)]
 
     async def read(self, path: str, file: File, start: int, end: int) -> AsyncIterator[list[memoryview]]:
-        """A range of a file that was found just now, as it was then. Refusal: a block is missing, or the file is gone."""
+        """Yield a byte range of a file that was just looked up, with the content that it had then.
+
+        Raises FilesError if a block is missing, or if the file was replaced, truncated or deleted and its blocks are gone.
+        """
         while start < end:
             for block, first, last in self.locate(extents.subrange(file.extents, start, end)):
                 try:
@@ -107,7 +121,7 @@ class FileService:
                     break
 
     async def _reopen(self, path: str, was: File, block: Block, missing: FilesError) -> File:
-        """The same file, if the bytes that were not found have moved."""
+        """Look up the file again after a failed read, in case its bytes were moved. Raises FilesError if they were not."""
         await self.read_barrier()
         now = self.machine.blocks.all.get(block.id)
         if now is not None and all(node in block.holders for node in now.holders):

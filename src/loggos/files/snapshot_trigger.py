@@ -1,5 +1,8 @@
-"""Keeps a restart short. A change of files takes far longer to apply again than its file takes to load from the log's
-snapshot, so snapshots are asked for sooner than the journal's size alone would have them: in a lull, if there is one."""
+"""Triggers snapshots of the log's state, to keep restarts short.
+
+Replaying a file change takes far longer than loading that file from a snapshot. This module therefore requests snapshots sooner
+than the journal's size alone would, and prefers a moment when no changes arrive.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from loggos.node.log_listeners import BaseLogListener
 
 
 class SnapshotTrigger(BaseLogListener):
-    """Follows the machine in the cell's process. Beyond a million names it waits longer, as snapshots get dearer."""
+    """Counts applied changes in the control process. Beyond a million names its threshold grows, because snapshots cost more."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, machine: FilesStateMachine, snapshot: Callable[[], None]) -> None:
         self._loop, self._leaves, self._snapshot = loop, machine.tree.leaves, snapshot

@@ -1,7 +1,8 @@
-"""What the log knows of files: one machine, made of parts that each bring their tables and rules.
+"""The state machine of the files service, which plays the role of HDFS's NameNode.
 
-It takes the batches of data processes (commands.py), each once, and keeps what came of the last one for its sender to read. A
-change that names a lock counts only while that is held. Why so: docs/decisions/0017-blocks-that-only-grow.md.
+It is composed of managers that each contribute their tables and change handlers. It applies each batch from a data process once
+(see commands.py), and keeps the results of that process's last batch for the sender to read. A change that carries a fencing
+token applies only while that lock is held. docs/decisions/0017-blocks-that-only-grow.md explains the design.
 """
 
 from __future__ import annotations
@@ -28,15 +29,19 @@ from loggos.files.namespace.records import SUPERGROUP, Directory
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree
 
-FILES: Final = 4  # the machine's id
+FILES: Final = 4  # the id of this state machine
 REGISTRATION: Final = "data"
-LOCK_HOLDER: Final = b"\0files"  # for whom locks are bound
+LOCK_HOLDER: Final = b"\0files"  # the holder name under which this service binds locks
 
-ChangeResult = int | tuple[ErrorKind, str]  # what a rule gave, or why it refused
+ChangeResult = int | tuple[ErrorKind, str]  # a handler's return value, or the kind and message of its error
 
 
 class BatchReceipt(Record, frozen=True):
-    """Of a node's data process. `epoch`: under which it may send, 0 for none. `done`: epoch and serial of its last batch."""
+    """The results of the last batch from a node's data process.
+
+    `epoch` is the epoch in which the process may send, or 0 if it is fenced. `done` holds the epoch and serial number of the
+    batch.
+    """
 
     node: int
     epoch: int
@@ -45,15 +50,20 @@ class BatchReceipt(Record, frozen=True):
 
 
 class BoundLock(Record, frozen=True):
+    """A held lock whose fencing token changes may carry."""
+
     token: int
     path: bytes
 
 
 def lock_lost(token: int) -> FilesError:
+    """Return the error for a change whose lock is not held."""
     return FilesError(ErrorKind.LOCK_LOST, f"The lock with the token {token} is not held, so nothing was changed: take it again")
 
 
 class FilesStateMachine(TableStateMachine):
+    """The replicated namespace, block metadata and leases. Tests replace the component classes to plant bugs."""
+
     ID = FILES
     LEVEL = 4
     HEARS = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
@@ -83,14 +93,14 @@ class FilesStateMachine(TableStateMachine):
             AttributeOps(tree).handlers,
         ):
             self._change_handlers.update(handlers)
-        every: Any = Union[tuple(self._change_handlers)]  # noqa: UP007 (made of values)
+        every: Any = Union[tuple(self._change_handlers)]  # noqa: UP007  # built from runtime values
         self._decode_change = msgspec.msgpack.Decoder(every).decode
         namespace_tables = tree.directories, tree.leaves, tree.deleted, leases.all, snapshots.snapshottable, snapshots.all
         tables = self.receipts, self.bound_locks, ids.table, blocks.stores, blocks.all, *namespace_tables
         super().__init__(tables, {ChangeBatch: self._apply_batch, SweepDeleted: self._sweep})
 
     def _apply_batch(self, batch: ChangeBatch, index: Index, stamps: Stamps) -> int:
-        """Gives how many changes were refused."""
+        """Apply a batch and store its receipt. Returns the number of rejected changes."""
         if not self.is_applicable(batch):
             raise CommandRejectedError("this batch was applied before, or its sender is fenced")
         changes = [self._decode_change(change) for change in batch.changes]
@@ -103,6 +113,7 @@ class FilesStateMachine(TableStateMachine):
         return sum([not isinstance(result, int) for result in results])
 
     def is_applicable(self, batch: ChangeBatch) -> bool:
+        """Return whether the batch comes from its node's current epoch and has not been applied yet."""
         receipt = self.receipts.get(batch.node)
         return receipt is not None and receipt.epoch == batch.epoch != 0 and (batch.epoch, batch.serial) > receipt.done
 
@@ -115,6 +126,7 @@ class FilesStateMachine(TableStateMachine):
             return error.kind, error.reason
 
     def check_lock(self, token: int) -> None:
+        """Raise FilesError unless `token` is 0 or belongs to a held lock."""
         if token and token not in self.bound_locks:
             raise lock_lost(token)
 
@@ -129,6 +141,7 @@ class FilesStateMachine(TableStateMachine):
         return len(self.tree.deleted)
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
+        """Apply an event about a lock or a data process. Returns whether the event concerned this state machine."""
         match event:
             case LockReleased(czxid=token) if token in self.bound_locks:
                 self.bound_locks.drop(token)

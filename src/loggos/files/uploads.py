@@ -1,7 +1,7 @@
-"""An upload, from its first byte to the entry that makes all of it visible.
+"""Carries out an upload, from its first byte to the log entry that makes all of it visible.
 
-One that is small and has come whole goes into a pack, and takes one change. Any other takes a lease first, so that a second
-writer is refused; what it has written goes with that lease unless it comes to its end.
+A small upload that has arrived completely goes into a pack and takes a single change. Any other upload first takes a lease, so
+that a second writer is rejected. If such an upload fails, its data is discarded when the lease ends.
 """
 
 from __future__ import annotations
@@ -24,33 +24,36 @@ from loggos.files.store.small_files import ChangeFactory
 
 
 class UploadSource(Protocol):
-    """`announced`: its size, if that is known."""
+    """The body of an upload. `announced` is its size in bytes, if that is known in advance."""
 
     announced: int | None
 
     def has_arrived(self, size: int) -> bool:
-        """Returns whether `ends_within` can answer without waiting."""
+        """Return whether `ends_within` can answer without waiting."""
         ...
 
     async def ends_within(self, size: int, timeout_s: float) -> bool:
-        """Has all of it come in that time, and is less than this?"""
+        """Return whether the body is shorter than `size` bytes and arrives completely within the timeout."""
         ...
 
     async def take(self, size: int) -> tuple[list[Buffer], int]:
-        """So many bytes, fewer only at its end; and their count."""
+        """Return the next `size` bytes, or fewer at the end of the body, and their count."""
         ...
 
 
 class Upload:
-    """Without a `creation` it appends."""
+    """One CREATE request, or one APPEND request if `creation` is None."""
 
     def __init__(self, files: FileService, by: Caller, path: str, creation: CreateOptions | None) -> None:
         self._files, self._by, self._path, self._creation = files, by, path, creation
         self._contents = files.machine.contents
-        self._is_current = False  # a read barrier has just been passed
+        self._is_current = False  # true if a read barrier has just completed
 
     async def run(self, source: UploadSource) -> None:
-        """Refusal, or what the source raises: the file is as it was."""
+        """Store the body.
+
+        Raises FilesError or the source's error, and then leaves the file unchanged unless the kind is UNKNOWN.
+        """
         small = self._files.SIZES.packet_payload
         if self._creation is not None or source.has_arrived(small):
             await self._run(source, small)
@@ -81,8 +84,8 @@ class Upload:
             await self._stream(source, lease)
         except FilesError as error:
             if error.kind is not ErrorKind.UNKNOWN:
-                files.machine.check_lock(self._by.token)  # the cause, where it is one
-                if lease in files.machine.leases.all:  # the client finds no trace once it is told
+                files.machine.check_lock(self._by.token)  # Report a lost lock if that was the cause.
+                if lease in files.machine.leases.all:  # Clean up first, so that the client finds no placeholder after the error.
                     await files.sender.send(ReleaseLease(lease), waits_forever=False)
             raise
         finally:
@@ -90,7 +93,10 @@ class Upload:
                 files.sender.send(ReleaseLease(lease))
 
     async def _check_and_get_replication(self, size: int) -> int:
-        """The replication. Nothing is written for what the log would refuse; this copy alone may be too old to say so."""
+        """Check the upload before any data is written, and return its replication factor.
+
+        The local state may be stale, so an upload is rejected only after a read barrier.
+        """
         try:
             resolved = self._contents.check_upload(self._by, self._path, self._creation, size) if self._creation else None
         except FilesError:

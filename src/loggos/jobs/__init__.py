@@ -1,5 +1,5 @@
-"""MapReduce over any file system that fsspec knows, which resumes where it was killed (docs/guides/jobs.md).
+"""Resumable MapReduce jobs over any fsspec file system (docs/guides/jobs.md).
 
-`model.py` is what users write, `steps/` what tasks do with it, `inputs/` what they read. `coordinator.py` has `engines/` run the
-tasks that `scheduler.py` picks, and keeps all that it must not forget in `ledger/`.
+`model.py` is the API for users. `steps/` implements the map and reduce tasks, and `inputs/` reads their input. `coordinator.py`
+runs the tasks that `scheduler.py` picks on one of the `engines/`, and records its progress in the `ledger/`.
 """

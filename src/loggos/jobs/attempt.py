@@ -1,5 +1,8 @@
-"""One attempt at a task, wherever it runs. All that it writes has a name of its own, and counts only if it is committed; so do
-its counters. What goes wrong becomes a Failure that names the record."""
+"""Runs one attempt at a task, on any engine.
+
+Every file that an attempt writes has a unique name. Its files and counters count only if the attempt is committed. An exception
+becomes an `AttemptFailure` that identifies the record.
+"""
 
 from __future__ import annotations
 
@@ -37,24 +40,27 @@ from loggos.jobs.output_formats import OutputWriter
 from loggos.jobs.records import MAP, SKIPPED, AttemptFailure, AttemptResult, Counters, InputRange, JobError, Split, TaskAttempt
 from loggos.lib.tabular.records import BadRecord
 
-Heartbeat = Callable[[AttemptFailure | None], None]  # is told of progress, and by a careful attempt what to say if it dies
+Heartbeat = Callable[[AttemptFailure | None], None]  # reports progress, and the failure to record if the worker dies
 _OUTPUT: Final = re.compile(r"(?!part-)[^\W_][\w.=-]{0,100}")
 _JOBS_PACKAGE: Final = os.path.dirname(__file__)
 
 
 class FatalRecordError(JobError):
-    """The current record ends a command, so only another attempt can leave it out."""
+    """The current record makes a command exit, so only another attempt can skip it."""
 
 
 class Step(ABC):
-    """One map, and one reduce unless `reducers` is 0. `reducers` None: as many as the input is worth."""
+    """One map phase, followed by a reduce phase unless `reducers` is 0. If `reducers` is None, the settings or the input size
+    decide.
+    """
 
     name: str
     format = "text"
     reducers: int | None = None
-    lines_per_split = 0  # if not 0, the input is cut by lines instead of bytes
+    lines_per_split = 0  # If not 0, the input is split by lines instead of bytes.
 
     def bounds(self, reader: formats.InputReader, all: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
+        """Return the keys that separate the reducers' ranges, or () if the step does not partition by range."""
         return ()
 
     def is_script(self, name: str, head: bytes) -> bool:
@@ -62,14 +68,18 @@ class Step(ABC):
         return False
 
     @abstractmethod
-    def map(self, attempt: Attempt) -> None: ...
+    def map(self, attempt: Attempt) -> None:
+        """Run one map task."""
 
     @abstractmethod
-    def reduce(self, attempt: Attempt, runs: list[Run]) -> None: ...
+    def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
+        """Run one reduce task on the sorted runs of its partition."""
 
 
 class Attempt:
-    """`current`: gives the number and the record that is being worked on."""
+    """The context of a running task, like Hadoop's TaskAttemptContext. `current` returns the number and value of the current
+    record.
+    """
 
     def __init__(self, task: TaskAttempt, heartbeat: Heartbeat = lambda _: None) -> None:
         self.task, self.settings, self._heartbeat = task, task.spec.settings, heartbeat
@@ -88,6 +98,7 @@ class Attempt:
         self._skipped: list[AttemptFailure] = []
 
     def run(self) -> AttemptResult | AttemptFailure:
+        """Run the task's pickled step, and return its result or its failure."""
         try:
             return self.work(pickle.loads(self.task.code))
         except (Exception, SystemExit) as error:
@@ -97,13 +108,14 @@ class Attempt:
             )
 
     def work(self, step: Step) -> AttemptResult:
+        """Run the task with this step and return its result. Exceptions propagate."""
         task = self.task
         self.directory = FsDirectory(task.spec.work)
         format = formats.INTERMEDIATE if task.step else self.settings.format or step.format
         self.reader = formats.InputReader(format, self.settings.encoding, task.secret, self.warn)
         with self._open:
             if task.kind != MAP or not task.plan.reducers:
-                self.sink()  # a part that is empty is there all the same
+                self.sink()  # The part file is created even if it stays empty.
             if task.kind == MAP:
                 step.map(self)
             else:
@@ -121,7 +133,7 @@ class Attempt:
                 raise JobError(f"{self.directory.path_of(file)} is gone: all workers must see the job's folder") from None
             raise
 
-    # --- for steps -------------------------------------------------------------------------------------------------------------
+    # --- the interface for steps ------------------------------------------------------------------------------------------------
 
     def heartbeat(self, blame: AttemptFailure | None) -> None:
         """Report progress, and what to blame if the worker dies."""
@@ -133,6 +145,7 @@ class Attempt:
         self._log = log if len(log) <= 2 * LOG_CHARS else f"{log[:LOG_CHARS]}\n[…]\n{log[-LOG_CHARS:]}"
 
     def warn(self, message: str) -> None:
+        """Write a warning to the process's log and to the task's log."""
         logging.getLogger("loggos.jobs").warning("task %s: %s", self.task.name, message)
         self.log(f"{message}\n")
 
@@ -141,6 +154,7 @@ class Attempt:
         return self._open.enter_context(file)
 
     def ranges(self) -> Iterator[InputRange]:
+        """Yield the input ranges of a map task. Sets `file` before each, and checks afterwards that the file has not changed."""
         copies = self.directory.path_of("input/")
         for input_range in self.task.plan.splits[0]:
             path = input_range.path.replace(f"/.snapshot/{self.task.spec.id}", "")
@@ -149,6 +163,7 @@ class Attempt:
             splits.check_unchanged(input_range)
 
     def count(self, name: str, by: int = 1) -> None:
+        """Add to a counter. Raises JobError if the name is invalid or there are too many counters."""
         if name not in self.counters:
             if not isinstance(name, str) or len(name) > NAME_CHARS_MAX or len(self.counters) >= COUNTERS_MAX:
                 limits = f"a task has at most {COUNTERS_MAX}, named by at most {NAME_CHARS_MAX} letters"
@@ -157,12 +172,13 @@ class Attempt:
         self.counters[name] += index(by)
 
     def read_side_file(self, name: str) -> bytes:
+        """Return the content of a side file. Raises JobError if there is none of this name."""
         if name not in self.settings.side_files:
             raise JobError(f"there is no side file {name!r}, only {sorted(self.settings.side_files)}: give it with --side-file")
         return self.directory.read(f"side/{name}")
 
     def sink(self, output: str = "") -> OutputWriter:
-        """The main output, or a named one."""
+        """Return the writer of a named output, or of the main output by default."""
         if output not in self._sinks:
             if output and (not _OUTPUT.fullmatch(output) or len(self._sinks) > OUTPUTS_MAX):
                 raise JobError(f"there cannot be an output {output!r:.80}: use up to {OUTPUTS_MAX}, of letters, digits and .=-_")
@@ -176,7 +192,7 @@ class Attempt:
         return OutputWriter(self._open.enter_context(self.directory.open_for_write(file, is_intermediate=not name)), file, name)
 
     def spill(self, partition: int, payloads: Iterable[bytes]) -> None:
-        """A run."""
+        """Write one sorted run of map output for a partition."""
         if self.task.carried is not None:
             self._carried.append((partition, list(payloads)))
             self.heartbeat(None)
@@ -190,10 +206,10 @@ class Attempt:
         if sink.size > start:
             self._runs.append((partition, sink.size - start))
 
-    # --- what goes wrong -------------------------------------------------------------------------------------------------------
+    # --- failures ---------------------------------------------------------------------------------------------------------------
 
     def blame(self, reason: str, trace: str = "") -> AttemptFailure:
-        """The current record."""
+        """Return a failure that identifies the current record, if there is one."""
         if self.current is None:
             return AttemptFailure(reason, self.task.name, trace, file=self.file)
         number, record = self.current()
@@ -202,6 +218,7 @@ class Attempt:
         return AttemptFailure(reason, self.task.name, trace, number, shown, self.file)
 
     def failure(self, error: BaseException) -> AttemptFailure:
+        """Convert an exception into a failure, with a traceback of the user's frames."""
         if isinstance(error, LoggosError):
             return self.blame(escape_surrogates(str(error))[-TRACE_CHARS:])
         report = traceback.TracebackException.from_exception(error)
@@ -210,7 +227,7 @@ class Attempt:
         return self.blame(reason, escape_surrogates("".join(report.format()))[-TRACE_CHARS:])
 
     def try_skip(self, failure: AttemptFailure) -> bool:
-        """Is there room for one more record to be left out? Then it is."""
+        """Count the record as skipped and return True, or return False if the job's limit on skipped records is reached."""
         if self.counters.get(SKIPPED, 0) >= self.settings.skip:
             return False
         self.count(SKIPPED)
@@ -219,4 +236,5 @@ class Attempt:
 
 
 def escape_surrogates(text: str) -> str:
+    """Escape lone surrogates, so that the text can be encoded as UTF-8."""
     return text.encode(errors="backslashreplace").decode()

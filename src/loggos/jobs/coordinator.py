@@ -1,5 +1,11 @@
-"""Takes a job from where its ledger stands to its end. It remembers nothing that matters, so the next one goes on from any point:
-whatever an entry names is durable before that entry, and nothing is removed before an entry has made it needless."""
+"""The job coordinator, which drives a job from the state in its ledger to completion.
+
+The coordinator keeps no essential state in memory, so another coordinator can resume at any point. Two ordering rules make that
+safe:
+
+- A file is durable before the ledger entry that refers to it is written.
+- A file is removed only after a ledger entry has made it unnecessary.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +44,7 @@ from loggos.jobs.task_planner import StepInstance, TaskPlanner
 
 
 class Stage(NamedTuple):
-    """Steps that are gone through up to so many times, until the counters of a round say that it is enough."""
+    """Steps that run for up to `times` rounds, or until `until` returns true for a round's counters."""
 
     steps: tuple[Step, ...]
     times: int = 1
@@ -54,13 +60,17 @@ def _now_ms() -> int:
 
 
 def describe_failure(failure: AttemptFailure, job: str) -> str:
+    """Return the message for a failed task, with its record, its traceback and the command that replays it."""
     input_range = f"record {failure.number} of the task" + (f", in {failure.file}" if failure.file else "")
     lines = [f"task {failure.task}: {failure.why}", *([f"{input_range}: {failure.record}"] if failure.number else [])]
     return "\n".join([*lines, *failure.trace.splitlines(), f"replay it here: loggos job replay {job} {failure.task}"])
 
 
 def step_instances(stages: Sequence[Stage], ledger: Ledger) -> Iterator[StepInstance]:
-    """Each is to be committed before the next is asked for."""
+    """Yield the steps of a job in order, with repeated stages unrolled.
+
+    The caller must commit each step before it takes the next, because a stage's `until` reads the committed counters.
+    """
     number = 0
     for position, stage in enumerate(stages, 1):
         for round in range(stage.times):
@@ -75,12 +85,13 @@ def step_instances(stages: Sequence[Stage], ledger: Ledger) -> Iterator[StepInst
 
 
 def clean_up(spec: JobSpec) -> None:
+    """Delete a job's working directory and its input snapshots."""
     FsDirectory(spec.work).remove()
     splits.unpin(spec)
 
 
 def kill(ledger: Ledger) -> None:
-    """JobError: it is too late."""
+    """Mark a job as killed. Raises JobError if it is already publishing its output or has succeeded."""
 
     def check() -> None:
         if ledger.state.status in (JobStatus.PUBLISHING, JobStatus.SUCCEEDED):
@@ -90,13 +101,15 @@ def kill(ledger: Ledger) -> None:
 
 
 class JobCoordinator:
+    """Runs one job on one engine, and records every decision in the ledger."""
+
     def __init__(self, ledger: Ledger, spec: JobSpec, stages: Sequence[Stage], engine: Engine) -> None:
         self._ledger, self._state, self._spec, self._stages, self._engine = ledger, ledger.state, spec, stages, engine
         self._claim = Claimed(spec, f"{socket.gethostname()}:{os.getpid()}", _now_ms(), secrets.token_hex(8))
         self._work, self._planner = FsDirectory(spec.work), TaskPlanner(ledger, spec)
 
     def run(self) -> None:
-        """JobError: it has not succeeded."""
+        """Claim the job and run it to completion. Raises JobError unless it succeeds."""
         try:
             if self._state.status is not JobStatus.SUCCEEDED:
                 self._ledger.append(self._claim, self.check_not_killed)
@@ -104,19 +117,22 @@ class JobCoordinator:
         finally:
             self._engine.close()
             if self._state.status in (JobStatus.SUCCEEDED, JobStatus.KILLED):
-                with suppress(OSError, LoggosError):  # `loggos job rm` does it again
+                with suppress(OSError, LoggosError):  # `loggos job rm` retries the clean-up.
                     clean_up(self._spec)
 
     def check_not_killed(self) -> None:
+        """Raise JobStopped if the job was killed."""
         if self._state.status is JobStatus.KILLED:
             raise JobStopped(f"the job {self._spec.id} was killed, and has no output: run it anew, under another id")
 
     def check(self) -> None:
+        """Raise JobStopped if the job was killed, or if another coordinator has claimed it."""
         self.check_not_killed()
         if self._state.claim.nonce != self._claim.nonce:
             raise JobStopped(f"the job {self._spec.id} was taken over by {self._state.claim.by}, which goes on with it")
 
     def record(self, entry: LedgerEntry) -> None:
+        """Append an entry to the ledger, provided that this coordinator still owns the job."""
         self._ledger.append(entry, self.check)
 
     def _run_steps(self) -> None:
@@ -130,6 +146,7 @@ class JobCoordinator:
             raise JobError(f"the job {job} has failed: {error}\ngo on, with what is committed: loggos job retry {job}") from None
 
     def publish(self, committer: OutputCommitter) -> None:
+        """Commit the job's output. The PUBLISHING entry is the point after which the job cannot be killed."""
         if not self._state.is_decided:
             committer.prepare()
         self.record(Became(JobStatus.PUBLISHING, _now_ms()))
@@ -162,11 +179,18 @@ class JobCoordinator:
                 raise JobError(f"task {failure.task}: {failure.why}")
 
     def is_pending(self, task: TaskAttempt) -> bool:
+        """Return whether the task has not been committed yet."""
         return task.name not in self._state.commits
 
     def _run_phase(self, instance: StepInstance, kind: str) -> AttemptFailure | None:
-        """The others go on when a task has no hope, so that a retry has less to do; unless all seem to fail. It ends early with a
-        failure that other tasks can mend: a mapper's file is lost, or a whole step has died, whose record is to be found."""
+        """Run the uncommitted tasks of one phase. Returns None when all are committed.
+
+        When a task exhausts its attempts, the others continue, so that a retry has less to do. JobError is raised at the end, or
+        as soon as FAILED_TASKS_MAX tasks have failed.
+
+        The phase stops early and returns the failure if other tasks can resolve it. Either a map output is unreadable and must be
+        written again, or a step that ran as a whole has crashed and must run task by task to find the record.
+        """
         tasks = [task for task in self._planner.tasks(instance, kind) if self.is_pending(task)]
         scheduler, engine, exhausted = (
             TaskScheduler(tasks, self._spec.settings, self._state.attempts),

@@ -1,4 +1,4 @@
-"""Folders on any file system of fsspec's, and the little in which those differ for a job."""
+"""Directories on any fsspec file system. This module hides the differences in durability and renaming that matter to a job."""
 
 from __future__ import annotations
 
@@ -18,23 +18,24 @@ from loggos.jobs.records import JobError
 
 
 def absolute_url(url: str | os.PathLike[str]) -> str:
-    """The same from any working directory."""
+    """Return a URL or path in a form that does not depend on the working directory."""
     text = os.fspath(url).removeprefix("file://")
     return text if "://" in text else os.path.abspath(os.path.expanduser(text))
 
 
 @lru_cache(256)
 def resolve_url(url: str) -> tuple[Any, str]:
-    """Its file system, and its path there."""
+    """Return the file system of a URL, and the path on it. Raises JobError if the file system is unavailable."""
     try:
         fs, path = fsspec.core.url_to_fs(url) if "://" in url else (fsspec.filesystem("file"), url)
     except (ImportError, ValueError, OSError) as error:
         raise JobError(f"{url} cannot be reached: {error}; install what its scheme needs, or correct it") from None
-    fs.dircache.use_listings_cache = False  # other processes write there
+    fs.dircache.use_listings_cache = False  # Other processes write to the same directories.
     return fs, path
 
 
 def has_protocol(fs: Any, protocol: str) -> bool:
+    """Return whether a file system has this fsspec protocol."""
     return protocol in ((fs.protocol,) if isinstance(fs.protocol, str) else fs.protocol)
 
 
@@ -47,7 +48,10 @@ def _sync(path: str) -> None:
 
 
 class FsDirectory:
-    """`renames_atomically`: a folder, in one step, and never onto another."""
+    """A directory on an fsspec file system. Methods take names relative to it, and "" means the directory itself.
+
+    `renames_atomically` is true if the file system renames a directory in one step, and never onto an existing one.
+    """
 
     def __init__(self, url: str) -> None:
         self.url, (self.fs, self.path) = url, resolve_url(url)
@@ -55,23 +59,29 @@ class FsDirectory:
         self.renames_atomically = self._is_local or self._is_loggos
 
     def path_of(self, name: str) -> str:
+        """Return the full path of a name."""
         return posixpath.join(self.path, name) if name else self.path
 
     def exists(self, name: str = "") -> bool:
+        """Return whether the name exists. An I/O error is raised."""
         try:
-            self.fs.info(self.path_of(name))  # `exists` says no when it cannot ask
+            self.fs.info(self.path_of(name))  # fsspec's `exists` would return False on an I/O error.
         except FileNotFoundError:
             return False
         return True
 
     def make(self, name: str = "") -> None:
+        """Create a directory and its missing parents."""
         self.fs.makedirs(self.path_of(name), exist_ok=True)
         if self._is_local:
             _sync(posixpath.dirname(self.path_of(name)))
 
     @contextmanager
     def open_for_write(self, name: str, *, is_intermediate: bool = False) -> Iterator[IO[bytes]]:
-        """Durable at its end. Where the file system can say so, its folder is not made: a killed job's stays gone."""
+        """Open a file for writing. It is durable when the context exits. On Loggos, an intermediate file gets two replicas.
+
+        Where the file system allows it, a missing parent is not created, so that a killed job's directory stays deleted.
+        """
         options = {"create_parent": False, "replication": 2 if is_intermediate else None} if self._is_loggos else {}
         with self.fs.open(self.path_of(name), "wb", **options) as file:
             yield file
@@ -80,14 +90,16 @@ class FsDirectory:
             _sync(posixpath.dirname(self.path_of(name)))
 
     def copy_in(self, name: str, fs: Any, path: str) -> None:
+        """Copy a file from any file system to `name`."""
         with fs.open(path, "rb") as source, self.open_for_write(name) as file:
             shutil.copyfileobj(source, file, BLOCK_BYTES)
 
     def read(self, name: str, start: int | None = None, end: int | None = None) -> bytes:
+        """Return the content of a file, or a byte range of it."""
         return bytes(self.fs.cat_file(self.path_of(name), start=start, end=end))
 
     def checksum(self, name: str) -> tuple[int, int]:
-        """Size and CRC-32C."""
+        """Return a file's size and CRC-32C."""
         size = crc = 0
         with self.fs.open(self.path_of(name), "rb") as file:
             while block := file.read(BLOCK_BYTES):
@@ -95,6 +107,7 @@ class FsDirectory:
         return size, crc
 
     def move(self, name: str, to: FsDirectory, other: str) -> None:
+        """Rename `name` to `other` in the directory `to`. Between different types of file system, it is copied instead."""
         old, new = self.path_of(name), to.path_of(other)
         if type(to.fs) is not type(self.fs):
             to.copy_in(other, self.fs, old)
@@ -107,7 +120,9 @@ class FsDirectory:
             self.fs.mv(old, new)
 
     def remove(self, name: str = "") -> None:
-        """An attempt that is being stopped may still be writing in there."""
+        """Delete a file, or the whole directory. A local directory is renamed first, because a stopping attempt may still write
+        into it.
+        """
         with suppress(FileNotFoundError):
             if not self._is_local:
                 self.fs.rm(self.path_of(name), recursive=True)

@@ -1,6 +1,8 @@
-"""What passes between tasks: frames (size u32, CRC-32C u32, payload). A *run* is frames whose records are in order.
+"""The format of intermediate data: frames of a size (u32), a CRC-32C (u32) and a payload. A run is a sequence of frames with
+sorted records.
 
-Unpickling runs code, and others may be able to write where a job works: so what is pickled is signed, and checked first.
+Unpickling runs code, and other users may have write access to a job's working directory. Every pickle is therefore signed, and
+its signature is verified before it is loaded.
 """
 
 from __future__ import annotations
@@ -19,15 +21,19 @@ from loggos.jobs.shipping import pickle_by_value
 
 SIGNATURE_BYTES: Final = 32
 _HEAD: Final = struct.Struct(">II")
-Run = Iterator[bytes]  # payloads
+Run = Iterator[bytes]  # yields the payloads of the frames
 
 
 def header(payload: bytes) -> bytes:
+    """Return the header of the frame with this payload."""
     return _HEAD.pack(len(payload), crc32c(payload))
 
 
 def read_payloads(read: Callable[[int, int], bytes], start: int, end: int, what: str) -> Run:
-    """One read for each, and no file kept open: a reducer has thousands of runs."""
+    """Yield the payloads of the frames in a byte range. Raises JobError if one is corrupt.
+
+    Each frame takes one call of `read`, and no file stays open, because a reducer may have thousands of runs.
+    """
     ahead = read(start, start + _HEAD.size) if start < end else b""
     while start < end:
         size, crc = _HEAD.unpack(ahead) if len(ahead) == _HEAD.size else (0, -1)
@@ -40,10 +46,12 @@ def read_payloads(read: Callable[[int, int], bytes], start: int, end: int, what:
 
 
 def sign(secret: bytes, data: bytes) -> bytes:
+    """Return the data, prefixed by its HMAC-SHA256."""
     return hmac.digest(secret, data, "sha256") + data
 
 
 def verify(secret: bytes, data: bytes) -> memoryview:
+    """Return signed data without its signature. Raises JobError if the signature is wrong."""
     body = memoryview(data)[SIGNATURE_BYTES:]
     if not hmac.compare_digest(data[:SIGNATURE_BYTES], hmac.digest(secret, body, "sha256")):
         advice = "only who started it can go on with it; on another machine, copy job.key from $LOGGOS_JOBS there"
@@ -52,11 +60,13 @@ def verify(secret: bytes, data: bytes) -> memoryview:
 
 
 def dumps(secret: bytes, value: object) -> bytes:
+    """Pickle and sign a value."""
     pickler = pickle.Pickler(out := io.BytesIO(), 5)
-    pickler.fast = True  # without its memo it is several times as fast
+    pickler.fast = True  # Pickling without the memo is several times faster.
     try:
         pickler.dump(value)
-    except (pickle.PicklingError, AttributeError, ValueError):  # of a class that the job's own file defines, or with cycles
+    # The value has cycles, or a class that the job's own file defines.
+    except (pickle.PicklingError, AttributeError, ValueError):
         return sign(secret, pickle_by_value(value))
     data = out.getvalue()
     # The inline engine can name a class of the main program, but a worker that resumes the job could not import it.
@@ -64,4 +74,5 @@ def dumps(secret: bytes, value: object) -> bytes:
 
 
 def loads(secret: bytes, payload: bytes) -> Any:
+    """Verify and unpickle a payload."""
     return pickle.loads(verify(secret, payload))

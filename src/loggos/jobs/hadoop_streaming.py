@@ -1,4 +1,4 @@
-"""Hadoop Streaming's command line as a job. What would change the result and is not there is refused by its name."""
+"""Parses Hadoop Streaming's command line into a job. An unsupported option that would change the result is rejected by name."""
 
 from __future__ import annotations
 
@@ -39,6 +39,8 @@ _ONLY_TABS: Final = ("textoutputformat.separator", "input.field.separator")
 
 
 class StreamingJob(NamedTuple):
+    """A parsed streaming command: the job, and the arguments for running it."""
+
     job: Job
     inputs: list[str]
     output: str
@@ -46,7 +48,10 @@ class StreamingJob(NamedTuple):
 
 
 def to_cluster_url(path: str) -> str:
-    """As Hadoop means it: without a scheme, or with hdfs:// and no host, it is the cluster's; relative, in the user's home."""
+    """Convert a Hadoop path to a URL.
+
+    A path without a scheme, or with hdfs:// and no host, is on the cluster. A relative path is in the user's home directory.
+    """
     if path.startswith("file:"):
         return "/" + path.removeprefix("file:").lstrip("/")
     path = path.removeprefix("hdfs://") if path.startswith("hdfs:///") else path
@@ -108,12 +113,13 @@ def _conf(given: dict[str, list[str]]) -> dict[str, str]:
 
 
 def _side_files(lists: list[str]) -> dict[str, str]:
-    """These are local unless they say otherwise."""
+    """Parse -files or -archives into URLs by name. A path without a scheme is local."""
     named = [each.partition("#") for text in lists for each in text.split(",")]
     return {name or posixpath.basename(url): to_cluster_url(url) if ":" in url else url for url, _, name in named}
 
 
 def parse_streaming_args(words: Sequence[str]) -> StreamingJob:
+    """Parse the arguments of a streaming command. Raises JobError if they are invalid or unsupported."""
     given = _options(words)
     conf, archives = _conf(given), _side_files(given["archives"])
     fields = conf.get("num.key.fields.for.partition")

@@ -1,4 +1,4 @@
-"""A job from what names it: FILE.py:NAME, "sort", or the words of a streaming command."""
+"""Loads a job from its reference: FILE.py:NAME, "sort", or the arguments of a streaming command."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ from loggos.jobs.shipping import add_import_paths
 
 
 def load_job(code: Sequence[str]) -> Job:
-    """What a file defines is sent to workers whole, for they cannot import it; they import what it imports."""
+    """Return the job that `code` refers to. Raises JobError if it cannot be loaded.
+
+    Workers cannot import the job's file, so its definitions are pickled by value. They do import the modules that the file
+    imports.
+    """
     if not code:
         raise JobError("this job has no name at the top of a file: let its program call run(…, id=…) again")
     if len(code) > 1:

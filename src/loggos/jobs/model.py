@@ -1,4 +1,4 @@
-"""What users write.
+"""The API for writing jobs.
 
 @loggos.job
 class words:
@@ -27,18 +27,22 @@ from loggos.jobs.steps.functions import FunctionStep
 from loggos.jobs.steps.sorting import SortStep
 
 Url = str | os.PathLike[str]
-LOADING: Final[list[str]] = []  # the file that is being read for its jobs, which must not run one meanwhile
+LOADING: Final[list[str]] = []  # the file that is being loaded for its jobs, which must not run one meanwhile
 
 
 @dataclass(frozen=True)
 class Job:
-    """`code`: as in Spec."""
+    """A MapReduce job of one or more steps.
+
+    `@loggos.job` creates one. `code` is the reference from which it can be loaded again.
+    """
 
     stages: tuple[Stage, ...]
     code: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, step: Step, code: tuple[str, ...] = ()) -> Job:
+        """Return a job that consists of one step."""
         return cls((Stage((step,)),), code)
 
     def _functions(self) -> tuple[FunctionStep, ...]:
@@ -48,35 +52,43 @@ class Job:
         return found
 
     def then(self, other: Job) -> Job:
-        """A job in which the other's records are what this one gives."""
+        """Return a job that runs this job, and then runs `other` on its output records."""
         (both := Job(self.stages + other.stages))._functions()
         return both
 
     def repeat(self, times: int, until: Callable[[Counters], bool] | None = None) -> Job:
-        """A job that does this one on its own output, at most so often. `until` sees the counters of each round. Every round is
-        committed, so a job that is stopped goes on from the last."""
+        """Return a job that runs this job up to `times` times, each round on the output of the round before.
+
+        `until` receives the counters of each round, and ends the repetition by returning true. Every round is committed, so a
+        stopped job resumes after its last complete round.
+        """
         if times < 1 or any(stage.times > 1 for stage in self.stages):
             raise JobError("repeat takes 1 or more times, and a job that does not repeat itself")
         return Job((Stage(self._functions(), times, until),))
 
     @property
     def whole(self) -> tuple[Stage, ...]:
-        """No round knows that it is the last, so one more step writes it out."""
+        """The stages to run. After a stage with `until`, an extra step writes the output, because no round knows that it is the
+        last.
+        """
         if self.stages[-1].until is None:
             return self.stages
         last = type("output", (), {"map": lambda self, record: [record], "output": self._functions()[-1].output})
         return (*self.stages, Stage((FunctionStep(last),)))
 
     def run(self, input: Url | Sequence[Url], output: Url, **options: Any) -> runner.JobResult:
-        """To its end, or JobError. `options`: `id`, `cluster`, `engine`, `workers`, `told`, and the settings of docs/guides/jobs.md.
-        With the `id` of a job that was stopped, that one goes on."""
+        """Run the job to completion and return its result. Raises JobError unless it succeeds.
+
+        `options` are `id`, `cluster`, `engine`, `workers`, and the settings in docs/guides/jobs.md. The `id` of a stopped job
+        resumes that job.
+        """
         if LOADING:
             raise JobError(f'{LOADING[0]} runs a job when it is imported: do that under `if __name__ == "__main__":`')
         inputs = [os.fspath(each) for each in ([input] if isinstance(input, str | os.PathLike) else input)]
         return runner.run(self.whole, self.code or self._found(), inputs, os.fspath(output), **options)
 
     def _found(self) -> tuple[str, ...]:
-        """Its name at the top of a file, if it has one."""
+        """Return the job's reference as FILE:NAME if a module's global variable holds it, or else ()."""
         for module in [sys.modules.get(name) for name in ("__main__", self._functions()[0].kind.__module__)]:
             names = [name for name, value in getattr(module, "__dict__", {}).items() if value is self]
             if names and (file := getattr(module, "__file__", None)):
@@ -84,11 +96,12 @@ class Job:
         return ()
 
     def named(self, code: str) -> Job:
+        """Return a copy of the job with this reference."""
         return replace(self, code=(code,))
 
 
 def job(kind: type) -> Job:
-    """Makes a job of a class with `map`, and perhaps `combine`, `partition`, `sort` and `reduce` (docs/guides/jobs.md)."""
+    """Make a job from a class with `map`, and optionally `combine`, `partition`, `sort` and `reduce` (docs/guides/jobs.md)."""
     if not isinstance(kind, type):
         raise JobError("@loggos.job stands before a class with `def map(self, record)`")
     return Job.of(FunctionStep(kind))

@@ -1,7 +1,8 @@
-"""From committed files to the job's output. Each step may be done again by the next coordinator.
+"""Commits a job's output, like Hadoop's FileOutputCommitter. Every step is idempotent, so the next coordinator can repeat it.
 
-Where a folder can be renamed, the output is put together inside the job's folder, _SUCCESS included, and appears by one rename; a
-kill removes that folder. Elsewhere file after file is moved, no file of another's is replaced, and _SUCCESS comes last.
+If the file system renames directories atomically, the output is assembled inside the working directory, including _SUCCESS, and
+appears by one rename. A kill deletes the working directory. On other file systems the files are moved one by one, no existing
+file is replaced, and _SUCCESS is written last.
 """
 
 from __future__ import annotations
@@ -17,21 +18,25 @@ OUT: Final = "out"
 
 
 def check_output_absent(output: FsDirectory) -> None:
+    """Raise JobError if the output directory exists."""
     if output.exists():
         raise JobError(f"the output {output.url} exists, and a job replaces nothing: remove it, or name another")
 
 
 class OutputCommitter:
+    """Moves the committed files of a job to its output directory."""
+
     def __init__(self, work: FsDirectory, output: FsDirectory, made: list[OutputFile]) -> None:
         self._work, self._output, self._made = work, output, made
 
     def prepare(self) -> None:
-        """What nobody sees."""
+        """Assemble the output as far as that is possible without making anything visible."""
         check_output_absent(self._output)
         if self._output.renames_atomically:
             self._move_all(self._work, f"{OUT}/")
 
     def publish(self) -> None:
+        """Make the output visible."""
         if not self._output.renames_atomically:
             self._move_all(self._output, "")
         elif self._work.exists(f"{OUT}/{SUCCESS}"):

@@ -1,4 +1,4 @@
-"""What a task gives, as the bytes of a file."""
+"""The output formats, which encode a task's records as text, CSV, JSON Lines or bytes."""
 
 from __future__ import annotations
 
@@ -154,14 +154,14 @@ _PLAIN: Final = {str, int, float}
 
 
 def plain_lines(keys: Sequence[Any], values: Sequence[Any]) -> bytes:
-    """Of pairs of text and numbers, in one call; nothing if there are others."""
+    """Encode pairs of strings and numbers as tab-separated lines in one call. Returns b"" if any field has another type."""
     fields = [None] * (2 * len(keys))
     fields[::2], fields[1::2] = keys, values
     return ("%s\t%s\n" * len(keys) % tuple(fields)).encode(errors="surrogateescape") if {*map(type, fields)} <= _PLAIN else b""
 
 
 def _text(items: list[Any]) -> bytes:
-    """A line for each; a tuple's fields with tabs between them."""
+    """Encode each record as one line, with tabs between the fields of a tuple."""
     if {*map(type, items)} == {tuple} and {*map(len, items)} == {2} and (text := plain_lines(*zip(*items, strict=True))):
         return text
     return "\n".join([*map(_field, items), ""]).encode(errors="surrogateescape")
@@ -227,16 +227,18 @@ ENCODERS: Final[dict[str, Callable[[Warn], Encoder]]] = {  # each makes the enco
 
 
 class OutputWriter:
-    """One file that a task writes."""
+    """Writes one output file of a task, and tracks its size and CRC-32C."""
 
     def __init__(self, file: IO[bytes], stored_as: str, name: str) -> None:
         self._file, self._stored_as, self.name = file, stored_as, name
         self.size = self._crc = 0
 
     def write(self, data: bytes) -> None:
+        """Append bytes to the file."""
         self._file.write(data)
         self.size, self._crc = self.size + len(data), crc32c(data, self._crc)
 
     @property
     def made(self) -> OutputFile:
+        """The description of the file for the task's commit."""
         return OutputFile(self._stored_as, self.name, self.size, self._crc)

@@ -1,4 +1,6 @@
-"""What coordinator, ledger and workers say to each other."""
+"""The data that the coordinator, the ledger and the workers exchange. Field names and field order are stored, and must not
+change.
+"""
 
 from __future__ import annotations
 
@@ -7,17 +9,17 @@ import msgspec
 from loggos.base.errors import LoggosError
 from loggos.jobs.limits import REDUCERS_MAX
 
-MAP, REDUCE, WHOLE = "m", "r", "w"  # kinds of task; the last is a whole step, for an engine with a shuffle of its own
+MAP, REDUCE, WHOLE = "m", "r", "w"  # The kinds of task. WHOLE is an entire step, for an engine with its own shuffle.
 SKIPPED = "loggos:skipped records"
 Counters = dict[str, int]
 
 
 class JobError(LoggosError):
-    """A job cannot be run as it is, or has not come to its end; the message says why, and how to go on."""
+    """A job is invalid or did not succeed. The message gives the reason and the next step."""
 
 
 class JobSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """docs/guides/jobs.md says what each means."""
+    """The settings of a job, which docs/guides/jobs.md describes."""
 
     format: str = ""
     encoding: str = ""
@@ -44,12 +46,18 @@ class JobSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
                 raise JobError(f"a side file cannot be called {name!r}: give it a plain file name")
 
 
-CHANGEABLE = ("attempts", "skip", "speculate", "timeout_s", "memory_bytes", "encoding")  # when a job goes on
+# the settings that may change when a job is resumed
+CHANGEABLE = ("attempts", "skip", "speculate", "timeout_s", "memory_bytes", "encoding")
 
 
 class JobSpec(msgspec.Struct, frozen=True):
-    """`code`: how its steps are had again: FILE:NAME, or the words of a streaming command; none if only its program can.
-    `work`: the URL of its own folder. `directory`, `import_paths`: where its program ran, and found its own modules."""
+    """Everything that is needed to run or resume a job.
+
+    - `code`: the reference from which the job is loaded, either FILE:NAME or the arguments of a streaming command. It is empty if
+      only the original program can supply the job.
+    - `work`: the URL of the job's working directory.
+    - `directory` and `import_paths`: the current directory and the import paths of the program that ran the job.
+    """
 
     id: str
     name: str
@@ -63,7 +71,7 @@ class JobSpec(msgspec.Struct, frozen=True):
 
 
 class PartitionColumn(msgspec.Struct, frozen=True, array_like=True):
-    """A column that has one value in a whole Parquet file, taken from the name of a folder above it."""
+    """A column that has one value in a whole Parquet file, taken from the name of a parent directory."""
 
     name: str
     value: str | int | None
@@ -71,7 +79,10 @@ class PartitionColumn(msgspec.Struct, frozen=True, array_like=True):
 
 
 class InputRange(msgspec.Struct, frozen=True, array_like=True):
-    """The records that begin in these bytes of a file, or these offsets of a partition. `url`: names the file system."""
+    """The records that begin in a byte range of a file, or in an offset range of a partition.
+
+    `url` identifies the file system.
+    """
 
     url: str
     path: str
@@ -87,7 +98,7 @@ Split = tuple[InputRange, ...]
 
 
 class StepPlan(msgspec.Struct, frozen=True):
-    """Of one step. `bounds`: where each reducer's keys begin, if they are ranges."""
+    """The plan of one step. `bounds` holds the keys that separate the reducers, if the step partitions by range."""
 
     splits: tuple[Split, ...]
     reducers: int
@@ -95,7 +106,7 @@ class StepPlan(msgspec.Struct, frozen=True):
 
 
 class OutputFile(msgspec.Struct, frozen=True, array_like=True):
-    """A file in the job's folder. `name`: in the output; "" for what the next step reads."""
+    """A file in the working directory. `name` is its name in the job's output, or "" if it is input for the next step."""
 
     file: str
     name: str
@@ -104,7 +115,11 @@ class OutputFile(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AttemptFailure(msgspec.Struct, frozen=True):
-    """`number`: of the record in its task, from 1; 0 if none is to blame, or none is known. `is_death`: of the worker."""
+    """Why an attempt failed.
+
+    `number` is the position of the responsible record in its task, from 1, or 0 if none is known. `is_death` is true if the
+    worker or a command died.
+    """
 
     why: str
     task: str = ""
@@ -113,26 +128,32 @@ class AttemptFailure(msgspec.Struct, frozen=True):
     record: str = ""
     file: str = ""
     is_death: bool = False
-    is_passing: bool = False  # it lies with a disk or a network, so it is worth a wait
-    unread: str = ""  # the file of a map task that a reducer could not read
+    is_passing: bool = False  # a transient disk or network error, so the retry is delayed
+    unread: str = ""  # the map output file that a reducer could not read
     hot_key: str = ""  # describes the largest key that the reducer held
 
 
 class AttemptResult(msgspec.Struct, frozen=True):
-    """What an attempt made. `runs`: in `shuffle`, one after another: partition and size."""
+    """The output of a successful attempt. `runs` gives the partition and size of each consecutive run in the file `shuffle`."""
 
     counters: Counters = {}
     made: tuple[OutputFile, ...] = ()
     shuffle: str = ""
     runs: tuple[tuple[int, int], ...] = ()
     skipped: tuple[AttemptFailure, ...] = ()
-    carried: tuple[tuple[int, list[bytes]], ...] = ()  # instead, for an engine's own shuffle: partition and payloads
-    logs: tuple[tuple[str, str], ...] = ()  # task name, and its warnings and its commands' stderr
+    carried: tuple[tuple[int, list[bytes]], ...] = ()  # (partition, payloads) in place of `runs`, for an engine's own shuffle
+    logs: tuple[tuple[str, str], ...] = ()  # (task name, its warnings and its commands' stderr)
 
 
 class TaskAttempt(msgspec.Struct, frozen=True):
-    """One attempt. `code`: its step, pickled. `plan`: with only its own split. `runs`: file, start, end. `is_careful`: it says
-    before each record which that is. `deadly`: records that it leaves out."""
+    """Everything that a worker needs for one attempt at a task.
+
+    - `code`: the pickled step.
+    - `plan`: the step's plan, reduced to this task's split.
+    - `runs`: the file, start and end of each run that a reducer reads.
+    - `is_careful`: the attempt reports each record before processing it, so that a crash identifies the record.
+    - `deadly`: the records to skip because they crashed earlier attempts.
+    """
 
     spec: JobSpec
     secret: bytes
@@ -147,24 +168,27 @@ class TaskAttempt(msgspec.Struct, frozen=True):
     attempt: int = 0
     is_careful: bool = False
     deadly: tuple[AttemptFailure, ...] = ()
-    carried: tuple[list[bytes], ...] | None = None  # where the engine shuffles: a reducer's runs, and none for a mapper
+    carried: tuple[list[bytes], ...] | None = None  # with an engine's own shuffle, a reducer's runs, or () for a mapper
     run_id: str = ""  # differs between two runs of one job, whose modules may have been edited in between
 
     @property
     def name(self) -> str:
+        """The task's name, which is the same for all its attempts."""
         return task_name(self.step, self.kind, self.number)
 
     @property
     def hosts(self) -> tuple[str, ...]:
-        """That hold a mapper's first block."""
+        """The hosts that store a map task's first block."""
         return self.plan.splits[0][0].hosts if self.kind == MAP else ()
 
 
 def task_name(step: int, kind: str, number: int) -> str:
+    """Return a task's name, such as "1-m-00003". `step` counts from 0."""
     return f"{step + 1}-{kind}-{number:05}"
 
 
 def sum_counters(all: list[Counters]) -> Counters:
+    """Add up counters by name, and return them sorted by name."""
     total: Counters = {}
     for counters in all:
         for name, count in counters.items():

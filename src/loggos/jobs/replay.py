@@ -1,4 +1,4 @@
-"""One task of a job again, in this process, with the code as it is by now. It is not committed, and skips nothing."""
+"""Runs one task of a job again in this process, with the current code, for debugging. It commits nothing and skips no record."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from loggos.jobs.task_planner import TaskPlanner
 
 
 def replay_task(ledger: Ledger, name: str, debugs: bool = False) -> AttemptFailure | None:
+    """Run a task of the job's current step, and return its failure or None. With `debugs`, a failure opens pdb."""
     state = ledger.state
     if state.status in (JobStatus.SUCCEEDED, JobStatus.KILLED) or not state.plans:
         raise JobError(f"the job {ledger.job} has no folder with its tasks: only one that has failed or runs is replayed")

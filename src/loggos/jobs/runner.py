@@ -1,4 +1,4 @@
-"""Puts a run together: the book that has the job or is to have it, its Spec, an engine, a coordinator."""
+"""Sets up and runs a job: it chooses the ledger backend, builds the JobSpec, and starts an engine and a coordinator."""
 
 from __future__ import annotations
 
@@ -31,7 +31,9 @@ _ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
 
 class JobResult(NamedTuple):
-    """`files`: in the output, by name. `skipped`: the first few records of each task that were."""
+    """The result of a successful job. `files` lists the names in the output. `skipped` has the first few skipped records of each
+    task.
+    """
 
     id: str
     output: str
@@ -41,7 +43,11 @@ class JobResult(NamedTuple):
 
 
 def backend_for(job: str, cluster: str) -> LedgerBackend:
-    """A job that this machine knows is where it was begun, unless its cluster is named anew."""
+    """Open the backend that holds, or will hold, a job's ledger.
+
+    A job with a local ledger stays local. Otherwise `cluster` is used, or else the cluster on which this machine last ran the
+    job.
+    """
     if not _ID.fullmatch(job):
         raise JobError(f"{job!r} cannot be a job's id: use up to 100 letters, digits and .-_")
     local = LocalBackend()
@@ -59,7 +65,7 @@ def _cluster_of(urls: Sequence[str]) -> str:
 
 
 def _canonical_url(url: str, backend: Any) -> str:
-    """The same for every process, whatever its environment."""
+    """Return a URL that means the same in every process, regardless of its environment."""
     if url.startswith("loggos:///"):
         return f"loggos://{backend.cluster.partition('/')[0]}{url.removeprefix('loggos://')}"
     return (
@@ -68,7 +74,7 @@ def _canonical_url(url: str, backend: Any) -> str:
 
 
 def _spec(ledger: Ledger, name: str, code: tuple[str, ...], urls: list[str], settings: dict[str, Any]) -> JobSpec:
-    """`urls`: the inputs, then the output."""
+    """Build the specification of a fresh or resumed job. `urls` holds the inputs, followed by the output."""
     *inputs, output = [_canonical_url(url, ledger.backend) for url in urls]
     side = {each: _canonical_url(os.fspath(url), ledger.backend) for each, url in settings.get("side_files", {}).items()}
     try:
@@ -102,7 +108,8 @@ def run(
     told: Callable[[LedgerEntry, JobState], None] = lambda entry, state: None,
     **settings: Any,
 ) -> JobResult:
-    job = id or f"job_{time.time_ns() // 1_000_000}_{secrets.randbelow(10_000):04}"  # as Hadoop's, which tools look for
+    """Run or resume a job, and return its result. Raises JobError unless it succeeds."""
+    job = id or f"job_{time.time_ns() // 1_000_000}_{secrets.randbelow(10_000):04}"  # Hadoop's format, which tools search for
     name = "+".join([step.name for stage in stages for step in stage.steps])
     cluster = cluster or _cluster_of([output, *inputs, *map(os.fspath, settings.get("side_files", {}).values())])
     engine = create_engine(engine, workers) if isinstance(engine, str) else engine
@@ -119,7 +126,7 @@ def run(
         except JobError:
             if ledger.state.plans or ledger.state.status is not JobStatus.FAILED:
                 raise
-            with suppress(OSError, LoggosError):  # a mistyped path has nothing to go on with, and must not use up the id
+            with suppress(OSError, LoggosError):  # A job with a mistyped path has nothing to resume, and must not use up its id.
                 clean_up(spec)
             backend.delete(job)
             raise JobError(f"the job cannot begin: {ledger.state.why}") from None

@@ -1,7 +1,8 @@
-"""Which attempt goes to a free worker, for the tasks of one phase. Pure: it is told the time.
+"""Assigns the tasks of one phase to free workers. It does no I/O, and takes the time as an argument.
 
-First what waits, and of that what lies on the worker's host; then a second attempt at a straggler. A task that has failed is
-tried again carefully, so that even a death names its record; a record that kills twice is left out, if the job allows that.
+Waiting tasks come first, preferably those whose data is on the worker's host. After them, a straggler gets a speculative attempt.
+A failed task is retried in careful mode, so that even a crash identifies its record. A record that crashes a mapper twice is
+skipped, if the job allows that.
 """
 
 from __future__ import annotations
@@ -15,30 +16,36 @@ from msgspec.structs import replace
 from loggos.jobs.limits import RETRY_S, STRAGGLER_FACTOR, STRAGGLER_S
 from loggos.jobs.records import MAP, AttemptFailure, JobSettings, TaskAttempt
 
-AttemptKey = tuple[str, int]  # of an attempt: its task's name, and its number
-FreeSlot = tuple[str, Collection[str]]  # room for an attempt: a worker, and the names of its machine
+AttemptKey = tuple[str, int]  # identifies an attempt: (task name, attempt number)
+FreeSlot = tuple[str, Collection[str]]  # capacity for one attempt: (worker, the names of its host)
 
 
 def key_of(task: TaskAttempt) -> AttemptKey:
+    """Return the key that identifies an attempt."""
     return task.name, task.attempt
 
 
 class TaskScheduler:
-    """`left`: the tasks that are not committed. `before`: attempts of earlier phases, of which a late one must not be taken for
-    one of these."""
+    """Schedules one phase. `left` holds the tasks that have neither succeeded nor exhausted their attempts.
+
+    Attempt numbers start after `before`, so that a late result from an earlier phase is not mistaken for one of this phase.
+    """
 
     def __init__(self, tasks: Iterable[TaskAttempt], settings: JobSettings, before: int = 0) -> None:
         self.left, self._settings = {task.name: task for task in tasks}, settings
         self._before = before
-        self._waiting = dict.fromkeys(self.left, 0.0)  # not before
+        self._waiting = dict.fromkeys(self.left, 0.0)  # the earliest start time of each task
         self._hosts = {name: task.hosts for name, task in self.left.items()}
-        self._running: dict[AttemptKey, float] = {}  # since
+        self._running: dict[AttemptKey, float] = {}  # the start time of each attempt
         self._tries, self._failures = Counter[str](), Counter[str]()
         self._deaths = Counter[tuple[str, int]]()  # by task and record
         self._durations_s: list[float] = []
 
     def assign(self, free: Sequence[FreeSlot], now_s: float) -> Iterator[tuple[TaskAttempt, str]]:
-        """Attempts and their workers. One with nothing on its host does not take what lies on another's that is free."""
+        """Yield the attempts to start, each with its worker.
+
+        Workers with local data choose first, so that no other worker takes a task that a free worker could run locally.
+        """
         left = list(free)
         while left:
             wanted = {host for name in self._waiting for host in self._hosts[name]}
@@ -48,7 +55,7 @@ class TaskScheduler:
             yield task, slot[0]
 
     def next(self, hosts: Collection[str], now_s: float) -> TaskAttempt | None:
-        """`hosts`: the names of the worker's machine."""
+        """Start and return the next attempt for a worker whose host has these names, or return None."""
         ready = [name for name, at_s in self._waiting.items() if at_s <= now_s]
         near = (name for name in ready if any(host in hosts for host in self._hosts[name]))
         if (name := next(near, ready[0]) if ready else self._straggler(now_s)) is None:
@@ -66,14 +73,15 @@ class TaskScheduler:
         return next((name for (name, _), at_s in self._running.items() if now_s - at_s > long_s and self._tries[name] == 1), None)
 
     def running(self) -> list[AttemptKey]:
+        """Return the keys of the running attempts."""
         return list(self._running)
 
     def is_running(self, key: AttemptKey) -> bool:
-        """Does anybody wait for this attempt?"""
+        """Return whether the attempt is still running, and so whether its result is wanted."""
         return key in self._running
 
     def done(self, key: AttemptKey, now_s: float) -> list[AttemptKey]:
-        """Gives its rivals, which are to be stopped."""
+        """Record a success. Returns the task's other running attempts, which the caller must stop."""
         insort(self._durations_s, now_s - self._running.pop(key))
         del self.left[key[0]]
         duplicates = [other for other in self._running if other[0] == key[0]]
@@ -82,7 +90,7 @@ class TaskScheduler:
         return duplicates
 
     def failed(self, key: AttemptKey, failure: AttemptFailure, now_s: float) -> bool:
-        """Gives whether there is hope for its task."""
+        """Record a failure. Returns False if the task has exhausted its attempts, and True if it can still succeed."""
         del self._running[key]
         name, task = key[0], self.left[key[0]]
         self._failures[name] += 1

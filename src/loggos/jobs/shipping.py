@@ -1,4 +1,6 @@
-"""How a job's code reaches a worker: its own file is pickled by value, and its other modules are found by its import paths."""
+"""Ships a job's code to workers. The job's own file is pickled by value, and its other modules are found through its import
+paths.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +42,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, thing: Any) -> Any:
         if isinstance(thing, CodeType):  # cloudpickle drops the name of the file, which tracebacks need
             return marshal.loads, (marshal.dumps(thing),)
-        if type(thing) is _CACHED and not _is_importable(thing):  # pickle would send only its name
+        if type(thing) is _CACHED and not _is_importable(thing):  # Pickle would store only its name.
             return _cached, (thing.__wrapped__, thing.cache_parameters())
         is_dispatcher = type(thing) is FunctionType and thing.__code__ is _DISPATCHER_CODE
         if is_dispatcher and not _is_importable(thing):  # its cache holds weak references
@@ -53,7 +55,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 def pickle_by_value(thing: object) -> bytes:
-    """Pickle it together with the functions and classes that a worker cannot import."""
+    """Pickle an object together with the functions and classes that a worker cannot import."""
     out = io.BytesIO()
     _Pickler(out).dump(thing)
     return out.getvalue()
@@ -64,14 +66,16 @@ def _is_site_packages(path: str) -> bool:
 
 
 def import_paths() -> tuple[str, ...]:
-    """Return the folders and archives on sys.path that are not part of the Python installation."""
+    """Return the directories and archives on sys.path that are not part of the Python installation."""
     paths = dict.fromkeys(map(os.path.abspath, sys.path))
     library = sysconfig.get_path("stdlib")
     return tuple(path for path in paths if os.path.exists(path) and not path.startswith(library) and not _is_site_packages(path))
 
 
 def add_import_paths(paths: Iterable[str]) -> None:
-    """Put them after the standard library, which a file such as select.py must not hide, and before installed packages."""
+    """Add paths to sys.path after the standard library, which a file such as select.py must not hide, and before installed
+    packages.
+    """
     at = next((place for place, path in enumerate(sys.path) if _is_site_packages(path)), len(sys.path))
     sys.path[at:at] = [path for path in dict.fromkeys(paths) if path not in sys.path]
 

@@ -1,5 +1,4 @@
-"""What the tasks of a step are. Its plan is made once and kept, so every coordinator and every engine works on the same
-splits."""
+"""Divides a step into tasks. A step's plan is made once and stored, so every coordinator and engine works on the same splits."""
 
 from __future__ import annotations
 
@@ -35,7 +34,7 @@ from loggos.jobs.shipping import pickle_by_value
 
 
 class StepInstance(NamedTuple):
-    """A step in its place in the job."""
+    """A step at its position in the job. A repeated step has one instance per round."""
 
     number: int
     step: Step
@@ -44,6 +43,7 @@ class StepInstance(NamedTuple):
 
 
 def pickle_step(step: Step) -> bytes:
+    """Pickle a step for the workers. Raises JobError if it refers to something that cannot be pickled."""
     try:
         return pickle_by_value(step)
     except (TypeError, AttributeError, pickle.PicklingError) as error:
@@ -51,11 +51,14 @@ def pickle_step(step: Step) -> bytes:
 
 
 class TaskPlanner:
+    """Derives plans, tasks and lists of files from a job's ledger."""
+
     def __init__(self, ledger: Ledger, spec: JobSpec) -> None:
         self._state, self._secret, self._spec, self._work = ledger.state, ledger.secret, spec, FsDirectory(spec.work)
         self._run_id = secrets.token_hex(8)
 
     def plan(self, instance: StepInstance) -> Planned:
+        """Compute and store a step's plan, and return the ledger entry that refers to it."""
         settings, step = self._spec.settings, instance.step
         format = settings.format or step.format
         all = (
@@ -71,7 +74,9 @@ class TaskPlanner:
         return Planned(instance.number, step.name, name, len(all), reducers)
 
     def _input_splits(self, format: str, lines_per_split: int) -> tuple[Split, ...]:
-        """Side files are copied, so that all attempts see the same."""
+        """Return the first step's splits, and create the working directory. Side files are copied there, so all attempts see the
+        same content.
+        """
         found = splits.compute_splits(self._spec, format, self._work, lines_per_split)
         try:
             self._work.make()
@@ -104,7 +109,7 @@ class TaskPlanner:
         )
 
     def tasks(self, instance: StepInstance, kind: str) -> list[TaskAttempt]:
-        """Those that reduce, once all that map are committed."""
+        """Return a step's tasks of one kind. Reduce tasks are complete only once all map tasks are committed."""
         stored = self._work.read(self._state.plans[instance.number].file)
         plan = msgspec.msgpack.decode(frames.verify(self._secret, stored), type=StepPlan)
         whole = TaskAttempt(
@@ -129,27 +134,33 @@ class TaskPlanner:
         return [replace(reduce_of(whole, number), runs=tuple(own)) for number, own in enumerate(runs)]
 
     def tasks_to_rerun(self, step: int, file: str) -> tuple[str, ...]:
-        """The map task that wrote it, and all whose files are gone. And the step's reducers: a mapper that draws lots gives other
-        pairs the next time."""
+        """Return the tasks that must run again because a map output file is unreadable.
+
+        These are the map task that wrote it, all map tasks whose files are missing, and the step's committed reducers. The
+        reducers run again because a nondeterministic mapper may produce different pairs the second time.
+        """
         commits, planned = self._state.commits, self._state.plans[step]
         files = {(name := task_name(step, MAP, number)): commits[name].shuffle for number in range(planned.maps)}
         maps = [name for name, own in files.items() if own == file or (own and not self._work.exists(own))]
         return (*maps, *[name for number in range(planned.reducers) if (name := task_name(step, REDUCE, number)) in commits])
 
     def obsolete_files(self, step: int) -> list[str]:
-        """The files that nobody reads once this step is committed."""
+        """Return the intermediate files that are not needed once this step is committed."""
         return [done.shuffle for done in self._state.commits_of(step) if done.shuffle] + [
             made.file for made in self._intermediate_files(step - 1)
         ]
 
     def outputs(self) -> list[OutputFile]:
+        """Return the committed files that belong in the job's output."""
         return [made for done in self._state.all_commits() for made in done.made if made.name]
 
 
 def maps_of(whole: TaskAttempt) -> list[TaskAttempt]:
+    """Return the map tasks of a whole-step task, one for each split."""
     plans = [replace(whole.plan, splits=(split,)) for split in whole.plan.splits]
     return [replace(whole, kind=MAP, number=number, plan=plan) for number, plan in enumerate(plans)]
 
 
 def reduce_of(whole: TaskAttempt, number: int) -> TaskAttempt:
+    """Return the reduce task for one partition of a whole-step task."""
     return replace(whole, kind=REDUCE, number=number, plan=replace(whole.plan, splits=()))

@@ -1,10 +1,13 @@
-"""The guided tour: `loggos tour` runs chapters, each a real thing done on a real cluster, and proves what it claims.
+"""The guided tour. Each chapter of `loggos tour` runs a real workload, most of them under faults, and checks its claims against
+the evidence.
 
-- `main`: the chapters and their exit code; `screen`: what a person sees;
-- `lock_chapter`: chapter one, a lock that survives; `worker`: one of its worker processes; `records`: what workers tell;
-- `processes`: the nodes and workers as operating-system processes; `warden`: ends them if the tour is killed;
-- `proofs`, `figures`: pure: records in, verdicts and numbers out; `report`, `charts`: the same as one HTML page.
+    main, screen, report      the command, the terminal output and the HTML report
+    lock_*                    chapter 1: a lock that survives the failure of leaders and holders
+    planning*, balancing_*    chapter 2: capacity planning and load balancing
+    stream_*, copier          chapter 3: text through a topic, and an exactly-once copy
+    job_*                     chapter 4: files and jobs
+    processes, reaper         the node and worker processes, and their clean-up
 
-Nothing here may know how Loggos works inside: nodes are started by the command line, spoken to by public protocols and
-by their console's pages.
+The tour treats nodes as black boxes. It starts them from the command line, and uses only their public protocols and console
+pages.
 """

@@ -1,12 +1,11 @@
-"""Unequal servers on this machine, and one load that several policies serve side by side.
+"""An experiment that compares load-balancing policies on servers of unequal speed.
 
-Every policy has servers of its own, all real HTTP servers on loopback: each works on one request at a time, so requests queue
-there, and some are slower than the others. Their work is sleeping, so that the machine's own speed matters little. Requests
-leave at times that were drawn beforehand, the same for every policy, however late the answers are; a latency counts from that
-time (open loop: nobody waits politely for a slow server). Every policy runs in the same seconds, so what else the machine does
-hits all alike.
+Each policy has its own HTTP servers on loopback. A server handles one request at a time, so requests queue, and some servers are
+slower than others. The work is a sleep, so the speed of the machine matters little.
 
-Must not know: proofs, pages.
+The load is open-loop: requests are sent at precomputed times, which are the same for every policy, however late the responses
+are. Latency counts from the scheduled time. All policies run simultaneously, so other activity on the machine affects them
+equally.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ WORK_PATH: Final = "/work"
 
 
 class PolicyUnderTest(NamedTuple):
-    """A policy as people would call it, and as it is made."""
+    """A policy's display title, and the name and options that create it."""
 
     title: str
     policy: str
@@ -49,27 +48,32 @@ CONTENDERS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class LoadSpec:
-    """What every policy gets. `utilisation`: of all servers together, if the work were shared in proportion to their speeds."""
+    """The load and the servers for each policy.
 
-    clients: int = 8  # each with a pool of its own that sees only what it sends itself
+    `utilisation` assumes that work is shared in proportion to the servers' speeds.
+    """
+
+    clients: int = 8  # Each client has its own pool, which sees only that client's requests.
     servers: int = 8
     slow: int = 2
     slow_speed: float = 0.4
-    service_s: float = 0.03  # mean at speed 1, exponential
+    service_s: float = 0.03  # the mean of the exponential service time at speed 1
     utilisation: float = 0.7
     seconds: float = 9.0
     seed: int = 1
 
     @property
     def speeds(self) -> list[float]:
+        """The relative speed of each server."""
         return [self.slow_speed if number < self.slow else 1.0 for number in range(self.servers)]
 
     @property
     def rate_per_s(self) -> float:
+        """The request rate that gives the target utilisation."""
         return self.utilisation * sum(self.speeds) / self.service_s
 
     def departures_s(self) -> list[float]:
-        """When requests leave, from the beginning on: a Poisson stream."""
+        """Return the send times of a Poisson process, in seconds from the start."""
         rng, at, found = random.Random(self.seed), 0.0, []
         while (at := at + rng.expovariate(self.rate_per_s)) < self.seconds:
             found.append(at)
@@ -78,24 +82,24 @@ class LoadSpec:
 
 @dataclass(slots=True)
 class PolicyResult:
-    """How one policy did."""
+    """The measurements for one policy."""
 
     contender: PolicyUnderTest
     speeds: list[float]
     sent: int = 0
     failed: int = 0
-    left_s: list[float] = field(default_factory=list)  # of those answered: when they were due, from the beginning
+    left_s: list[float] = field(default_factory=list)  # the scheduled send time of each answered request
     latencies_s: list[float] = field(default_factory=list)
-    served: list[int] = field(default_factory=list)  # by server, as the servers counted
+    served: list[int] = field(default_factory=list)  # the requests that each server counted
 
     def slow_share(self) -> float:
-        """Of all requests, those that slow servers worked on."""
+        """Return the share of all requests that the slow servers handled."""
         slow = sum(count for count, speed in zip(self.served, self.speeds, strict=True) if speed < max(self.speeds))
         return slow / max(1, sum(self.served))
 
 
 class SimulatedServer:
-    """One request at a time, first come first served; reports its load with every answer and at the probe path."""
+    """An HTTP server that handles one request at a time, in arrival order. Every response, also to a probe, reports its load."""
 
     def __init__(self, speed: float, service_s: float, rng: random.Random) -> None:
         self.speed, self._service_s, self._dice = speed, service_s, rng
@@ -107,11 +111,13 @@ class SimulatedServer:
         self._open: dict[asyncio.StreamWriter, None] = {}
 
     async def start(self) -> None:
+        """Listen on a free loopback port, and set `address`."""
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0, limit=HEAD_BYTES_MAX)
         host, port = self._server.sockets[0].getsockname()
         self.address = f"{host}:{port}"
 
     async def stop(self) -> None:
+        """Close the listener and all connections."""
         assert self._server is not None
         self._server.close()
         for writer in self._open:
@@ -126,14 +132,14 @@ class SimulatedServer:
                 if not head.startswith(b"GET " + PROBE_PATH.encode() + b" "):
                     await self._work()
                 if writer.is_closing():
-                    return  # stopped meanwhile
+                    return  # The server was stopped meanwhile.
                 report = self._meter.report(time.monotonic())
                 answer = f"HTTP/1.1 200 OK\r\n{HEADER}: {render_report(report)}\r\ncontent-length: 0\r\n\r\n"
                 writer.write(answer.encode("ascii"))
         except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError):
-            pass  # the client has gone
+            pass  # The client has disconnected.
         except asyncio.CancelledError:
-            pass  # the tour is interrupted; the task ends here, and asyncio's streams would print that it was cancelled
+            pass  # The tour was interrupted. Returning normally keeps asyncio's streams from logging the cancellation.
         finally:
             del self._open[writer]
             writer.close()
@@ -149,11 +155,12 @@ class SimulatedServer:
 
 
 def verdict(answer: ResponseHead) -> Verdict:
+    """Convert a response into the outcome and load report that the pool expects."""
     return Verdict(ok=answer.status == 200, report=parse_report(answer.headers.get(HEADER)))
 
 
 class PolicyExperiment:
-    """One policy, its servers, and the load on them."""
+    """Runs the load against one policy and its servers."""
 
     def __init__(self, contender: PolicyUnderTest, load: LoadSpec) -> None:
         rng = random.Random(load.seed + 1)
@@ -163,7 +170,7 @@ class PolicyExperiment:
         self.side = PolicyResult(contender, load.speeds)
 
     async def run(self, departures_s: list[float], begin_s: float) -> PolicyResult:
-        """Send everything, wait for every answer, stop the servers."""
+        """Start the servers, send all requests, wait for the responses, and return the measurements."""
         contender, side = self.side.contender, self.side
         for server in self._servers:
             await server.start()
@@ -204,7 +211,7 @@ class PolicyExperiment:
 
 
 async def side_by_side(load: LoadSpec, contenders: tuple[PolicyUnderTest, ...] = CONTENDERS) -> list[PolicyResult]:
-    """Every contender under the same load in the same seconds."""
+    """Run all policies simultaneously under the same load."""
     departures_s = load.departures_s()
-    begin_s = time.monotonic() + 0.2  # when every server listens
+    begin_s = time.monotonic() + 0.2  # leaves time for the servers to start
     return list(await asyncio.gather(*(PolicyExperiment(one, load).run(departures_s, begin_s) for one in contenders)))

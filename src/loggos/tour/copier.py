@@ -1,9 +1,9 @@
-"""A process of the streams chapter: it copies one topic to another, each record exactly once, whenever it is killed.
+"""The copier of the streams chapter. It copies one topic to another with exactly-once semantics, even if it is killed.
 
     python -m loggos.tour.copier SERVERS SOURCE TARGET
 
-What it reads, what it writes and how far it is belong to one transaction. After each it tells how many records it has copied in
-this life.
+The produced records and the consumed offsets belong to one transaction. After each transaction, the process prints how many
+records it has copied since it started.
 """
 
 from __future__ import annotations
@@ -14,17 +14,18 @@ from typing import Any, Final
 from confluent_kafka import Consumer, KafkaException, Producer
 
 GROUP: Final = "copier"
-BATCH_SIZE: Final = 500  # records in one transaction
+BATCH_SIZE: Final = 500  # records per transaction
 TIMEOUT_S: Final = 30.0
 QUIET: Final = {"log_level": 0}
 
 
 def copy(servers: str, source: str, target: str) -> None:
-    """Until it is ended."""
+    """Copy records until the process is killed."""
     producer = Producer({"bootstrap.servers": servers, "transactional.id": "copier", **QUIET})
     producer.init_transactions(TIMEOUT_S)
     reading = {"enable.auto.commit": False, "auto.offset.reset": "earliest", "isolation.level": "read_committed"}
-    reading |= {"session.timeout.ms": 6_000, "heartbeat.interval.ms": 1_000}  # so that the next life need not wait long
+    # A restarted copier then gets its partitions quickly.
+    reading |= {"session.timeout.ms": 6_000, "heartbeat.interval.ms": 1_000}
     consumer = Consumer({"bootstrap.servers": servers, "group.id": GROUP, **reading, **QUIET})
     consumer.subscribe([source])
     copied = 0
@@ -37,7 +38,10 @@ def copy(servers: str, source: str, target: str) -> None:
 
 
 def _copy_batch(producer: Any, consumer: Any, target: str, messages: list[Any]) -> int:
-    """One transaction. Gives how many records it copied: 0 if it came to nothing, and they will be read again."""
+    """Copy records in one transaction and return their number.
+
+    After an abort it returns 0, and the records are consumed again.
+    """
     producer.begin_transaction()
     try:
         for message in messages:
@@ -57,7 +61,7 @@ def _copy_batch(producer: Any, consumer: Any, target: str, messages: list[Any]) 
 
 
 def _abort(producer: Any) -> None:
-    """However often a broker goes away meanwhile."""
+    """Abort the transaction, retrying while brokers are unavailable."""
     while True:
         try:
             producer.abort_transaction(TIMEOUT_S)

@@ -1,5 +1,8 @@
-"""The chapter of files and jobs: real text is stored with three replicas, and its words are counted and indexed while a block
-rots, a worker is killed and a node is. Nothing is timed: each fault strikes at an entry of a job's ledger."""
+"""The chapter on files and jobs. It stores text with three replicas, and counts and indexes its words under faults.
+
+A block is corrupted, a worker is killed, and a node is killed. The kills are triggered by entries of a job's ledger, and not by
+timers.
+"""
 
 from __future__ import annotations
 
@@ -31,14 +34,17 @@ COUNTING: Final = r"tr -s ' \t\r\v\f' '[\n*]' | sort | uniq -c"
 
 
 class FileNodes(NodeProcesses):
-    """Nodes that store files, too."""
+    """Node processes that also serve files."""
 
     def config(self, node: int) -> str:
         return f'{super().config(node)}[files]\nport = {self.client_port(node) + WEBHDFS}\nsuperuser = "tour"\n'
 
 
 def _files(lines: list[TextLine]) -> dict[str, bytes]:
-    """Each begins with an empty line, so that none is taken for another encoding by its first bytes."""
+    """Group the lines into files.
+
+    Each file begins with an empty line, so that its first bytes cannot suggest another encoding.
+    """
     found = {}
     for number, (name, own) in enumerate(groupby(lines, lambda line: line.file)):
         text = b"\n".join([b"", *[line.text for line in own], b""]).replace(b"\0", b" ")
@@ -60,7 +66,7 @@ def _expected_index(files: dict[str, bytes]) -> Lines:
 
 
 class JobChapter:
-    """One run, in an empty directory."""
+    """One run of the chapter, in an empty directory."""
 
     def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
         self.directory, self.screen, self._files = directory, screen, _files(lines)
@@ -70,7 +76,7 @@ class JobChapter:
         self._began_s, self._victim = time.monotonic(), 0
 
     def run(self) -> JobHistory:
-        """TourError: something did not happen in time."""
+        """Run the chapter and return its history. Raises TourError if a step times out."""
         story, environment = self.story, dict(os.environ)
         os.environ.update(LOGGOS_JOBS=str(self.directory / "jobs"), HADOOP_USER_NAME="tour")
         try:
@@ -115,7 +121,7 @@ class JobChapter:
         self._event(f"{self.story.files:,} files, {self.story.size / 1e6:.1f} MB, are on three nodes")
 
     def _corrupt(self) -> tuple[Path, bytes]:
-        """Gives a replica, and what it held."""
+        """Corrupt a replica on node 1. Returns its path and its original content."""
         self.story.block = str(self._fs.api.get("GET_BLOCK_LOCATIONS", min(self._files))["locatedBlocks"][0]["block"]["blockId"])
         replica = self.stores.node_directory(1) / "data" / "blocks" / self.story.block
         good = replica.read_bytes()

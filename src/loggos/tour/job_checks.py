@@ -1,4 +1,4 @@
-"""What the chapter of files and jobs has seen, what it proves, and its part of the report. Pure."""
+"""The history, the checks and the report section of the chapter on files and jobs."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from html import escape
 from loggos.tour.lock_checks import Proof
 from loggos.tour.report import proof_section, section, table
 
-Lines = dict[bytes, bytes]  # by word
+Lines = dict[bytes, bytes]  # output lines by word
 
 
 @dataclass
 class JobHistory:
-    """`counts`, `index`: as the jobs have them, and as they should be. `words`: by the job's counter."""
+    """What the chapter observed. `counts` and `index` hold the actual and the expected output. `words` is the job's counter."""
 
     files: int = 0
     size: int = 0
@@ -35,6 +35,7 @@ def _equal(title: str, found: Lines, right: Lines) -> Proof:
 
 
 def prove(story: JobHistory) -> list[Proof]:
+    """Check all claims of the chapter."""
     total = sum(map(int, story.counts[1].values()))
     counted = f"{story.words:,} words of {total:,}; attempts that failed: {story.failed}"
     repaired = f"block {story.block} on node 1 {'has' if story.is_repaired else 'has not'} the bytes again that were written"
@@ -47,6 +48,7 @@ def prove(story: JobHistory) -> list[Proof]:
 
 
 def job_body(story: JobHistory, proofs: Sequence[Proof]) -> str:
+    """Return the chapter as HTML."""
     intro = (
         f"{story.files:,} files of text, {story.size / 1e6:.1f} MB, were stored with three replicas. A word count and an "
         "inverted index ran over them while a block was corrupted on disk, and a worker and a node were killed."

@@ -1,4 +1,4 @@
-"""The two jobs of the tour. Lines are bytes, so any text will do."""
+"""The two jobs of the tour. They read lines as bytes, so any text works as input."""
 
 from __future__ import annotations
 
@@ -9,22 +9,29 @@ from loggos.jobs.model import job
 
 
 class WordCount:
+    """Counts the occurrences of each word."""
+
     format, combine = "bytes", sum
 
     def map(self: Any, line: bytes) -> Iterator[tuple[bytes, int]]:
+        """Emit each word with the count 1."""
         self.count("words", len(words := line.split()))
         for word in words:
             yield word, 1
 
 
 class InvertedIndex:
+    """Lists the files in which each word occurs."""
+
     format = "bytes"
 
     def map(self: Any, line: bytes) -> Iterator[tuple[bytes, str]]:
+        """Emit each word with the name of its file."""
         for word in line.split():
             yield word, self.file
 
     def reduce(self, word: bytes, files: list[str]) -> Iterator[tuple[bytes, str]]:
+        """Emit a word with its distinct files."""
         yield word, " ".join(sorted(set(files)))
 
 

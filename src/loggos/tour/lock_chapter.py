@@ -1,8 +1,10 @@
-"""Chapter one, a lock that survives: workers increment a counter under a lock while the leader and a holder of the lock fail.
+"""The lock chapter: workers increment a counter under a lock, while the leader and a lock holder fail.
 
-Three nodes and eight workers, each a process. The leader is killed twice and paused once; one holder is paused, with a write
-ready, until others have held the lock. Nothing is timed: every step waits, within a bound, for what it needs to have happened,
-and the workers are given their work in portions, so that each fault strikes while there is work left.
+Three nodes and eight workers run as separate processes. The leader is killed twice and paused once. One lock holder is paused
+with a prepared write until another worker has held the lock.
+
+No step relies on timing: each waits for its precondition, with a timeout. The workers get their work in portions, so that each
+fault occurs while work remains.
 """
 
 from __future__ import annotations
@@ -43,15 +45,17 @@ from loggos.tour.processes import NodeProcesses, TourError, WorkerProcesses
 from loggos.tour.screen import TourScreen
 
 T = TypeVar("T")
-QUIET: Final = logging.getLogger("loggos.tour")  # what a client mutters about broken connections is no news here
+QUIET: Final = logging.getLogger("loggos.tour")  # Kazoo's warnings about broken connections are expected here.
 QUIET.addHandler(logging.NullHandler())
 QUIET.propagate = False
-PORTION: Final = 0.15  # of the work is kept back for each fault that is still to come
-STARTS: Final = (0.10, 0.30, 0.50, 0.70)  # share of the work after which each fault may strike
+PORTION: Final = 0.15  # the share of the work that is held back for each remaining fault
+STARTS: Final = (0.10, 0.30, 0.50, 0.70)  # the share of the work after which each fault may start
 
 
 class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """`holding_max`: increments per holding. `session_s`: the workers' session timeout."""
+    """The size of the chapter. `holding_max` limits the increments per lock hold, and `session_s` is the workers' session
+    timeout.
+    """
 
     total: int = 2_000
     workers: int = 8
@@ -60,7 +64,7 @@ class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LockChapter:
-    """One run. `directory`: an empty one for data, logs and records. `story` is complete after `run`."""
+    """One run of the chapter. `directory` must be empty, and receives the data, logs and records."""
 
     def __init__(self, directory: Path, options: LockOptions, screen: TourScreen) -> None:
         self.options, self.screen, self.directory = options, screen, directory
@@ -80,8 +84,9 @@ class LockChapter:
         }
         self._records = (directory / "records.jsonl").open("wb")
 
-    # --- what the workers tell ---
+    # --- records from the workers -----------------------------------------------------------------------------------------------
     def receive(self, record: Record) -> None:
+        """Add a worker's record to the history and to records.jsonl."""
         self._records.write(encode_record(record) + b"\n")
         self._kept[type(record)].append(record)
         if isinstance(record, Increment):
@@ -90,7 +95,7 @@ class LockChapter:
 
     # --- the run ---
     def run(self) -> LockHistory:
-        """Everything from the first process to the last reading. TourError if something does not happen in time."""
+        """Run the chapter and return its history. Raises TourError if a step times out."""
         try:
             seconds = self.nodes.start()
             leader = self.wait(self.nodes.leading, "a leader")
@@ -115,19 +120,21 @@ class LockChapter:
         return self.story
 
     def stop(self) -> None:
-        """End every process of this run."""
+        """Stop every process of this run."""
         with ignoring_signals(), ExitStack() as stack:
             stack.callback(self._records.close)
             stack.callback(self.nodes.stop)
             stack.callback(self.workers.stop)
 
     def create_counter(self) -> None:
+        """Create the znodes of the lock and the counter."""
         with client_of(self.nodes.hosts(), self.options.session_s) as client:
             client.create(TOUR_PATH)
             client.create(LOCK_PATH)
             client.create(COUNTER_PATH, encode_record(Counter(value=0)))
 
     def start_workers(self) -> None:
+        """Start the worker processes, which wait for their first portion of work."""
         options = self.options
         self.story.began = time.monotonic()
         for number in range(1, options.workers + 1):
@@ -136,13 +143,13 @@ class LockChapter:
             self.workers.start(number, words)
 
     def give_work(self, faults_left: int) -> None:
-        """Let the workers go on up to what is kept back for the faults to come."""
+        """Raise the workers' limit, holding back a portion for each remaining fault."""
         self.limit = self.options.total - int(faults_left * PORTION * self.options.total)
         for number in self.workers.numbers():
             self.workers.send_command(number, f"limit {self.limit}")
 
     def wait(self, condition: Callable[[], T], what: str) -> T:
-        """Take in records until `condition` gives something true, which is returned."""
+        """Process worker records until `condition` returns a true value, and return that. Raises TourError after TOUR_WAIT_S."""
         deadline = time.monotonic() + TOUR_WAIT_S
         while not (found := condition()):
             self.nodes.check_alive()
@@ -154,7 +161,7 @@ class LockChapter:
 
     # --- faults ---
     def kill_leader(self) -> None:
-        """SIGKILL; the others elect; the node comes back from its own data and catches up."""
+        """Kill the leader, wait for an election, then restart the node and wait until it has caught up."""
         node = self.wait(self.nodes.leading, "a leader")
         fault = self.begin("kill", node)
         self.nodes.kill(node)
@@ -167,7 +174,7 @@ class LockChapter:
         self.wait_until_all_work(fault)
 
     def pause_leader(self) -> None:
-        """SIGSTOP until another leads; then it wakes and still believes that it leads."""
+        """Pause the leader until another node is elected, then resume it as a stale leader."""
         node = self.wait(self.nodes.leading, "a leader")
         fault = self.begin("pause leader", node)
         self.nodes.pause(node)
@@ -180,7 +187,7 @@ class LockChapter:
         self.wait_until_all_work(fault)
 
     def pause_holder(self) -> None:
-        """A worker that holds the lock and has its write ready is paused until others have held the lock; then it writes."""
+        """Pause a lock holder with a prepared write until another worker has held the lock, then let it send the stale write."""
         number = self.story.increments[-1].worker
         self.workers.send_command(number, "hold")
         self.wait(lambda: self.story.prepared, f"the holding of worker {number}")
@@ -201,11 +208,14 @@ class LockChapter:
         self.wait_until_all_work(fault)
 
     def begin(self, kind: str, node: int) -> Fault:
+        """Record and return the start of a fault that hits the leader."""
         fault = Fault(kind=kind, target=f"node {node}", at=time.monotonic(), leader_before=node)
         self.story.faults.append(fault)
         return fault
 
     def wait_for_leader(self, fault: Fault, lost: int) -> None:
+        """Wait until a node other than `lost` is the leader, and record it in the fault."""
+
         def other() -> int:
             leader = self.nodes.leading()
             return leader if leader != lost else 0
@@ -214,7 +224,7 @@ class LockChapter:
         self.screen.event(f"node {fault.leader_after} leads")
 
     def has_caught_up(self, node: int) -> bool:
-        """Does it follow (or lead), with all that the leader had when it was asked?"""
+        """Return whether the node is serving, and has applied everything that the leader had when this check started."""
         leader = self.nodes.leading()
         wanted = self.nodes.status(leader).get("index", 0) if leader else None
         mine = self.nodes.status(node)
@@ -223,7 +233,7 @@ class LockChapter:
         return bool(mine["index"] >= wanted) and self.nodes.is_serving(node)
 
     def wait_until_all_work(self, fault: Fault) -> None:
-        """Until every worker has incremented since the fault was mended, or all work that is given out is done."""
+        """Wait until every worker has made an increment since the fault ended, or all assigned work is done."""
 
         def all_work() -> bool:
             if len(self.story.increments) >= self.limit:
@@ -233,10 +243,12 @@ class LockChapter:
         self.wait(all_work, "an increment of every worker")
         fault.settled = time.monotonic()
 
-    # --- the end ---
+    # --- the final state --------------------------------------------------------------------------------------------------------
     def read_replicas(self) -> None:
-        """Ask each node for the counter, then wait until all tell the same state, and the same digest of the whole of it, made
-        anew. What differs at the end is in the story."""
+        """Read the counter from each node, wait until the nodes' log digests and full state digests agree, and record them.
+
+        A remaining difference is recorded too, and fails a check later.
+        """
         counters = {}
         for node in range(1, NODES + 1):
             host, port = self.nodes.addresses[node - 1]
@@ -258,7 +270,7 @@ class LockChapter:
             self.wait(equal, "one state on all nodes")
             self.wait(equal_in_full, "one digest of the whole state on all nodes")
         except TourError as error:
-            self.screen.event(str(error), "red")  # the proof will show what differs
+            self.screen.event(str(error), "red")  # The failed check will show the difference.
         for node, state in self.nodes.statuses().items():
             counter, stat = counters[node]
             counter_state = (counter.value, stat.version, counter.token)
@@ -266,18 +278,18 @@ class LockChapter:
 
 
 def state_of(status: dict[str, Any]) -> tuple[int, int, str]:
-    """(slot, index, digest) as a node's console tells them."""
+    """Return the slot, index and log digest from a node's status."""
     return status.get("slot", -1), status.get("index", -1), status.get("digest", "none")
 
 
 def full_digest_of(status: dict[str, Any]) -> tuple[int, str]:
-    """(slot, digest of the whole state at that slot), the newest that the node has made."""
+    """Return the slot and value of the latest full state digest from a node's status."""
     return status.get("full_slot", 0), status.get("full_digest", "none")
 
 
 @contextmanager
 def client_of(hosts: str, session_s: float) -> Iterator[KazooClient]:
-    """A stock client that is closed at the end. TourError if the cluster does not serve it."""
+    """Yield a connected kazoo client, and close it afterwards. Raises TourError if the cluster does not serve it."""
     client = KazooClient(hosts, timeout=session_s, logger=QUIET)
     try:
         client.start(timeout=TOUR_WAIT_S)
@@ -291,7 +303,7 @@ def client_of(hosts: str, session_s: float) -> Iterator[KazooClient]:
 
 @contextmanager
 def ignoring_signals() -> Iterator[None]:
-    """Ending processes is not cut short by a second Ctrl-C: every step of it is bounded."""
+    """Ignore termination signals, so that a second Ctrl-C cannot interrupt the clean-up, whose steps all have timeouts."""
     previous = {number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     try:
         yield

@@ -1,7 +1,7 @@
-"""What the lock chapter claims, checked against its evidence. Pure: a story in, a list of verdicts out.
+"""Checks the claims of the lock chapter against its recorded history.
 
-Every proof reads records only, each from more than one side where there is one (what workers were told, what the counter's znode
-says, what every node says), and gives its evidence in numbers. A proof that fails says what it found first and where to look.
+Where possible, a check compares several sources: the responses that workers received, the counter's znode, and each node's
+status. A passed check gives its evidence in numbers. A failed check lists the first problems, and the files to inspect.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from loggos.tour.lock_records import RESOLVED, Increment, LockHistory, Replica, 
 
 KILLS, LEADER_PAUSES, HOLDER_PAUSES = 2, 1, 1
 FAULTS_WANTED: Final = {"kill": KILLS, "pause leader": LEADER_PAUSES, "pause holder": HOLDER_PAUSES}
-SHOWN_MAX: Final = 3  # problems that a failed proof prints
+SHOWN_MAX: Final = 3  # problems that a failed check prints
 
 
 class Proof(NamedTuple):
-    """One claim: whether it holds, the evidence, and where to look if it does not."""
+    """The result of checking one claim: whether it holds, the evidence, and what to inspect if it does not."""
 
     title: str
     holds: bool
@@ -28,12 +28,13 @@ class Proof(NamedTuple):
 
 
 def in_order(story: LockHistory) -> list[Increment]:
-    """The counter's history: accepted increments by the value they made."""
+    """Return the accepted increments, ordered by the value that they wrote."""
     return sorted(story.increments, key=lambda record: (record.after, record.at))
 
 
 # --- no stale increment was accepted ---
 def tokens_that_went_back(story: LockHistory) -> Iterator[str]:
+    """Yield a problem for each increment with a lower fencing token than the increment before it."""
     history = in_order(story)
     for earlier, later in pairwise(history):
         if later.token < earlier.token:
@@ -44,7 +45,7 @@ def tokens_that_went_back(story: LockHistory) -> Iterator[str]:
 
 
 def commits_out_of_order(story: LockHistory) -> Iterator[str]:
-    """The server's own numbering of writes must tell the same order as the values."""
+    """Yield a problem wherever the zxids of the writes contradict the order of their values."""
     history = [record for record in in_order(story) if record.mzxid]
     for earlier, later in pairwise(history):
         if later.mzxid <= earlier.mzxid:
@@ -52,7 +53,7 @@ def commits_out_of_order(story: LockHistory) -> Iterator[str]:
 
 
 def stale_writes_accepted(story: LockHistory) -> Iterator[str]:
-    """A paused holder's prepared write, sent after others had held the lock, must be refused."""
+    """Yield a problem unless each paused holder's write was really stale and was rejected."""
     for stale in story.stale:
         who = f"worker {stale.worker} with token {stale.token:#x}"
         if stale.applied:
@@ -64,6 +65,7 @@ def stale_writes_accepted(story: LockHistory) -> Iterator[str]:
 
 
 def no_stale_increment(story: LockHistory) -> Proof:
+    """Check that no write of a former lock holder was accepted."""
     title = "No stale increment was accepted"
     problems = [*tokens_that_went_back(story), *commits_out_of_order(story), *stale_writes_accepted(story)]
     if not story.stale:
@@ -74,6 +76,7 @@ def no_stale_increment(story: LockHistory) -> Proof:
 
 
 def describe_stale(stale: Stale) -> str:
+    """Describe how a stale write was rejected."""
     return (
         f"worker {stale.worker} woke with token {stale.token:#x} and its write of {stale.after:,} ready: refused "
         f"({', then '.join(stale.answers)}); the counter was at {stale.counter_value:,} with token {stale.counter_token:#x}"
@@ -82,6 +85,7 @@ def describe_stale(stale: Stale) -> str:
 
 # --- none lost, none doubled ---
 def values_not_once(story: LockHistory) -> Iterator[str]:
+    """Yield a problem for each counter value that was not written exactly once."""
     seen = Tally(record.after for record in story.increments)
     for value in range(1, story.total + 1):
         if seen[value] != 1:
@@ -91,19 +95,23 @@ def values_not_once(story: LockHistory) -> Iterator[str]:
 
 
 def steps_not_one(story: LockHistory) -> Iterator[str]:
+    """Yield a problem for each write that did not add exactly 1."""
     for record in story.increments:
         if record.after != record.before + 1:
             yield f"worker {record.worker} went from {record.before} to {record.after}"
 
 
 def sequences_twice(story: LockHistory) -> Iterator[str]:
+    """Yield a problem for each write that a worker reported more than once."""
     for (worker, sequence), count in Tally((record.worker, record.sequence) for record in story.increments).items():
         if count > 1:
             yield f"worker {worker} counted its write {sequence} {count} times"
 
 
 def final_values_wrong(story: LockHistory) -> Iterator[str]:
-    """The znode's version counts every write that was ever applied to it."""
+    """Yield a problem for each node whose final value or znode version, which counts all applied writes, differs
+    from the total.
+    """
     for replica in story.replicas:
         if (replica.value, replica.version) != (story.total, story.total):
             yield f"node {replica.node} holds {replica.value} after {replica.version} writes, not {story.total} after as many"
@@ -112,6 +120,7 @@ def final_values_wrong(story: LockHistory) -> Iterator[str]:
 
 
 def none_lost(story: LockHistory) -> Proof:
+    """Check that every increment was applied exactly once."""
     title = "None was lost and none was doubled"
     problems = [*values_not_once(story), *steps_not_one(story), *sequences_twice(story), *final_values_wrong(story)]
     if problems:
@@ -124,6 +133,7 @@ def none_lost(story: LockHistory) -> Proof:
 
 # --- tokens strictly increase ---
 def tokens_shared(story: LockHistory) -> Iterator[str]:
+    """Yield a problem for each use of a fencing token by a second worker."""
     owners: dict[int, int] = {}
     for record in in_order(story):
         if owners.setdefault(record.token, record.worker) != record.worker:
@@ -131,7 +141,7 @@ def tokens_shared(story: LockHistory) -> Iterator[str]:
 
 
 def handovers_not_upward(story: LockHistory) -> Iterator[str]:
-    """Holdings in the order in which their holders wrote: every next one's token must be greater."""
+    """Yield a problem wherever the next lock holder's token is not greater than the previous holder's."""
     order = list(dict.fromkeys((record.worker, record.token) for record in in_order(story)))
     for (worker, token), (next_worker, next_token) in pairwise(order):
         if next_token <= token:
@@ -139,6 +149,7 @@ def handovers_not_upward(story: LockHistory) -> Iterator[str]:
 
 
 def tokens_increase(story: LockHistory) -> Proof:
+    """Check that fencing tokens strictly increase from holder to holder."""
     title = "Tokens strictly increase from holder to holder"
     problems = [*tokens_shared(story), *handovers_not_upward(story)]
     tokens = list(dict.fromkeys(record.token for record in in_order(story)))
@@ -152,6 +163,7 @@ def tokens_increase(story: LockHistory) -> Proof:
 
 # --- replicas agree ---
 def replicas_equal(story: LockHistory) -> Proof:
+    """Check that all nodes ended with the same log and the same state."""
     title = "All replicas are equal"
     states = list(dict.fromkeys((r.slot, r.index, r.digest, r.token, r.full_slot, r.full_digest) for r in story.replicas))
     details = "; ".join(f"node {replica.node}: {describe_state(replica)}" for replica in story.replicas)
@@ -165,13 +177,14 @@ def replicas_equal(story: LockHistory) -> Proof:
 
 
 def describe_state(replica: Replica) -> str:
-    """The log by its rolling digest, and what the node holds by that of its whole state."""
+    """Describe a node's log position, its rolling log digest and its full state digest."""
     log = f"slot {replica.slot:,}, index {replica.index:,}, digest of the log {replica.digest}"
     return f"{log}, of the whole state at slot {replica.full_slot:,} {replica.full_digest}"
 
 
 # --- the faults were real ---
 def faults_missing(story: LockHistory) -> Iterator[str]:
+    """Yield a problem for each fault that is missing, did not occur under load, or did not change the leader."""
     caused = Tally(fault.kind for fault in story.faults)
     for kind, wanted in FAULTS_WANTED.items():
         if caused[kind] != wanted:
@@ -186,6 +199,7 @@ def faults_missing(story: LockHistory) -> Iterator[str]:
 
 
 def faults_struck(story: LockHistory) -> Proof:
+    """Check that all planned faults occurred under load."""
     title = "The faults struck under load"
     problems = list(faults_missing(story))
     if problems:
@@ -196,6 +210,7 @@ def faults_struck(story: LockHistory) -> Proof:
 
 
 def failed(title: str, problems: list[str], look_at: str) -> Proof:
+    """Return a failed proof that lists the first problems."""
     more = f"; and {len(problems) - SHOWN_MAX} more" if len(problems) > SHOWN_MAX else ""
     return Proof(title, False, "; ".join(problems[:SHOWN_MAX]) + more, look_at)
 
@@ -210,5 +225,5 @@ PROOFS: Final[tuple[Callable[[LockHistory], Proof], ...]] = (
 
 
 def prove(story: LockHistory) -> list[Proof]:
-    """Every claim of the chapter, in the order in which it is shown."""
+    """Check all claims of the chapter, in the order in which they are shown."""
     return [proof(story) for proof in PROOFS]

@@ -1,7 +1,6 @@
-"""Numbers out of the lock chapter's story: throughput, waits, gaps. Pure.
+"""Computes throughput, lock waits and availability gaps from the history of the lock chapter.
 
-Percentiles are by nearest rank (the smallest value that at least that share of all values does not exceed): no interpolation,
-so every number shown was really measured.
+Percentiles use the nearest-rank method without interpolation, so every number that is shown was actually measured.
 """
 
 from __future__ import annotations
@@ -17,14 +16,14 @@ LEADER_FAULTS = ("kill", "pause leader")
 
 
 class Gap(NamedTuple):
-    """The longest silence between accepted increments around a fault, in seconds."""
+    """The longest time between two accepted increments around a fault, in seconds."""
 
     fault: Fault
     seconds: float
 
 
 class Percentiles(NamedTuple):
-    """p50, p99 and the largest of some values; `number` of them."""
+    """The p50, p99 and maximum of `number` values."""
 
     p50: float
     p99: float
@@ -33,7 +32,7 @@ class Percentiles(NamedTuple):
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """Nearest rank; 0 for no values. `share`: 0 < share <= 1."""
+    """Return the nearest-rank percentile for 0 < `share` <= 1, or 0 if there are no values."""
     assert 0 < share <= 1
     if not values:
         return 0.0
@@ -41,49 +40,50 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def percentiles(values: Sequence[float]) -> Percentiles:
+    """Return the p50, p99 and maximum of the values."""
     return Percentiles(percentile(values, 0.5), percentile(values, 0.99), max(values, default=0.0), len(values))
 
 
 def increment_times(story: LockHistory) -> list[float]:
-    """When increments were accepted, ascending."""
+    """Return the times at which increments were accepted, in ascending order."""
     return sorted(record.at for record in story.increments)
 
 
 def waits(story: LockHistory) -> list[float]:
-    """Seconds from asking for the lock to having it, of every holding that was used."""
+    """Return the seconds from requesting the lock to acquiring it, for each hold that made an increment."""
     return [holding.acquired - holding.asked for holding in story.holdings if holding.increments]
 
 
 def throughput(story: LockHistory) -> float:
-    """Accepted increments per second from the first to the last, all faults included."""
+    """Return the accepted increments per second between the first and the last one, including all faults."""
     times = increment_times(story)
     return (len(times) - 1) / (times[-1] - times[0]) if len(times) > 1 and times[-1] > times[0] else 0.0
 
 
 def longest_gap(times: Sequence[float], begin: float, end: float) -> float:
-    """The longest time between two neighbours of `times` (ascending) that overlaps [begin, end]; 0 if there is none."""
+    """Return the longest interval between consecutive sorted `times` that overlaps [begin, end], or 0 if there is none."""
     gaps = [later - earlier for earlier, later in pairwise(times) if later > begin and earlier < end]
     return max(gaps, default=0.0)
 
 
 def gaps(story: LockHistory) -> list[Gap]:
-    """One for every fault, in order."""
+    """Return the gap around each fault, in order."""
     times = increment_times(story)
     return [Gap(fault, longest_gap(times, fault.at, fault.settled)) for fault in story.faults]
 
 
 def failover_gaps(story: LockHistory) -> list[Gap]:
-    """Those of the leader's faults only."""
+    """Return the gaps around the faults that hit the leader."""
     return [gap for gap in gaps(story) if gap.fault.kind in LEADER_FAULTS]
 
 
 def rates(story: LockHistory, step_s: float) -> list[tuple[float, float]]:
-    """Of increments."""
+    """Return the increments per second for each time step."""
     return per_second([at - story.began for at in increment_times(story)], step_s)
 
 
 def per_second(times: Sequence[float], step_s: float) -> list[tuple[float, float]]:
-    """(seconds since the beginning, events per second) for every step up to the last of these `times`, which are in order."""
+    """Return (start in seconds, events per second) for each time step up to the last of the sorted `times`."""
     if not times:
         return []
     counts = [0] * (int(times[-1] / step_s) + 1)
@@ -93,7 +93,7 @@ def per_second(times: Sequence[float], step_s: float) -> list[tuple[float, float
 
 
 def histogram(values: Sequence[float], edges: Sequence[float]) -> list[int]:
-    """How many values lie below the first edge, between each two, and at or above the last."""
+    """Count the values below the first edge, between each pair of edges, and at or above the last edge."""
     counts = [0] * (len(edges) + 1)
     for value in values:
         counts[sum(1 for edge in edges if value >= edge)] += 1

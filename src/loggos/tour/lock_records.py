@@ -1,7 +1,8 @@
-"""What the lock chapter's workers tell the tour, one JSON object a line, and what the tour gathers about its cluster.
+"""The records of the lock chapter: what workers report, as one JSON object per line, and what the tour observes about the
+cluster.
 
-Times are `time.monotonic()` in seconds: one clock for all processes of a machine, and it never jumps. Tokens are the creation
-zxid of the holder's own znode. Values only; no I/O.
+Times are `time.monotonic()` in seconds, which all processes of a machine share and which never jumps. A fencing token is the
+creation zxid of the holder's znode.
 """
 
 from __future__ import annotations
@@ -14,13 +15,16 @@ TOUR_PATH: Final = "/tour"
 LOCK_PATH: Final = "/tour/lock"
 COUNTER_PATH: Final = "/tour/counter"
 
-ACKNOWLEDGED: Final = "acknowledged"  # the server said yes
-RESOLVED: Final = "resolved"  # the connection broke before the answer; reading back showed that it was applied
+ACKNOWLEDGED: Final = "acknowledged"  # The server confirmed the write.
+RESOLVED: Final = "resolved"  # The response was lost, and reading back showed that the write was applied.
 
 
 class Counter(msgspec.Struct, frozen=True):
-    """What the counter's znode holds. `last`: worker → sequence of its last accepted write, so that an unknown outcome can be
-    resolved exactly, however many others have written since."""
+    """The content of the counter's znode.
+
+    `last` maps each worker to the sequence number of its last accepted write. That resolves an unknown outcome exactly, however
+    many other writes have followed.
+    """
 
     value: int
     token: int = 0
@@ -29,7 +33,7 @@ class Counter(msgspec.Struct, frozen=True):
 
 
 class Increment(msgspec.Struct, frozen=True, tag=True):
-    """One accepted increment. `mzxid` 0: not known (resolved after others had written)."""
+    """An accepted increment. `mzxid` is 0 if it is unknown, because the outcome was resolved after later writes."""
 
     worker: int
     sequence: int
@@ -39,11 +43,11 @@ class Increment(msgspec.Struct, frozen=True, tag=True):
     mzxid: int
     at: float
     outcome: str
-    answers: tuple[str, ...] = ()  # of the attempts before the last, if there was more than one
+    answers: tuple[str, ...] = ()  # the outcomes of the earlier attempts, if there were any
 
 
 class Refusal(msgspec.Struct, frozen=True, tag=True):
-    """One write that the server refused, for good."""
+    """A write that the server rejected definitively."""
 
     worker: int
     sequence: int
@@ -54,7 +58,7 @@ class Refusal(msgspec.Struct, frozen=True, tag=True):
 
 
 class Holding(msgspec.Struct, frozen=True, tag=True):
-    """One time that a worker held the lock, from asking to letting go."""
+    """One hold of the lock by a worker, from the request to the release."""
 
     worker: int
     token: int
@@ -65,7 +69,7 @@ class Holding(msgspec.Struct, frozen=True, tag=True):
 
 
 class Prepared(msgspec.Struct, frozen=True, tag=True):
-    """A holder has read the counter, has its write ready and waits to be paused."""
+    """A lock holder has read the counter and prepared its write, and is waiting to be paused."""
 
     worker: int
     token: int
@@ -74,7 +78,7 @@ class Prepared(msgspec.Struct, frozen=True, tag=True):
 
 
 class Stale(msgspec.Struct, frozen=True, tag=True):
-    """What became of the prepared write after the pause. `counter_*`: what the counter held then."""
+    """The outcome of the prepared write after the pause. `counter_value` and `counter_token` show the counter at that time."""
 
     worker: int
     token: int
@@ -87,7 +91,7 @@ class Stale(msgspec.Struct, frozen=True, tag=True):
 
 
 class Finished(msgspec.Struct, frozen=True, tag=True):
-    """A worker saw the goal reached. `sessions`: how many sessions it needed."""
+    """A worker has seen the counter reach the total. `sessions` is the number of sessions that it used."""
 
     worker: int
     at: float
@@ -100,7 +104,7 @@ encode_record: Final = msgspec.json.Encoder().encode
 
 
 class Fault(msgspec.Struct, kw_only=True):
-    """One fault that was caused. `settled`: everybody works again. `leader_after`: who led then; 0 for a worker's fault."""
+    """An injected fault. `settled` is when all workers were working again. `leader_after` is 0 if the fault hit a worker."""
 
     kind: str
     target: str
@@ -108,11 +112,11 @@ class Fault(msgspec.Struct, kw_only=True):
     settled: float = 0.0
     leader_before: int = 0
     leader_after: int = 0
-    back: float = 0.0  # when what was killed or paused was started again or resumed
+    back: float = 0.0  # when the process was restarted or resumed
 
 
 class Replica(msgspec.Struct, frozen=True):
-    """One node at the end: what its console says, and what a client that reads from this node alone is told."""
+    """A node's final state: the status from its console, and the counter as a client reads it from this node."""
 
     node: int
     slot: int
@@ -121,12 +125,12 @@ class Replica(msgspec.Struct, frozen=True):
     value: int
     version: int
     token: int
-    full_slot: int  # of the newest digest of its whole state; 0: it has made none
+    full_slot: int  # the slot of its latest full state digest, or 0 if there is none
     full_digest: str
 
 
 class LockHistory(msgspec.Struct, kw_only=True):
-    """All that happened: the evidence that the proofs are made from."""
+    """The history of the lock chapter, which the checks evaluate."""
 
     total: int
     workers: int

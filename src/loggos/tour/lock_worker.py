@@ -1,13 +1,13 @@
-"""One worker of the lock chapter, a process of its own: `python -m loggos.tour.lock_worker --hosts … --number N …`.
+"""A worker process of the lock chapter: `python -m loggos.tour.lock_worker --hosts … --number N …`.
 
-It uses stock kazoo and nothing of Loggos but the records: takes `kazoo.recipe.lock.Lock`, and writes the counter by one
-transaction that checks the znode it holds the lock by. Its token is that znode's creation zxid.
+It uses unmodified kazoo, and imports only the record types and limits from Loggos. It acquires `kazoo.recipe.lock.Lock`, and
+updates the counter in a transaction that also checks its own lock znode. Its fencing token is that znode's creation zxid.
 
-Rules:
-- A write whose outcome is unknown is sent again unchanged until the server gives a definite answer: both copies demand the same
-  version of the counter, so at most one is applied; a refusal after a doubt is settled by reading back the last sequence.
-- It stops at the limit that the tour gives (`limit N` on stdin), finishes at the total, and ends at once when stdin ends.
-- `hold`: prepare one write under the lock, say so, and wait for `go`.
+- A write with an unknown outcome is resent unchanged until the server responds. All copies require the same version of the
+  counter, so at most one is applied. If a resent write is rejected, the worker reads the counter to find out whether an earlier
+  copy was applied.
+- The command `limit N` on stdin sets how far the worker may count. It finishes at the total, and exits at once when stdin closes.
+- The command `hold` makes it prepare one write under the lock, report that, and wait for the command `go`.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ EXIT_ABANDONED: Final = 3
 
 
 class WorkerCommands:
-    """What the tour says on stdin. Its end means that the tour is gone: so is this process, at once."""
+    """Reads the tour's commands from stdin. When stdin closes the tour has exited, so this process exits too."""
 
     def __init__(self, limit: int) -> None:
         self._changed = threading.Condition()
@@ -77,20 +77,22 @@ class WorkerCommands:
         os._exit(EXIT_ABANDONED)
 
     def allows(self, value: int) -> bool:
+        """Return whether the counter may be incremented from this value."""
         return value < self._limit
 
     def wait_for_more(self, value: int) -> None:
-        """Until the limit is above `value`."""
+        """Wait until the limit is above `value`."""
         with self._changed:
             self._changed.wait_for(lambda: self.allows(value))
 
     def take_hold(self) -> bool:
-        """Was this worker told to prepare a write and wait? True once."""
+        """Return True once for each `hold` command."""
         with self._changed:
             wanted, self._hold = self._hold, False
             return wanted
 
     def wait_for_go(self) -> None:
+        """Wait for the command `go`."""
         with self._changed:
             self._changed.wait_for(lambda: self._go)
             self._go = False
@@ -98,7 +100,7 @@ class WorkerCommands:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """One increment, ready to be sent: the guard (this holder's znode, at this version) and the counter as it was read."""
+    """A prepared increment. `guard` is the holder's lock znode, and `before` is the counter as it was read."""
 
     guard: str
     guard_version: int
@@ -111,7 +113,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The definite outcome of a write. `answers`: one word per attempt."""
+    """The final outcome of a write. `answers` describes each attempt."""
 
     applied: bool
     outcome: str
@@ -120,7 +122,7 @@ class Answer:
 
 
 class Worker:
-    """`holding_max`: increments per holding of the lock."""
+    """Increments the counter under the lock, up to `holding_max` times per hold."""
 
     def __init__(self, client: KazooClient, number: int, total: int, orders: WorkerCommands, holding_max: int) -> None:
         self.client, self.number, self.total, self.orders, self.holding_max = client, number, total, orders, holding_max
@@ -133,16 +135,17 @@ class Worker:
             self.sessions += 1
 
     def report(self, record: Record) -> None:
+        """Write a record to stdout for the tour."""
         os.write(sys.stdout.fileno(), encode_record(record) + b"\n")
 
     def read(self) -> tuple[Counter, Any]:
-        """The counter and its stat, waiting out broken connections."""
+        """Return the counter and its stat, retrying after a lost connection."""
         data, stat = self.client.retry(self.client.get, COUNTER_PATH)
         return msgspec.json.decode(data, type=Counter), stat
 
     # --- the work ---
     def run(self) -> None:
-        """Hold the lock again and again until the counter reaches the total."""
+        """Acquire the lock repeatedly until the counter reaches the total."""
         value = 0
         while value < self.total:
             self.orders.wait_for_more(value)
@@ -150,7 +153,7 @@ class Worker:
         self.report(Finished(self.number, time.monotonic(), self.sessions))
 
     def hold_once(self) -> int:
-        """Take the lock, increment a few times, let go. Gives the counter's value as last seen."""
+        """Acquire the lock, increment a few times, and release it. Returns the last counter value that was seen."""
         lock = Lock(self.client, LOCK_PATH, f"worker {self.number}")
         asked = time.monotonic()
         lock.acquire()
@@ -158,7 +161,7 @@ class Worker:
         guard = f"{LOCK_PATH}/{lock.node}"
         stat = self.client.retry(self.client.exists, guard)
         value, done, token = 0, 0, 0
-        if stat is not None:  # else: lost before it could be used
+        if stat is not None:  # Otherwise the lock was lost before it could be used.
             token = stat.czxid
             value, done = self.increment_under(guard, stat.version, token)
         lock.release()
@@ -166,7 +169,7 @@ class Worker:
         return value
 
     def increment_under(self, guard: str, guard_version: int, token: int) -> tuple[int, int]:
-        """Up to `holding_max` increments under one holding: (value last seen, how many)."""
+        """Make up to `holding_max` increments. Returns the last counter value that was seen, and the number of increments."""
         hold = self.orders.take_hold()
         value = done = 0
         while done < self.holding_max:
@@ -177,18 +180,19 @@ class Worker:
             write = self.prepare(guard, guard_version, token, counter, stat.version)
             accepted = self.write_after_pause(write) if hold else self.settle(write, self.send(write))
             if not accepted:
-                break  # the lock is not ours any more
+                break  # The lock was lost.
             hold, value, done = False, value + 1, done + 1
         return value, done
 
     def prepare(self, guard: str, guard_version: int, token: int, counter: Counter, counter_version: int) -> Write:
+        """Build the write that increments the counter, with the next sequence number."""
         self.sequence += 1
         last = {**counter.last, str(self.number): self.sequence}
         after = Counter(value=counter.value + 1, token=token, worker=self.number, last=last)
         return Write(guard, guard_version, token, self.sequence, counter, counter_version, encode_record(after))
 
     def write_after_pause(self, write: Write) -> bool:
-        """Wait to be paused and resumed with the write ready, then send it, and say what became of it."""
+        """Report the prepared write, wait for `go`, then send it and report the outcome. Returns whether it was applied."""
         after = write.before.value + 1
         self.report(Prepared(self.number, write.token, after, time.monotonic()))
         self.orders.wait_for_go()
@@ -200,7 +204,7 @@ class Worker:
 
     # --- one write ---
     def send(self, write: Write) -> Answer:
-        """Send until there is a definite answer."""
+        """Send a write repeatedly until its outcome is known."""
         answers: list[str] = []
         while True:
             try:
@@ -216,7 +220,7 @@ class Worker:
             return self.read_back(write, tuple(answers)) if len(answers) > 1 else Answer(False, cause, 0, tuple(answers))
 
     def transaction(self, write: Write) -> list[Any]:
-        """Check the guard and set the counter, both or neither."""
+        """Check the lock znode and set the counter in one transaction."""
         request = self.client.transaction()
         request.check(write.guard, write.guard_version)
         request.set_data(COUNTER_PATH, write.data, write.counter_version)
@@ -224,7 +228,7 @@ class Worker:
         return results
 
     def read_back(self, write: Write, answers: tuple[str, ...]) -> Answer:
-        """An earlier copy had an unknown outcome and this one was refused: was the earlier one applied? The counter tells."""
+        """Read the counter to find out whether an earlier copy of a rejected write was applied."""
         self.client.retry(self.client.sync, COUNTER_PATH)
         counter, stat = self.read()
         if counter.last.get(str(self.number)) != write.sequence:
@@ -233,7 +237,7 @@ class Worker:
         return Answer(True, RESOLVED, stat.mzxid if mine else 0, answers)
 
     def settle(self, write: Write, answer: Answer) -> bool:
-        """Record the outcome; True if the increment is in."""
+        """Report a write's outcome, and return whether it was applied."""
         after, now = write.before.value + 1, time.monotonic()
         if not answer.applied:
             self.report(Refusal(self.number, write.sequence, write.token, after, now, answer.answers))
@@ -247,7 +251,7 @@ class Worker:
 
 
 def refused_by(results: list[Any]) -> str | None:
-    """Which error refused a transaction, with the operation it struck; None if it was applied."""
+    """Return the error and the operation that failed a transaction, or None if it was applied."""
     for name, result in zip(("check of the lock", "set of the counter"), results, strict=True):
         if isinstance(result, KazooException) and not isinstance(result, RolledBackError | RuntimeInconsistency):
             return f"{type(result).__name__} at the {name}"
@@ -255,6 +259,7 @@ def refused_by(results: list[Any]) -> str | None:
 
 
 def main(arguments: list[str] | None = None) -> int:
+    """Parse the arguments, connect, and run the worker."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--hosts", required=True)
     for name in ("number", "total", "limit", "holding-max"):

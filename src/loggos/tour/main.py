@@ -1,8 +1,7 @@
-"""`loggos tour`: the chapters, one after another, and their exit code.
+"""`loggos tour`: runs the chapters in order, and writes the report.
 
-0: every proof holds. 1: a proof failed, or something did not happen in time; the data directory is kept and named.
-130: interrupted.
-Whatever happens, every process that was started has ended when this returns.
+The exit code is 0 if every check passes, and 130 after an interrupt. It is 1 if a check fails or a step times out, and then the
+data directory is kept and its path is printed. In every case, all processes that the tour started have ended when it returns.
 """
 
 from __future__ import annotations
@@ -32,28 +31,28 @@ from loggos.tour.screen import TourScreen
 
 COMMANDS: Final = ("python3 dev.py tour", "loggos tour --report tour-report.html", "loggos tour --chapter 1")
 EXIT_OK, EXIT_FAILED, EXIT_INTERRUPTED = 0, 1, 130
-ChapterOutput = tuple[list[Proof], str]  # what a chapter proved, and its part of the report
-Facts = Mapping[str, str]  # of the machine, as it was before the first chapter
+ChapterOutput = tuple[list[Proof], str]  # a chapter's proofs, and its part of the report
+Facts = Mapping[str, str]  # facts about the machine, collected before the first chapter
 
 
 class TourSizes(NamedTuple):
-    """How large the chapters are; tests make them smaller."""
+    """The size of each chapter's workload. Tests use smaller ones."""
 
     lock: LockOptions = LockOptions()
     load: LoadSpec = LoadSpec()
     lines: int = 60_000
-    source: Path | None = None  # of the text
+    source: Path | None = None  # the input text
 
 
 class ChapterResult(NamedTuple):
-    """What came of a chapter: its exit code, and its part of the report ("": it has none)."""
+    """A chapter's exit code, and its part of the report, which may be empty."""
 
     code: int
     body: str
 
 
 def run(chapter: int | None = None, report: Path = Path("tour-report.html"), sizes: TourSizes = TourSizes()) -> int:
-    """Run one chapter, or all."""
+    """Run one chapter, or all by default, and return the exit code."""
     if chapter is not None and chapter not in CHAPTERS:
         known = ", ".join(f"{number} ({title})" for number, (title, _) in CHAPTERS.items())
         raise ConfigError(f"there is no chapter {chapter}: there is {known}")
@@ -78,15 +77,18 @@ def run(chapter: int | None = None, report: Path = Path("tour-report.html"), siz
 
 
 def interrupt(*_: object) -> None:
+    """Handle a termination signal like Ctrl-C."""
     raise KeyboardInterrupt
 
 
 def machine_facts() -> dict[str, str]:
+    """Return a description of this machine for the report."""
     with tempfile.TemporaryDirectory(prefix="loggos-tour-") as directory:
         return host_probe.machine_facts(Path(directory))
 
 
 def lock_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    """Run the lock chapter."""
     options = sizes.lock
     title = CHAPTERS[number][0]
     screen.title(f"Chapter {number}: {title}")
@@ -102,13 +104,13 @@ def lock_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes
 
 
 def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> ChapterResult:
-    """Play a chapter in a directory of its own, which is kept if something goes wrong."""
+    """Run a chapter in a temporary directory, which is kept if the chapter fails."""
     directory = Path(tempfile.mkdtemp(prefix="loggos-tour-"))
     code, body = EXIT_FAILED, ""
     try:
         proofs, body = play(directory)
         code = EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED
-    except (KeyboardInterrupt, BrokenPipeError):  # or nobody reads on: `tour | head`
+    except (KeyboardInterrupt, BrokenPipeError):  # A broken pipe occurs with `loggos tour | head`.
         code = EXIT_INTERRUPTED
         raise
     except LoggosError as error:
@@ -122,6 +124,7 @@ def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> C
 
 
 def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    """Run the planning chapter, or skip it if numpy or scipy is missing."""
     screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
     try:
         from loggos.tour import planning_chapter as chapter
@@ -136,6 +139,7 @@ def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourS
 
 
 def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    """Run the streams chapter, or skip it if confluent-kafka is missing."""
     screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
     try:
         from loggos.tour.stream_chapter import StreamChapter
@@ -165,6 +169,7 @@ def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSiz
 
 
 def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    """Run the chapter on files and jobs."""
     from loggos.tour import job_checks
     from loggos.tour.job_chapter import JobChapter
     from loggos.tour.sample_text import lines
@@ -184,7 +189,7 @@ def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes)
 
 
 def software() -> dict[str, str]:
-    """What ran, for the report."""
+    """Return the software versions and settings for the report."""
     return {
         "software": f"Loggos {__version__}, Python {platform.python_version()}, kazoo {version('kazoo')}",
         "cluster": "3 nodes, defaults of `loggos node`: fdatasync by a quorum before every acknowledgement",
@@ -193,7 +198,7 @@ def software() -> dict[str, str]:
 
 
 def show(screen: TourScreen, story: LockHistory, proofs: list[Proof]) -> None:
-    """Figures, then one line per proof."""
+    """Print the lock chapter's measurements, and one line per proof."""
     waits = lock_metrics.percentiles(lock_metrics.waits(story))
     gaps = lock_metrics.failover_gaps(story)
     fails = lock_metrics.percentiles([gap.seconds for gap in gaps])
@@ -214,11 +219,13 @@ def show(screen: TourScreen, story: LockHistory, proofs: list[Proof]) -> None:
 
 
 def fault_row(story: LockHistory, gap: lock_metrics.Gap) -> tuple[str, str, str]:
+    """Return the table row for one fault."""
     fault, seconds = gap
     return f"{fault.kind} ({fault.target})", f"{fault.at - story.began:.1f} s", ms(seconds)
 
 
 def ms(seconds: float) -> str:
+    """Format seconds as milliseconds."""
     return f"{1000 * seconds:,.0f} ms"
 
 

@@ -1,7 +1,8 @@
-"""The deciding chapter: advice for an application, a plan for its service, and one load over unequal servers under four policies.
+"""The experiments and checks of the planning chapter: advice for an application, a capacity plan, and four load-balancing
+policies.
 
-It needs no cluster. What it claims is checked by something that did not decide it: the plan by a simulation of one of its nodes,
-the policies by the theory of the supermarket model, the load by the servers' own counts.
+The chapter needs no cluster. Each claim is checked independently: the plan by simulating one of its nodes, the policies against
+the theory of the supermarket model, and the load against the servers' own counts.
 """
 
 from __future__ import annotations
@@ -35,11 +36,11 @@ THEORY_SERVERS: Final = 1_000
 THEORY_REQUESTS: Final = 200_000
 THEORY_MARGIN: Final = 0.03
 NODE_REQUESTS: Final = 200_000
-NODE_MARGIN: Final = 0.05  # what the formula for a quantile behind many servers may be off, to either side
+NODE_MARGIN: Final = 0.05  # the relative error allowed for the formula of a latency quantile
 
 
 class TheoryComparison(NamedTuple):
-    """Requests with `choices` choices at THEORY_LOAD: their mean time in service times, simulated and in theory."""
+    """The simulated and the theoretical mean response time, in service times, with `choices` choices at THEORY_LOAD."""
 
     choices: int
     simulated: float
@@ -47,7 +48,7 @@ class TheoryComparison(NamedTuple):
 
 
 class NodeLatency(NamedTuple):
-    """One node of the plan with its share of the load after the losses: the planned quantile, simulated and by formula, in ms."""
+    """The latency quantile of one planned node after the tolerated failures, simulated and by formula, in ms."""
 
     scenario: str
     load_per_s: float
@@ -57,7 +58,7 @@ class NodeLatency(NamedTuple):
 
 @dataclass(slots=True)
 class PlanningResults:
-    """All that the chapter did."""
+    """All results of the planning chapter."""
 
     advice: Advice
     plan: Plan
@@ -67,17 +68,19 @@ class PlanningResults:
 
 
 def sample_advice() -> Advice:
+    """Return the advice for the sample application."""
     return advise(sample_needs())
 
 
 def sample_plan() -> Plan:
+    """Return the capacity plan for the sample intent."""
     plan = plan_text(SAMPLE_INTENT, "the sample intent")
     assert isinstance(plan, Plan), plan
     return plan
 
 
 def against_theory() -> list[TheoryComparison]:
-    """The policy of the pool, one balancer, very many equal servers."""
+    """Simulate the power-of-d-choices policy with one balancer and many equal servers, and compare it with theory."""
     found = []
     for choices in THEORY_CHOICES:
         policy = make("p2c", random.Random(choices), d=choices)
@@ -95,7 +98,7 @@ def against_theory() -> list[TheoryComparison]:
 
 
 def simulated_node(plan: Plan) -> NodeLatency:
-    """What a node gets when the scenario comes true that the plan is made for, and the losses that are to be survived happen."""
+    """Simulate one node under the plan's binding scenario, after the failures that the plan must tolerate."""
     intent, chosen = plan.intent, plan.chosen
     service, objective = intent.demand.service, intent.objective
     assert service is not None and objective.quantile is not None, "the sample names both"
@@ -114,18 +117,21 @@ def simulated_node(plan: Plan) -> NodeLatency:
 
 
 def surviving_nodes(plan: Plan, nodes: int) -> int:
-    """How many of so many nodes are left after the worst of the losses that are to be survived."""
+    """Return how many of `nodes` remain after the worst failure that the plan must tolerate."""
     return min(survivors(nodes, plan.intent.site, case) for case in loss_cases(plan.intent.survive))
 
 
-# --- proofs ---------------------------------------------------------------------------------------------------------------
+# --- checks ---------------------------------------------------------------------------------------------------------------------
 
 
 def prove(results: PlanningResults) -> list[Proof]:
+    """Check all claims of the chapter."""
     return [answered(results), fits_theory(results), keeps_objective(results), no_node_too_many(results)]
 
 
 def answered(results: PlanningResults) -> Proof:
+    """Check that clients and servers counted every request exactly once."""
+
     def problems() -> Iterator[str]:
         for side in results.sides:
             answered = len(side.latencies_s)
@@ -140,6 +146,8 @@ def answered(results: PlanningResults) -> Proof:
 
 
 def fits_theory(results: PlanningResults) -> Proof:
+    """Check that the simulated response times are within THEORY_MARGIN of theory."""
+
     def problems() -> Iterator[str]:
         for one in results.compared:
             if abs(one.simulated / one.theory - 1) > THEORY_MARGIN:
@@ -151,6 +159,7 @@ def fits_theory(results: PlanningResults) -> Proof:
 
 
 def keeps_objective(results: PlanningResults) -> Proof:
+    """Check that the simulated node meets the latency objective, and agrees with the formula."""
     objective, node = results.plan.intent.objective, results.node
 
     def problems() -> Iterator[str]:
@@ -168,6 +177,7 @@ def keeps_objective(results: PlanningResults) -> Proof:
 
 
 def no_node_too_many(results: PlanningResults) -> Proof:
+    """Check that the plan has enough nodes, and that one node fewer would not be enough."""
     chosen = results.plan.chosen
     least = chosen.binding.alive
     enough, fewer = surviving_nodes(results.plan, chosen.nodes), surviving_nodes(results.plan, chosen.nodes - 1)
@@ -184,5 +194,6 @@ def no_node_too_many(results: PlanningResults) -> Proof:
 
 
 def verdict(title: str, evidence: str, problems: Iterator[str], look_at: str) -> Proof:
+    """Return a proof that holds if there are no problems, and otherwise lists them as its evidence."""
     found = list(problems)
     return Proof(title, not found, "; ".join(found) or evidence, look_at)

@@ -1,4 +1,4 @@
-"""The deciding chapter as a person sees it: the advice, the plan, the policies while they run, and what was proven."""
+"""Runs the planning chapter, and shows its advice, plan, policy comparison and checks in the terminal."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from loggos.tour.screen import TourScreen
 
 
 def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[Proof]]:
-    """Decide everything, show it, and check it."""
+    """Run the chapter, and return its results and proofs."""
     advice = planning.sample_advice()
     screen.line(f"  an application: {advice.needs.name}, {', '.join(advice.needs.uses)}", "dim")
     screen.event(f"advice: {advice.summary}")
@@ -33,7 +33,7 @@ def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[Proof
 
 
 async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
-    """The load. The first Ctrl-C ends it; a second one while it ends would only tear what is being closed."""
+    """Run the load. The first Ctrl-C cancels it, and further ones are ignored so that the shutdown can finish."""
     task = asyncio.current_task()
     assert task is not None
     loop, is_ending = asyncio.get_running_loop(), False
@@ -56,7 +56,7 @@ async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
 
 
 def show(screen: TourScreen, results: PlanningResults, proofs: list[Proof]) -> None:
-    """Tables, then one line per proof."""
+    """Print the result tables, and one line per proof."""
     screen.line()
     screen.table(planning_report.COLUMNS, planning_report.side_rows(results.sides))
     screen.line()

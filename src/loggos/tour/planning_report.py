@@ -1,4 +1,4 @@
-"""The deciding chapter's part of the report: advice, plan, policies side by side, proofs. Pure: what was decided in, text out."""
+"""Renders the planning chapter's part of the HTML report."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from loggos.tour.lock_checks import Proof
 from loggos.tour.planning import PlanningResults
 from loggos.tour.report import proof_section, section, table
 
-STEP_S: Final = 1.0  # of the plot over time
+STEP_S: Final = 1.0  # the time step of the latency plot
 COLUMNS: Final = ("policy", "mean", "p50", "p99", "at slow servers")
 
 
 def side_rows(sides: Sequence[PolicyResult]) -> list[tuple[str, ...]]:
-    """One row per policy, as the terminal and the page show it."""
+    """Return one table row per policy, for the terminal and the report."""
     rows = []
     for side in sides:
         spread = lock_metrics.percentiles(side.latencies_s)
@@ -31,7 +31,7 @@ def side_rows(sides: Sequence[PolicyResult]) -> list[tuple[str, ...]]:
 
 
 def over_time(sides: Sequence[PolicyResult]) -> str:
-    """The mean latency of the requests of each second."""
+    """Return a plot of each policy's mean latency per second."""
     drawn = []
     for side in sides:
         by_step: dict[int, list[float]] = {}
@@ -43,6 +43,7 @@ def over_time(sides: Sequence[PolicyResult]) -> str:
 
 
 def theory_rows(results: PlanningResults) -> list[tuple[str, ...]]:
+    """Return the table rows that compare the simulation with theory."""
     return [
         (str(one.choices), f"{one.simulated:.3f}", f"{one.theory:.3f}", f"{100 * (one.simulated / one.theory - 1):+.1f} %")
         for one in results.compared
@@ -50,12 +51,12 @@ def theory_rows(results: PlanningResults) -> list[tuple[str, ...]]:
 
 
 def reported(report: Report) -> str:
-    """A report of the planner, as a part of this page."""
+    """Render one of the planner's reports as a part of this page."""
     return f"<h1>{escape(report.title)}</h1><p>{escape(report.answer)}</p>" + "".join(map(html.render_section, report.sections))
 
 
 def planning_body(results: PlanningResults, proofs: Sequence[Proof]) -> str:
-    """The chapter, as HTML."""
+    """Return the chapter as HTML."""
     side = results.sides[0]
     slow = [speed for speed in side.speeds if speed < max(side.speeds)]
     intro = (

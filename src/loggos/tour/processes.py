@@ -1,7 +1,8 @@
-"""The lock chapter's processes: three nodes, each `loggos node --config FILE`, and the workers, spoken to over pipes.
+"""Manages the tour's processes: three nodes that each run `loggos node --config FILE`, and the lock workers, which communicate
+over pipes.
 
-Rules: only processes started here are signalled, by pid; every wait is bounded; whatever happens, `stop` ends them all. Each runs
-in a session of its own, so that Ctrl-C reaches the tour alone, which then ends them in order.
+Only processes that were started here are signalled, and only by pid. Every wait has a timeout, and `stop` always ends them all.
+Each process runs in its own session, so that Ctrl-C reaches only the tour, which then stops them in order.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ READ_BYTES: Final = 65_536
 
 
 class TourError(LoggosError):
-    """The tour could not go on: something did not happen in time, or a process ended that should not have."""
+    """The tour cannot continue, because a step timed out or a process exited unexpectedly."""
 
 
 class NodeProcesses(ProcessPerNode):
-    """Three nodes, each started by its own configuration file."""
+    """Three node processes, each with its own configuration file."""
 
     name = "loggos"
     label = "Loggos"
@@ -45,13 +46,15 @@ class NodeProcesses(ProcessPerNode):
         self._reaper: subprocess.Popen[bytes] | None = None
 
     def config_path(self, node: int) -> Path:
+        """Return the path of a node's configuration file."""
         return self.directory / f"node{node}.toml"
 
     def node_directory(self, node: int) -> Path:
+        """Return a node's data directory."""
         return self.directory / f"node{node}"
 
     def config(self, node: int) -> str:
-        """What a user would write to run this node alone."""
+        """Return a node's configuration in TOML, as a user would write it."""
         port = self.client_port(node)
         lines = [
             'cell = "tour"',
@@ -67,6 +70,7 @@ class NodeProcesses(ProcessPerNode):
         return "\n".join(lines) + "\n"
 
     def spawn(self) -> None:
+        """Start the reaper and all nodes."""
         command = [sys.executable, "-m", "loggos.tour.reaper"]
         self._reaper = subprocess.Popen(command, stdin=subprocess.PIPE, env=child_environment(), start_new_session=True)
         for node in range(1, NODES + 1):
@@ -75,6 +79,7 @@ class NodeProcesses(ProcessPerNode):
             self.restart(node)
 
     def restart(self, node: int) -> None:
+        """Start one node, and register its pid with the reaper."""
         assert self.log is not None
         self.processes[node] = subprocess.Popen(
             [sys.executable, "-m", "loggos.cli.main", "node", "--config", str(self.config_path(node))],
@@ -101,23 +106,24 @@ class NodeProcesses(ProcessPerNode):
         for process in self.processes.values():
             process.wait(TOUR_STOP_DEADLINE_S)
         if self._reaper is not None:
-            self._reaper.communicate(timeout=TOUR_STOP_DEADLINE_S)  # its stdin ends, and so does it
+            self._reaper.communicate(timeout=TOUR_STOP_DEADLINE_S)  # Closing its stdin makes the reaper exit.
 
     def peer_ports(self, node: int) -> tuple[int, ...]:
         return (self.client_port(node) + PEER,)
 
     def fdatasync(self) -> dict[str, float] | None:
-        """Not measured here."""
+        """Return None, because the tour does not measure sync times."""
         return None
 
     def settings(self) -> str:
         return "3 nodes, defaults of `loggos node`: fdatasync by a quorum before every acknowledgement"
 
     def hosts(self) -> str:
+        """Return the nodes' ZooKeeper connection string."""
         return ",".join(f"{host}:{port}" for host, port in self.addresses)
 
     def status(self, node: int) -> dict[str, Any]:
-        """What a node's console says; empty if it does not answer now."""
+        """Return the status from a node's console, or {} if the node does not respond."""
         return self._ask(node, "status")
 
     def _ask(self, node: int, page: str) -> dict[str, Any]:
@@ -132,17 +138,19 @@ class NodeProcesses(ProcessPerNode):
         return found
 
     def statuses(self) -> dict[int, dict[str, Any]]:
-        """By node; only those that answer."""
+        """Return the status of each node that responds."""
         answers = {node: self.status(node) for node in range(1, NODES + 1)}
         return {node: answer for node, answer in answers.items() if answer}
 
     def full_digests(self) -> dict[int, dict[str, Any]]:
-        """Ask every node for a digest of its whole state as it is now, made beside its work: what each has of it by now."""
+        """Request a full state digest from every node, and return the responses. A node computes it in the background, so poll
+        again.
+        """
         answers = {node: self._ask(node, "digest") for node in range(1, NODES + 1)}
         return {node: answer for node, answer in answers.items() if answer}
 
     def leading(self) -> int:
-        """The node that leads now by its own word, at the highest ballot; 0 if none says so."""
+        """Return the node that reports itself as leader with the highest ballot, or 0 if there is none."""
         leaders = [(answer["ballot"], node) for node, answer in self.statuses().items() if answer["role"] == "leader"]
         return max(leaders)[1] if leaders else 0
 
@@ -157,7 +165,7 @@ class _Worker:
 
 
 class WorkerProcesses:
-    """The workers. `pump` reads what they say and hands each record to `receive`."""
+    """The lock workers. `pump` reads their output and passes each record to `receive`."""
 
     def __init__(self, directory: Path, receive: Callable[[Record], None]) -> None:
         self.directory, self._receive = directory, receive
@@ -165,6 +173,7 @@ class WorkerProcesses:
         self._selector = selectors.DefaultSelector()
 
     def start(self, number: int, arguments: list[str]) -> None:
+        """Start a worker with these command-line arguments."""
         log = self.log_path(number).open("wb")
         process = subprocess.Popen(
             [sys.executable, "-m", "loggos.tour.lock_worker", "--number", str(number), *arguments],
@@ -180,26 +189,29 @@ class WorkerProcesses:
         self._selector.register(process.stdout, selectors.EVENT_READ, worker)
 
     def log_path(self, number: int) -> Path:
+        """Return the path of a worker's log."""
         return self.directory / f"worker{number}.log"
 
     def numbers(self) -> list[int]:
+        """Return the numbers of the started workers."""
         return list(self._workers)
 
     def pid(self, number: int) -> int:
+        """Return a worker's process id."""
         return self._workers[number].process.pid
 
     def send_command(self, number: int, line: str) -> None:
-        """An order for one worker."""
+        """Write a command to a worker's stdin."""
         pipe = self._workers[number].process.stdin
         assert pipe is not None
         try:
             pipe.write(line.encode() + b"\n")
             pipe.flush()
         except BrokenPipeError:
-            pass  # it has finished; `check` says so if it has not finished well
+            pass  # The worker has exited. `check` reports that if it failed.
 
     def pump(self, timeout_s: float) -> None:
-        """Take in what the workers have said, waiting for it at most `timeout_s`."""
+        """Read and dispatch the workers' records, waiting at most `timeout_s` for them."""
         for key, _ in self._selector.select(timeout_s):
             worker: _Worker = key.data
             data = os.read(key.fd, READ_BYTES)
@@ -212,23 +224,26 @@ class WorkerProcesses:
                 self._receive(decode_record(line))
 
     def check(self) -> None:
-        """TourError if a worker ended badly."""
+        """Raise TourError if a worker has exited with an error."""
         for worker in self._workers.values():
             if worker.process.poll() not in (None, 0):
                 last = self.log_path(worker.number).read_text("utf-8", "replace").splitlines()[-1:]
                 raise TourError(f"worker {worker.number} ended with {worker.process.returncode}: {' '.join(last)}")
 
     def all_ended(self) -> bool:
+        """Return whether every worker has exited and all its output was read."""
         return all(worker.ended and worker.process.poll() is not None for worker in self._workers.values())
 
     def pause(self, number: int) -> None:
+        """Pause a worker with SIGSTOP."""
         self._workers[number].process.send_signal(signal.SIGSTOP)
 
     def resume(self, number: int) -> None:
+        """Resume a paused worker."""
         self._workers[number].process.send_signal(signal.SIGCONT)
 
     def stop(self) -> None:
-        """End all: those that still run hold nothing that is worth a farewell."""
+        """Kill the workers that are still running, and close their pipes. They hold nothing that needs a clean shutdown."""
         for worker in self._workers.values():
             if worker.process.poll() is None:
                 worker.process.kill()
@@ -242,7 +257,8 @@ class WorkerProcesses:
 
 
 def close_quietly(pipe: IO[bytes]) -> None:
+    """Close a pipe whose reader may have exited."""
     try:
         pipe.close()
     except BrokenPipeError:
-        pass  # an order that nobody reads any more
+        pass  # The worker exited before it read a buffered command.

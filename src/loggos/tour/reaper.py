@@ -1,7 +1,8 @@
-"""Ends the tour's nodes if the tour itself is killed: `python -m loggos.tour.reaper`, pids on stdin, one a line.
+"""Kills the tour's nodes if the tour itself is killed. It runs as `python -m loggos.tour.reaper`, and reads one pid per line from
+stdin.
 
-When stdin ends, every process named there that still lives is ended. After an orderly end there is none left. A pid counts
-only for the process that had it when it was named, so a pid that was given to another process since is left alone.
+When stdin closes, it kills every listed process that is still alive. After a clean shutdown there is none. A pid that another
+process has reused meanwhile is not signalled.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import psutil
 
 
 def known(lines: Iterable[str]) -> list[psutil.Process]:
-    """The processes named, as they were when each was named; those already gone are left out."""
+    """Return a handle for each pid as soon as it is read, omitting processes that have already exited."""
     processes = []
     for line in lines:
         try:
@@ -25,10 +26,11 @@ def known(lines: Iterable[str]) -> list[psutil.Process]:
 
 
 def main() -> int:
+    """Wait until stdin closes, then kill the listed processes."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     for process in known(iter(sys.stdin.readline, "")):
         try:
-            process.kill()  # refuses by itself if the pid is another process's now
+            process.kill()  # psutil raises NoSuchProcess if the pid was reused.
         except psutil.NoSuchProcess:
             pass
     return 0

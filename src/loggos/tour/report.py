@@ -1,6 +1,6 @@
-"""The tour's report: one HTML page of its chapters, and the lock chapter's part of it. Pure: a story and its proofs in, text out.
+"""Renders the tour's HTML report, and the lock chapter's part of it.
 
-Nothing is loaded from anywhere, and there is no script. What comes from outside the program (machine facts, paths) is escaped.
+The page is self-contained and has no scripts. All external text, such as machine facts and paths, is escaped.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from loggos.tour import lock_metrics
 from loggos.tour.lock_checks import Proof
 from loggos.tour.lock_records import RESOLVED, Fault, LockHistory
 
-STEP_S: Final = 0.25  # of the throughput plot: finer than a fail-over, coarse enough to be read
+STEP_S: Final = 0.25  # the time step of the throughput plot: shorter than a failover, but still readable
 WAIT_EDGES_MS: Final = (5, 10, 20, 50, 100, 200, 300, 400, 500, 1_000, 2_000, 5_000)
 KINDS: Final = {"kill": "leader", "pause leader": "leader", "pause holder": "holder"}  # fault → CSS class
 WORDS: Final = {
@@ -28,11 +28,12 @@ WORDS: Final = {
 
 
 def seconds_ms(seconds: float) -> str:
+    """Format seconds as milliseconds."""
     return f"{1000 * seconds:,.0f} ms"
 
 
 def table(columns: Sequence[str], rows: Sequence[Sequence[str]], words: Sequence[int] = ()) -> str:
-    """The first column and those in `words` are text, the others numbers."""
+    """Return an HTML table. The first column and those whose indexes are in `words` are text, and the others are numbers."""
 
     def cell(tag: str, place: int, text: str) -> str:
         kind = ' class="words"' if place in words else ""
@@ -44,12 +45,13 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[str]], words: Sequence
 
 
 def section(title: str, note: str, inner: str) -> str:
+    """Return a section with a title, an optional note, and the HTML `inner` in a card."""
     paragraph = f'<p class="soft">{escape(note)}</p>' if note else ""
     return f'<section><h2>{escape(title)}</h2>{paragraph}<div class="card">{inner}</div></section>'
 
 
 def tiles(story: LockHistory) -> str:
-    """The few numbers to remember."""
+    """Return the lock chapter's headline numbers as tiles."""
     waits = lock_metrics.percentiles(lock_metrics.waits(story))
     fails = [gap.seconds for gap in lock_metrics.failover_gaps(story)]
     shown = [
@@ -64,6 +66,7 @@ def tiles(story: LockHistory) -> str:
 
 
 def proof_list(proofs: Sequence[Proof]) -> str:
+    """Return the proofs as an HTML list."""
     items = []
     for proof in proofs:
         kind, mark = ("holds", "✓") if proof.holds else ("fails", "✗")
@@ -74,6 +77,7 @@ def proof_list(proofs: Sequence[Proof]) -> str:
 
 
 def throughput_plot(story: LockHistory) -> str:
+    """Return a plot of the increments per second, with the faults marked."""
     marks = []
     for number, fault in enumerate(story.faults, 1):
         begin, end = fault.at - story.began, fault.back - story.began
@@ -82,6 +86,7 @@ def throughput_plot(story: LockHistory) -> str:
 
 
 def fault_rows(story: LockHistory) -> list[tuple[str, ...]]:
+    """Return one table row per fault."""
     rows: list[tuple[str, ...]] = []
     for number, gap in enumerate(lock_metrics.gaps(story), 1):
         fault: Fault = gap.fault
@@ -93,6 +98,7 @@ def fault_rows(story: LockHistory) -> list[tuple[str, ...]]:
 
 
 def wait_plot(story: LockHistory) -> str:
+    """Return a histogram of the waits for the lock."""
     counts = lock_metrics.histogram([1000 * wait for wait in lock_metrics.waits(story)], WAIT_EDGES_MS)
     spans = pairwise(WAIT_EDGES_MS)
     names = [f"< {WAIT_EDGES_MS[0]}", *(f"{low:,}–{high:,}" for low, high in spans), f"≥ {WAIT_EDGES_MS[-1]:,}"]
@@ -103,6 +109,7 @@ def wait_plot(story: LockHistory) -> str:
 
 
 def gap_plot(story: LockHistory) -> str:
+    """Return a bar chart of the longest gap around each fault."""
     rows = []
     for number, (fault, seconds) in enumerate(lock_metrics.gaps(story), 1):
         rows.append(charts.Bar(f"{number}  {fault.kind} ({fault.target})", seconds, seconds_ms(seconds), KINDS[fault.kind]))
@@ -110,6 +117,7 @@ def gap_plot(story: LockHistory) -> str:
 
 
 def worker_rows(story: LockHistory) -> list[tuple[str, ...]]:
+    """Return one table row per worker."""
     made = Tally(record.worker for record in story.increments)
     resolved = Tally(record.worker for record in story.increments if record.outcome == RESOLVED)
     held = Tally(holding.worker for holding in story.holdings)
@@ -122,6 +130,7 @@ def worker_rows(story: LockHistory) -> list[tuple[str, ...]]:
 
 
 def spread_rows(story: LockHistory) -> list[tuple[str, ...]]:
+    """Return the table rows with the percentiles of lock waits and failover gaps."""
     waits = lock_metrics.percentiles(lock_metrics.waits(story))
     fails = lock_metrics.percentiles([gap.seconds for gap in lock_metrics.failover_gaps(story)])
     return [
@@ -131,11 +140,14 @@ def spread_rows(story: LockHistory) -> list[tuple[str, ...]]:
 
 
 def facts_list(facts: Mapping[str, str]) -> str:
+    """Return the facts as an HTML definition list."""
     return "<dl>" + "".join(f"<dt>{escape(name)}</dt><dd>{escape(value)}</dd>" for name, value in facts.items()) + "</dl>"
 
 
 def render(bodies: Sequence[str], facts: Mapping[str, str], commands: Sequence[str]) -> str:
-    """The whole page. `bodies`: of the chapters; `facts`: of machine and software; `commands`: each runs the tour again."""
+    """Return the whole page. `bodies` are the chapters, `facts` describe the machine and the software, and `commands` run the
+    tour.
+    """
     closing = [
         section("The machine", "", facts_list(facts)),
         section("Once more", "It takes well under two minutes.", "<pre>" + escape("\n".join(commands)) + "</pre>"),
@@ -144,13 +156,14 @@ def render(bodies: Sequence[str], facts: Mapping[str, str], commands: Sequence[s
 
 
 def proof_section(proofs: Sequence[Proof]) -> str:
+    """Return the section that lists a chapter's checks."""
     good = all(proof.holds for proof in proofs)
     verdict = "Every proof holds." if good else "A proof FAILED; it says where to look."
     return section("What was proven", verdict, proof_list(proofs))
 
 
 def lock_body(story: LockHistory, proofs: Sequence[Proof]) -> str:
-    """The chapter of the lock."""
+    """Return the lock chapter as HTML."""
     intro = (
         f"{story.workers} workers, each a process with a stock kazoo client, made {story.total:,} increments of one counter "
         f"under one lock, on {story.nodes} Loggos nodes on this machine. Every write carried its holder's token and was "

@@ -1,5 +1,4 @@
-"""What the tour sends and stores: lines of real text. The Python standard library on this machine, or a file or folder of the
-user's."""
+"""The tour's input text: the Python standard library on this machine, or a file or directory that the user names."""
 
 from __future__ import annotations
 
@@ -11,11 +10,11 @@ from typing import Final, NamedTuple
 
 from loggos.base.errors import ConfigError
 
-LINE_BYTES_MAX: Final = 10_000  # of a longer line the rest is left out
+LINE_BYTES_MAX: Final = 10_000  # Longer lines are truncated.
 
 
 class TextLine(NamedTuple):
-    """`number`: counted from 0 over all files."""
+    """A line of input. `number` counts from 0 across all files."""
 
     number: int
     file: str
@@ -23,7 +22,7 @@ class TextLine(NamedTuple):
 
 
 def files(source: Path | None) -> Iterator[Path]:
-    """ConfigError: there is nothing to read."""
+    """Yield the input files in sorted order. Raises ConfigError if there are none."""
     root = source or Path(sysconfig.get_path("stdlib"))
     if root.is_file():
         yield root
@@ -35,7 +34,7 @@ def files(source: Path | None) -> Iterator[Path]:
 
 
 def lines(source: Path | None, most: int) -> list[TextLine]:
-    """The first ones, in order."""
+    """Return the first `most` lines of the input."""
     return list(islice(_all_lines(source), most))
 
 
@@ -45,7 +44,7 @@ def _all_lines(source: Path | None) -> Iterator[TextLine]:
         try:
             data = path.read_bytes()
         except OSError:
-            continue  # not for this user
+            continue  # Unreadable files are skipped.
         for text in data.splitlines():
             yield TextLine(number, path.name, text[:LINE_BYTES_MAX])
             number += 1

@@ -1,4 +1,4 @@
-"""What a person sees while a chapter runs: a live bar and events on a terminal (rich), plain lines elsewhere."""
+"""The tour's terminal output: events and a live progress bar on a terminal, and plain lines anywhere else."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 from rich.text import Text
 
-PLAIN_STEPS: Final = 10  # how often plain output tells the progress
+PLAIN_STEPS: Final = 10  # progress lines in plain output
 
 
 class TourScreen:
-    """Everything the tour prints goes through here."""
+    """Prints all output of the tour."""
 
     def __init__(self, out: IO[str] | None = None) -> None:
         self.out = out or sys.stdout
@@ -28,6 +28,7 @@ class TourScreen:
         self._what = ""
 
     def line(self, text: str = "", style: str = "") -> None:
+        """Print one line, with a rich style if the output is a terminal."""
         if self.rich is not None:
             self.rich.print(Text(text, style=style))
         else:
@@ -35,14 +36,16 @@ class TourScreen:
             self.out.flush()
 
     def title(self, text: str) -> None:
+        """Print a heading."""
         self.line(text, "bold")
 
     def event(self, text: str, style: str = "") -> None:
-        """Something that happened, with the seconds since the beginning."""
+        """Print an event, with the seconds since the tour started."""
         self.line(f"  {time.monotonic() - self.began:5.1f} s  {text}", style)
 
     # --- progress ---
     def start_bar(self, what: str, total: int) -> None:
+        """Start showing progress towards `total`."""
         self._what, self._total, self._steps_shown = what, total, 0
         if self.rich is not None:
             columns = (TextColumn("  {task.description}"), BarColumn(40), MofNCompleteColumn(), TimeElapsedColumn())
@@ -51,6 +54,7 @@ class TourScreen:
             self._bar.start()
 
     def advance(self, done: int) -> None:
+        """Set the number of completed items."""
         if self._bar is not None:
             self._bar.update(self._bar.task_ids[0], completed=done)
         elif self.rich is None and done * PLAIN_STEPS // self._total > self._steps_shown:
@@ -58,13 +62,14 @@ class TourScreen:
             self.event(f"{done:,} of {self._total:,} {self._what}")
 
     def end_bar(self) -> None:
+        """Remove the progress bar, if there is one."""
         if self._bar is not None:
             self._bar.stop()
             self._bar = None
 
     # --- results ---
     def table(self, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-        """The first column is text, the others are numbers."""
+        """Print a table whose first column is text, and whose other columns are numbers."""
         if self.rich is not None:
             table = Table(header_style="bold", box=None, padding=(0, 3, 0, 2))
             for number, column in enumerate(columns):
@@ -79,11 +84,11 @@ class TourScreen:
             self.line("  " + "   ".join(cells).rstrip())
 
     def verdict(self, holds: bool, title: str, evidence: str) -> None:
-        """One line for one proof."""
+        """Print the result of one check."""
         mark, style = ("✓", "green") if holds else ("✗", "bold red")
         mark = mark if can_encode(self.out, mark) else ("ok" if holds else "FAILED")
         if self.rich is not None:
-            grid = Table.grid(padding=(0, 1, 0, 0))  # so that a long line goes on under its own beginning
+            grid = Table.grid(padding=(0, 1, 0, 0))  # A grid wraps a long line with a hanging indent.
             grid.add_row(Text("  " + mark, style), Text.assemble((title, "bold"), ": ", evidence))
             self.rich.print(grid)
         else:
@@ -91,7 +96,7 @@ class TourScreen:
 
 
 def can_encode(out: IO[str], text: str) -> bool:
-    """Does the output's encoding have these characters?"""
+    """Return whether the output's encoding can represent the text."""
     try:
         text.encode(getattr(out, "encoding", None) or "utf-8")
     except UnicodeEncodeError:

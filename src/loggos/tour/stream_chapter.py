@@ -1,7 +1,9 @@
-"""The streams chapter: real text goes through a topic while a broker is killed and another one hangs, and is copied exactly once.
+"""The streams chapter: text passes through a topic while one broker is killed and another is paused, and is then copied exactly
+once.
 
-Six partitions with three replicas; one idempotent producer that waits for all of them; three consumers in a group; a copier in a
-process of its own, which is killed amid its work. Nothing is timed: each fault strikes when so much has been acknowledged.
+The topic has six partitions with three replicas each. One idempotent producer writes with acks=all, and a group of three
+consumers reads. The copier runs in its own process, which is killed while it works. Each broker fault is triggered by the number
+of acknowledged lines, and not by a timer.
 """
 
 from __future__ import annotations
@@ -33,22 +35,22 @@ from loggos.tour.stream_checks import BrokerFault, StreamHistory
 TOPIC, COPY = "lines", "copy"
 PARTITIONS: Final = 6
 READERS: Final = 3
-KILL_AT, PAUSE_AT = 0.25, 0.6  # share of the lines after which a broker is struck
+KILL_AT, PAUSE_AT = 0.25, 0.6  # the share of the lines after which each fault starts
 COPIER_KILLS: Final = 2
 BATCH_SIZE: Final = 1_000  # lines that are sent at a time
-TRICKLE: Final = 20  # while a broker is away
+TRICKLE: Final = 20  # lines that are sent at a time while a broker is down
 QUIET: Final = {"log_level": 0}
 
 
 class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """`source`: a text or a folder of them; None: the Python standard library."""
+    """The chapter's input. `source` is a text file or a directory, or None for the Python standard library."""
 
     lines: int = 60_000
     source: Path | None = None
 
 
 class Brokers(NodeProcesses):
-    """Nodes that serve streams, too."""
+    """Node processes that also serve streams."""
 
     def config(self, node: int) -> str:
         port = self.client_port(node)
@@ -56,14 +58,16 @@ class Brokers(NodeProcesses):
 
     @property
     def servers(self) -> str:
+        """The value for `bootstrap.servers`."""
         return ",".join(map(self.address, range(1, NODES + 1)))
 
     def address(self, node: int) -> str:
+        """Return a node's Kafka address."""
         return f"127.0.0.1:{self.client_port(node) + KAFKA}"
 
 
 class StreamChapter:
-    """One run, in an empty directory."""
+    """One run of the chapter, in an empty directory."""
 
     def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
         self.directory, self.lines, self.screen = directory, lines, screen
@@ -77,7 +81,7 @@ class StreamChapter:
         self._copier: subprocess.Popen[bytes] | None = None
 
     def run(self) -> StreamHistory:
-        """TourError: something did not happen in time."""
+        """Run the chapter and return its history. Raises TourError if a step times out."""
         readers = [self._reader(TOPIC, "readers", self.story.read) for _ in range(READERS)]
         try:
             self.screen.event(f"three nodes serve after {self.brokers.start():.1f} s")
@@ -122,13 +126,13 @@ class StreamChapter:
             future.result(TOUR_WAIT_S)
 
     def _partitions(self, excluded: int = 0) -> list[Any]:
-        """Of the topic, by the word of another node than `unasked`."""
+        """Return the metadata of the topic's partitions, from any node except `excluded`."""
         with Kafka(",".join(self.brokers.address(node) for node in range(1, NODES + 1) if node != excluded)) as kafka:
             found: list[Any] = kafka.any().ask("Metadata", {"topics": [{"name": TOPIC}]}).topics[0].partitions
         return found
 
     def _led_by(self, excluded: int = 0) -> dict[int, list[int]]:
-        """Partitions, by the node that leads them."""
+        """Return the partitions that each node leads."""
         found: dict[int, list[int]] = {}
         for partition in self._partitions(excluded):
             found.setdefault(partition.leader_id, []).append(partition.partition_index)
@@ -137,7 +141,7 @@ class StreamChapter:
     # --- sending, and faults -------------------------------------------------------------------------------------------------
 
     def _send(self) -> None:
-        """All lines. Each fault strikes when so many are acknowledged, and more are sent meanwhile."""
+        """Produce all lines, and inject each fault once its share of the lines is acknowledged."""
         settings = {"acks": "all", "enable.idempotence": True, "linger.ms": 5, "message.timeout.ms": int(TOUR_WAIT_S * 1000)}
         self._producer = Producer({"bootstrap.servers": self.brokers.servers, **settings, **QUIET})
         self.screen.start_bar("lines", len(self.lines))
@@ -153,7 +157,7 @@ class StreamChapter:
         self.screen.event(f"all {len(self.lines):,} lines are acknowledged")
 
     def _send_some(self, count: int) -> None:
-        """The next ones, as far as there is room for them on their way."""
+        """Produce the next `count` lines, or as many as the producer's queue accepts."""
         for line in self.lines[self._sent : self._sent + count]:
             headers: list[Any] = [("n", b"%d" % line.number)]
             try:
@@ -164,7 +168,7 @@ class StreamChapter:
         self._poll()
 
     def _poll(self) -> int:
-        """Hear what is acknowledged. Gives how much there is by now."""
+        """Process delivery reports, and return the number of acknowledged lines."""
         self._producer.poll(0.01)
         return sum(map(len, self._acked.values()))
 
@@ -176,7 +180,9 @@ class StreamChapter:
             self.screen.advance(sum(map(len, self._acked.values())))
 
     def _inject_fault(self, what: str, inject: Callable[[int], None], recover: Callable[[int], None]) -> None:
-        """Hurt who leads most, and go on sending until others lead its partitions, and until it is in sync again."""
+        """Inject a fault into the node that leads the most partitions. Producing continues until it is replaced, and back in
+        sync.
+        """
         led = self._led_by()
         node = max(led, key=lambda each: len(led[each]))
         began = time.monotonic()
@@ -196,7 +202,7 @@ class StreamChapter:
             self._send_some(TRICKLE)
             return all(len(partition.isr_nodes) == NODES for partition in self._partitions())
 
-        self._wait(is_back, "the node that was away")  # with another one gone as well, nobody could decide
+        self._wait(is_back, "the node that was away")  # If a second node failed before this, there would be no quorum.
         back = time.monotonic()
         self._wait(lambda: self._poll() >= self._sent, "an acknowledgement")
         gap_s = max([self._gap(number, began) for number in led[node]])
@@ -211,17 +217,19 @@ class StreamChapter:
         self._inject_fault("killed", self.brokers.kill, self.brokers.restart)
 
     def _pause(self) -> None:
-        """When it wakes it believes that it still leads, and is refused."""
+        """Pause a broker. It resumes as a stale leader, whose writes are fenced."""
         self._inject_fault("paused", self.brokers.pause, self.brokers.resume)
 
     # --- reading -------------------------------------------------------------------------------------------------------------
 
     def _reader(self, topic: str, group: str, seen: dict[tuple[int, int], int]) -> threading.Thread:
-        """Nobody waits for it for long: librdkafka may never return from closing a consumer whose brokers were restarted."""
+        """Return a consumer thread. It is a daemon, because librdkafka may hang when closing a consumer whose brokers were
+        restarted.
+        """
         return threading.Thread(target=self._read, args=(topic, group, seen), daemon=True)
 
     def _read(self, topic: str, group: str, seen: dict[tuple[int, int], int]) -> None:
-        """One consumer of a group."""
+        """Consume as one member of a group, and record the line number at each position."""
         settings = {"group.id": group, "auto.offset.reset": "earliest", "isolation.level": "read_committed"}
         consumer = Consumer({"bootstrap.servers": self.brokers.servers, **settings, **QUIET})
         consumer.subscribe([topic])
@@ -242,7 +250,7 @@ class StreamChapter:
         self._copier = subprocess.Popen(command, stdout=subprocess.PIPE, env=child_environment(), start_new_session=True)
 
     def _finish_copy(self) -> None:
-        """Kill the copier while it works; what it has not committed must not show."""
+        """Run the copier to completion, killing it while it works. Its uncommitted records must stay invisible."""
         reader = self._reader(COPY, "check", self.story.copied)
         reader.start()
         try:
@@ -261,7 +269,7 @@ class StreamChapter:
         self.screen.event("the copy is whole")
 
     def _has_copied(self) -> bool:
-        """Wait until the copier tells of a transaction. False: nothing is left for it."""
+        """Wait until the copier reports a transaction. Returns False if the copy is complete or the copier has exited."""
         assert self._copier is not None and self._copier.stdout is not None
         output = self._copier.stdout
         self._wait(lambda: select.select([output], [], [], 0)[0] or self._is_copied(), "a transaction of the copier")

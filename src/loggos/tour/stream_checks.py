@@ -1,4 +1,4 @@
-"""What the streams chapter has seen, and what it proves. Pure."""
+"""The history and the checks of the streams chapter."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ RecordPosition = tuple[int, int]  # partition, offset
 
 
 class BrokerFault(NamedTuple):
-    """A fault, and the longest time without an acknowledgement in a partition that the broker led."""
+    """A broker fault. `gap_s` is the longest time without an acknowledgement in any partition that the broker led."""
 
     what: str
     gap_s: float
@@ -23,8 +23,13 @@ class BrokerFault(NamedTuple):
 
 
 class StreamHistory(msgspec.Struct):
-    """`total`: lines that were sent. `read`: by the group, line by place; `copied`: the same of the copy. `again`: records that
-    the group got more than once, after a member or a broker was lost. `acked_s`: when each line was acknowledged, in order."""
+    """What the chapter observed.
+
+    - `total`: the number of lines that were produced.
+    - `read` and `copied`: the line number at each position of the topic and of its copy.
+    - `again`: the number of records that were delivered more than once, after a consumer or a broker failed.
+    - `acked_s`: the times of the acknowledgements, in ascending order.
+    """
 
     total: int
     seconds: float = 0.0
@@ -37,7 +42,7 @@ class StreamHistory(msgspec.Struct):
 
 
 def once(numbers: Mapping[RecordPosition, int], total: int) -> Iterator[str]:
-    """What is missing, and what is there twice."""
+    """Yield a problem for each duplicated line, and one for all missing lines."""
     seen: dict[int, RecordPosition] = {}
     for place, number in numbers.items():
         if number in seen:
@@ -49,13 +54,14 @@ def once(numbers: Mapping[RecordPosition, int], total: int) -> Iterator[str]:
 
 
 def in_order(numbers: Mapping[RecordPosition, int]) -> Iterator[str]:
-    """Lines come in the order in which they were sent, within each partition."""
+    """Yield a problem wherever a partition's lines are not in the order in which they were produced."""
     for earlier, later in pairwise(sorted(numbers)):
         if earlier[0] == later[0] and numbers[earlier] > numbers[later]:
             yield f"line {numbers[earlier]} at {earlier} comes before line {numbers[later]}"
 
 
 def prove(story: StreamHistory) -> list[Proof]:
+    """Check all claims of the chapter."""
     struck = ", ".join(fault.what for fault in story.faults)
     copied = f"{len(story.copied):,} lines, though the copier was killed {story.copier_kills} times amid a transaction"
     claims = [

@@ -1,4 +1,4 @@
-"""The streams chapter's part of the report: lines over time, the faults, proofs. Pure: what was seen in, text out."""
+"""Renders the streams chapter's part of the HTML report."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from loggos.tour.lock_checks import Proof
 from loggos.tour.report import proof_section, seconds_ms, section, table
 from loggos.tour.stream_checks import StreamHistory
 
-STEP_S: Final = 0.25  # of the plot over time
+STEP_S: Final = 0.25  # the time step of the throughput plot
 COLUMNS: Final = ("", "fault", "at", "away", "longest gap")
 
 
 def stream_body(story: StreamHistory, proofs: Sequence[Proof]) -> str:
-    """The chapter, as HTML."""
+    """Return the chapter as HTML."""
     intro = (
         f"{story.total:,} lines of text went through a topic whose partitions lie on three nodes of this machine, and were read "
         "by a group of consumers. A second program copied them by transactions into another topic, and was killed "

@@ -1,8 +1,8 @@
-"""Files for Python programs, on Loggos and on Apache HDFS alike. From the top down:
+"""The Python client for files, which works with both Loggos and Apache HDFS. Its layers, from the top down:
 
-filesystem, in_loop     what fsspec asks for, and the same to be awaited
-patterns                which paths a glob, copy or move selects
-opened, draft           open files; how one comes to appear whole or not at all
-webhdfs                 the protocol's operations, and what is done when an answer is lost
-nodes, connections      which node is asked; one exchange of HTTP
+filesystem, async_filesystem    the fsspec file system, and its wrapper for asyncio
+patterns                        the paths that a glob, copy or move selects
+open_files, atomic_write        open files, and writes that appear completely or not at all
+webhdfs                         the WebHDFS operations, and how a lost response is resolved
+failover, connections           the choice of a node, and pooled HTTP connections
 """

@@ -1,4 +1,7 @@
-"""Files for asyncio: the same methods, to be awaited. Each runs in a thread, and goes on to its end there if it is cancelled."""
+"""The file system for asyncio, with awaitable versions of the same methods.
+
+Each call runs in a thread, where it runs to completion even if the awaiting task is cancelled.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from loggos.client.locking.held import BaseHeld
 
 
 class _AsyncProxy:
-    """`sync`: the thing itself, whose methods block."""
+    """Makes the blocking methods of `sync` awaitable."""
 
     def __init__(self, sync: Any) -> None:
         self.sync = sync
@@ -26,7 +29,7 @@ class _AsyncProxy:
 
 
 class AsyncFile(_AsyncProxy):
-    """`await file.read(…)`, `write`, `flush`, `close`; `async for line in file`."""
+    """An open file with awaitable `read`, `write`, `flush` and `close`. It supports `async with` and `async for`."""
 
     def __aiter__(self) -> AsyncIterator[Any]:
         return _iterate_in_thread(lambda: iter(self.sync))
@@ -38,7 +41,7 @@ class AsyncFile(_AsyncProxy):
         await asyncio.to_thread(self._leave, kind is not None)
 
     def _leave(self, has_failed: bool) -> None:
-        """By a `with` of this thread, which is how a writer beneath wrappers learns of a failure."""
+        """Close the file through a `with` block in this thread, which is how a writer below other wrappers detects a failure."""
         if not self.sync.closed:
             with suppress(asyncio.CancelledError), self.sync:
                 if has_failed:
@@ -46,23 +49,31 @@ class AsyncFile(_AsyncProxy):
 
 
 class AsyncFileSystem(_AsyncProxy):
-    """`await fs.cat_file(path)`, and so every method of LoggosFileSystem. Give `fs.sync` to libraries that take fsspec."""
+    """Offers every method of LoggosFileSystem as a coroutine, as in `await fs.cat_file(path)`.
+
+    Pass `fs.sync` to libraries that expect an fsspec file system.
+    """
 
     sync: LoggosFileSystem
 
     def open(self, path: str, mode: str = "rb", **options: Any) -> AwaitableContext[AsyncFile]:
+        """Open a file. Use the result with `await` or `async with`."""
+
         async def opened() -> AsyncFile:
             return AsyncFile(await asyncio.to_thread(self.sync.open, path, mode, **options))
 
         return AwaitableContext(opened())
 
     def stream(self, path: str, start: int | None = None, end: int | None = None) -> AsyncIterator[bytes]:
+        """Yield `content[start:end]` in pieces."""
         return _iterate_in_thread(partial(self.sync.stream, path, start, end))
 
     def walk(self, path: str, **options: Any) -> AsyncIterator[Any]:
+        """Yield each directory with its subdirectories and files."""
         return _iterate_in_thread(partial(self.sync.walk, path, **options))
 
     def fenced(self, lock: str | BaseHeld, token: int | None = None) -> AsyncFileSystem:
+        """Return a file system whose changes raise LockLost unless the lock is held when they take effect."""
         return AsyncFileSystem(self.sync.fenced(lock, token))
 
 

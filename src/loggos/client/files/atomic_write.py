@@ -1,8 +1,8 @@
-"""A file that appears whole or not at all: it grows under a hidden name beside its place, and one rename publishes it.
+"""Atomic file writes. A file is written under a hidden name in its target directory, and published by one rename.
 
-Each part is uploaded under a name that is used once, and then joined to the first. So nothing is open at the server between two
-parts, however long that is; and a part whose answer is lost is sent again under another name, where a late first try does no
-harm. It needs nothing that HDFS lacks.
+Each part is uploaded under a unique name and then concatenated to the first part. No file is therefore open on the server between
+two parts, however long the pause. A part whose response is lost is sent again under another name, so a late first request is
+harmless. Only standard WebHDFS operations are needed.
 """
 
 from __future__ import annotations
@@ -27,16 +27,18 @@ _HIDDEN: Final = re.compile(r"\.loggos-[0-9a-f]{24}\._COPYING_")
 
 
 def temporary_path(path: str) -> str:
+    """Return a unique hidden path in the same directory as `path`."""
     return posixpath.join(posixpath.dirname(path), f".loggos-{secrets.token_hex(12)}._COPYING_")
 
 
 def is_temporary(path: str) -> bool:
+    """Return whether `temporary_path` could have produced this path."""
     return _HIDDEN.fullmatch(posixpath.basename(path)) is not None
 
 
 @contextmanager
 def atomic_local_file(path: str) -> Iterator[IO[bytes]]:
-    """A file of this machine that appears whole or not at all. A pipe or a device is not to be replaced."""
+    """Open a local file that appears completely or not at all. A pipe or a device is written directly."""
     if os.path.exists(path) and not os.path.isfile(path):
         with open(path, "wb") as file:
             yield file
@@ -55,7 +57,7 @@ def atomic_local_file(path: str) -> Iterator[IO[bytes]]:
 
 
 def body_of(source: IO[bytes], size: int, on_progress: Callable[[int], object] = lambda _: None) -> RequestBody:
-    """The first bytes of a file that can seek. `reached` hears how many are sent."""
+    """Return a body with the first `size` bytes of a seekable file. `on_progress` receives the number of bytes sent so far."""
 
     def pieces() -> Iterator[bytes]:
         sent = source.seek(0)
@@ -69,23 +71,24 @@ def body_of(source: IO[bytes], size: int, on_progress: Callable[[int], object] =
 
 
 class AtomicUpload:
-    """`creation`: the options of CREATE. Whatever fails discards it."""
+    """Uploads one file in parts. `creation` holds the options of CREATE. Any error discards the upload."""
 
     def __init__(self, api: WebHdfs, path: str, overwrite: bool, creation: dict[str, Any]) -> None:
         self._api, self._path, self._overwrite, self._creation = api, path, overwrite, creation
         self._first = ""
         self._final_permission: str | None = None  # set while the owner has more rights, to join parts
-        self._names: list[str] = []  # that may exist
+        self._names: list[str] = []  # the temporary files that may exist
 
     def add(self, body: RequestBody) -> None:
+        """Upload the next part."""
         with self._discard_on_error():
             if self._first and body.size:
                 self._allow_joining()
             if not self._first:
-                if self._overwrite and body.size > PIECE_BYTES:  # fail before a long upload; the rename decides
+                if self._overwrite and body.size > PIECE_BYTES:  # Fail before a long upload. The rename makes the final check.
                     self._api.check_writable(self._path)
                 self._first = self._upload(body)
-            elif body.size and "," in self._first:  # which CONCAT cannot name
+            elif body.size and "," in self._first:  # CONCAT cannot take a path with a comma.
                 self._api.once("APPEND", self._first, body)
             elif body.size:
                 self._api.concat(self._first, [self._upload(body)])
@@ -100,6 +103,7 @@ class AtomicUpload:
             self._api.set("SETPERMISSION", self._first, permission=self._creation["permission"])
 
     def publish(self) -> None:
+        """Rename the uploaded file to its final path."""
         assert self._first, self._path
         with self._discard_on_error():
             if self._final_permission is not None:
@@ -112,7 +116,9 @@ class AtomicUpload:
         self.discard()
 
     def discard(self) -> None:
-        """As far as the cluster can be reached; also when the lock is lost."""
+        """Delete the temporary files if the cluster is reachable. The deletes are not fenced, so they work after the lock was
+        lost.
+        """
         names, self._names = self._names, []
         with suppress(OSError, ConnectError, OutcomeUnknown):
             for name in names:
@@ -132,7 +138,7 @@ class AtomicUpload:
     def _discard_on_error(self) -> Iterator[None]:
         try:
             yield
-        except ConnectError:  # to wait for the cluster once more would only double the time
+        except ConnectError:  # Cleaning up would wait for the unreachable cluster a second time.
             self._names.clear()
             raise
         except BaseException as error:

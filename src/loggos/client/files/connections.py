@@ -1,5 +1,7 @@
-"""One exchange of HTTP on a kept connection, which tells a request that never left (NotDone) from one whose answer is lost
-(OutcomeUnknown). For any number of threads; it takes no lock, so a fork finds none held, and a child opens its own connections.
+"""HTTP requests on pooled connections.
+
+A request that was never sent raises RetriableError, and one whose response was lost raises OutcomeUnknown. The pool is
+thread-safe without locks, so a fork cannot inherit a held lock. A forked child opens its own connections.
 """
 
 from __future__ import annotations
@@ -21,21 +23,21 @@ from loggos.client.files.limits import BUFFERED_BYTES, CONNECT_TIMEOUT_S, IDLE_C
 
 @dataclass(frozen=True, slots=True)
 class RequestBody:
-    """Bytes that can be sent more than once: `pieces` begins anew at each call."""
+    """A request body that can be sent repeatedly: each call of `pieces` starts from the beginning."""
 
     size: int
     pieces: Callable[[], Iterable[bytes]]
 
 
 class Response:
-    """One whose head has come. Leaving it frees its connection."""
+    """A response whose head has arrived. Leaving its context returns the connection to the pool, or closes it."""
 
     def __init__(self, origin: str, response: HTTPResponse, connection: HTTPConnection, pool: ConnectionPool) -> None:
         self.origin, self.status, self.headers = origin, response.status, response.headers
         self._response, self._connection, self._pool = response, connection, pool
 
     def read(self, size: int | None = None) -> bytes:
-        """So many bytes, or all; none at the end. OutcomeUnknown: it broke off."""
+        """Return up to `size` bytes, or all by default, and b"" at the end. Raises OutcomeUnknown if the body is cut off."""
         try:
             data = self._response.read(size)
         except (OSError, HTTPException) as error:
@@ -56,12 +58,13 @@ class Response:
 
 
 class ConnectionPool:
-    """An origin is "http://host:port"."""
+    """Keeps idle connections by origin, which has the form "http://host:port"."""
 
     def __init__(self) -> None:
-        self._idle: dict[str, deque[tuple[HTTPConnection, int, float]]] = {}  # with their process, and since when
+        self._idle: dict[str, deque[tuple[HTTPConnection, int, float]]] = {}  # (connection, process id, idle since)
 
     def exchange(self, origin: str, method: str, target: str, body: RequestBody | None, timeout_s: float) -> Response:
+        """Send a request and return the response once its head has arrived. Raises RetriableError or OutcomeUnknown."""
         connection = self._take_idle(origin) or _connect(origin, min(timeout_s, CONNECT_TIMEOUT_S))
         try:
             connection.sock.settimeout(timeout_s)
@@ -91,6 +94,7 @@ class ConnectionPool:
         return None
 
     def put_idle(self, origin: str, connection: HTTPConnection) -> None:
+        """Return a connection to the pool, or close it if the pool is full."""
         idle = self._idle.setdefault(origin, deque())
         if len(idle) < IDLE_CONNECTIONS_MAX:
             idle.append((connection, os.getpid(), time.monotonic()))
@@ -115,8 +119,10 @@ def _connect(origin: str, timeout_s: float) -> HTTPConnection:
 
 
 def _enable_keepalive(link: socket.socket, is_long: bool) -> None:
-    """A node may be silent for long, but its machine answers TCP's probes. Linux also counts a body that the node does not take
-    as unconfirmed, so a long one has only the probes. Source: tcp(7)."""
+    """Detect a dead host by TCP keepalive, which the host answers even while its node is slow to respond.
+
+    TCP_USER_TIMEOUT also expires when the node is merely not reading a body, so it is disabled for long bodies. See tcp(7).
+    """
     link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     half_s, unconfirmed_ms = TCP_TIMEOUT_S // 2, 0 if is_long else 1000 * TCP_TIMEOUT_S
     options = {"TCP_KEEPIDLE": half_s, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": half_s, "TCP_USER_TIMEOUT": unconfirmed_ms}
@@ -126,7 +132,11 @@ def _enable_keepalive(link: socket.socket, is_long: bool) -> None:
 
 
 def _send(origin: str, connection: HTTPConnection, body: RequestBody | None) -> bool:
-    """False: the server hung up before the end, and may have said why. An error of the body's source stays its own."""
+    """Send the head and the body. Returns False if the server closed the connection early, in which case it may have sent an
+    error.
+
+    An exception from the body's source propagates unchanged.
+    """
     try:
         connection.endheaders()
     except OSError as error:
@@ -142,7 +152,7 @@ def _send(origin: str, connection: HTTPConnection, body: RequestBody | None) -> 
 
 
 def _has_ended(connection: HTTPConnection) -> bool:
-    """There is nothing to read on an idle connection but its end."""
+    """Return whether the server has closed an idle connection, which is the only reason for it to be readable."""
     poll = select.poll()
     poll.register(connection.sock, select.POLLIN)
     return bool(poll.poll(0))

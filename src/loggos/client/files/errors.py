@@ -1,4 +1,4 @@
-"""A server's RemoteException as the error that Python's own files would raise."""
+"""Converts a server's RemoteException into the exception that Python raises for local files."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _RETRIABLE: Final = ("RetriableException", "StandbyException", "RecoveryInProgre
 
 
 class RetriableError(Exception):
-    """Nothing was done, and another node or a later try may do it. Never reaches the user."""
+    """The request had no effect, and may succeed later or on another node. This exception never reaches the user."""
 
 
 class UnencodableName(ClientError, OSError):
@@ -45,7 +45,7 @@ class UnencodableName(ClientError, OSError):
 
 
 def printable(text: str) -> str:
-    """Escapes control characters and undecodable bytes, so that a name cannot control the terminal."""
+    """Escape control characters and undecodable bytes, so that a name cannot control the terminal."""
     if text.isprintable():
         return text
     letters = [
@@ -56,17 +56,17 @@ def printable(text: str) -> str:
 
 
 def os_error(number: int, path: str, reason: str = "") -> OSError:
-    """Of the subclass that belongs to this errno."""
+    """Return an instance of the OSError subclass for this errno."""
     return OSError(number, reason or os.strerror(number), path)
 
 
 def error_from_response(status: int, body: bytes, path: str) -> Exception:
-    """What a reply that is no success means."""
+    """Return the exception for an error response."""
     try:
         remote = json.loads(body)["RemoteException"]
         name, reason = str(remote["exception"]), printable(str(remote["message"]).partition("\n")[0])
     except (ValueError, LookupError, TypeError):
-        if status in (502, 503, 504):  # of a proxy
+        if status in (502, 503, 504):  # from a proxy
             return OutcomeUnknown(f"HTTP status {status}")
         if status == 401:
             return os_error(errno.EACCES, path, "the server asks for authentication, and this client only names its user")

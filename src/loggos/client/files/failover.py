@@ -1,7 +1,10 @@
-"""Which node is asked: one on this machine if there is any, and the same until it fails; then the next.
+"""Node discovery and failover. The client prefers a node on this machine, and stays with one node until it fails.
 
-Rules: a request is sent again here only if it reads, or surely was not carried out; a change whose answer is lost is the caller's
-to settle. A cluster that has answered is waited for; an address at which nothing ever did is most likely wrong, and fails soon.
+This module retries a request only if it is a read, or if it certainly had no effect. The caller must resolve a change whose
+response was lost.
+
+A cluster that has responded before is waited for. An address that has never responded is probably wrong, so requests to it fail
+quickly.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ _SCHEMES: Final = {"": "http", "http": "http", "webhdfs": "http", "https": "http
 
 @dataclass(frozen=True, slots=True)
 class WebHdfsRequest:
-    """`timeouts`: how many of them its node may be silent."""
+    """One WebHDFS request. `timeouts` is the multiple of the client's timeout that applies to it."""
 
     method: str
     path: str
@@ -39,6 +42,7 @@ class WebHdfsRequest:
 
     @property
     def target(self) -> str:
+        """The path and query of the request's URL."""
         try:
             return f"{PREFIX}{quote(self.path)}?{urlencode(self.query, quote_via=quote)}"
         except UnicodeEncodeError as error:
@@ -46,30 +50,36 @@ class WebHdfsRequest:
 
 
 def read_all(reply: Response) -> bytes:
+    """Read a response's whole body, and release its connection."""
     with reply:
         return reply.read()
 
 
 class NodeSelector:
-    """Those of the cell at `cluster` (ZooKeeper addresses), or exactly those that `webhdfs` names."""
+    """Sends requests to the nodes that it discovers through `cluster` (ZooKeeper addresses), or to exactly those in `webhdfs`."""
 
     def __init__(self, cluster: str, webhdfs: str, timeout_s: float) -> None:
         self._name, self._timeout_s = webhdfs or cluster, timeout_s
         self._members = [] if webhdfs else _origins(cluster.partition("/")[0] if "://" not in cluster else cluster, 2181)
-        self._origins = _origins(webhdfs, 9870) if webhdfs else []  # replaced, never changed: threads share it
+        # Threads share this list, so it is replaced and never mutated.
+        self._origins = _origins(webhdfs, 9870) if webhdfs else []
         self._connections = ConnectionPool()
         self._has_answered = False
         self._is_loggos = None if webhdfs else True
 
     @property
     def is_loggos(self) -> bool:
+        """Whether the server is Loggos. For `webhdfs` addresses, the first use sends a request."""
         if self._is_loggos is None:
             with self.send(WebHdfsRequest("GET", "/", {"op": "GETHOMEDIRECTORY"}), lambda reply: reply) as reply:
                 self._is_loggos = reply.headers.get("Server", "").startswith("Loggos")
         return self._is_loggos
 
     def send(self, request: WebHdfsRequest, take: Callable[[Response], T]) -> T:
-        """What `take` makes of the first success. ConnectError: nothing was done. OutcomeUnknown; or what the server refuses."""
+        """Send a request with failover, and return the result of `take` for the first successful response.
+
+        Raises ConnectError if no node carried it out, OutcomeUnknown if a change may have been applied, or the server's error.
+        """
         deadline_s, pause_s = None, BACKOFF_S
         errors: dict[str, str] = {}
         if not self._origins:
@@ -92,7 +102,7 @@ class NodeSelector:
             self._discover(errors)
 
     def avoid(self, origin: str) -> None:
-        """Make it the last choice."""
+        """Move a node to the end of the order in which nodes are tried."""
         self._origins = sorted(self._origins, key=lambda other: other == origin)
 
     def _send_to(self, origin: str, request: WebHdfsRequest) -> Response:
@@ -110,7 +120,7 @@ class NodeSelector:
         return reply
 
     def _discover(self, errors: dict[str, str]) -> None:
-        """Ask members of the cell where their WebHDFS is, until one also tells of the others."""
+        """Query cluster members for their WebHDFS addresses, until one of them also lists the other nodes."""
         found: list[str] = []
         tries = [(member, CONNECT_TIMEOUT_S if member == self._members[-1] else QUICK_CONNECT_S) for member in self._members]
         for member, connect_s in tries:
@@ -120,7 +130,7 @@ class NodeSelector:
                 if isinstance(error, TimeoutError) and connect_s < CONNECT_TIMEOUT_S:
                     tries.append((member, CONNECT_TIMEOUT_S))
                 elif isinstance(error, TimeoutError):
-                    self._has_answered = True  # busy rather than absent
+                    self._has_answered = True  # The node is busy rather than absent.
                 errors[member] = f"{urlsplit(member).netloc}: {error.strerror or error}"
                 continue
             if address is None:
@@ -144,12 +154,14 @@ class NodeSelector:
 
 
 def nearest_first(origins: list[str]) -> list[str]:
-    """A task that was sent to its block's machine must not fetch that block through another."""
+    """Return the origins with those on this machine first, so that a task that runs on its block's host reads the
+    block locally.
+    """
     return sorted(dict.fromkeys(origins), key=lambda origin: not _is_local(urlsplit(origin).hostname))
 
 
 def _is_local(host: str | None) -> bool:
-    """Only an address of this machine can be bound. Nothing is sent."""
+    """Return whether the host is this machine, by trying to bind its address. No packet is sent to it."""
     with suppress(OSError):
         family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind) as probe:
@@ -159,7 +171,10 @@ def _is_local(host: str | None) -> bool:
 
 
 def _webhdfs_address(member: str, connect_s: float) -> str | None:
-    """By the four-letter word `conf`. "": the node has no leader just now, and does not say. None: it has none."""
+    """Return a member's WebHDFS address, using the four-letter word `conf`.
+
+    Returns "" if the member is not serving at the moment, and None if it has no WebHDFS listener.
+    """
     address = urlsplit(member)
     with socket.create_connection((address.hostname, address.port or 0), connect_s) as connection:
         connection.settimeout(CONNECT_TIMEOUT_S)
@@ -171,7 +186,7 @@ def _webhdfs_address(member: str, connect_s: float) -> str | None:
 
 
 def _origins(addresses: str, usual_port: int) -> list[str]:
-    """Each as "http://host:port". ClientError: one is no address."""
+    """Parse comma-separated addresses into the form "http://host:port". Raises ClientError if one is invalid."""
     found = []
     for address in "".join(addresses.split()).strip(",").split(","):
         try:

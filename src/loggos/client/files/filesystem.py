@@ -1,7 +1,8 @@
-"""`loggos://HOST:PORT[,…]/path` for fsspec, and so for pandas, pyarrow, DuckDB and Dask; the same class serves Apache HDFS.
+"""The fsspec file system for `loggos://HOST:PORT[,…]/path`, which pandas, pyarrow, DuckDB and Dask can use. It also works with
+Apache HDFS.
 
-Rules: nothing is cached, so every answer is the cluster's present one. "Not there" is never said of what could not be asked.
-Making one costs no request; it may be pickled, and used by threads and after a fork.
+Nothing is cached, so every result reflects the cluster's current state. A failed request is never reported as a missing file.
+Creating a file system sends no request. It can be pickled, shared by threads, and used after a fork.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _shared_nodes = lru_cache(CLUSTERS_KEPT)(NodeSelector)
 
 
 class BlockLocation(NamedTuple):
-    """Which machines hold these bytes of a file."""
+    """The hosts that store a byte range of a file."""
 
     offset: int
     length: int
@@ -71,16 +72,20 @@ def _listed_name(path: str, status: FileStatus) -> str:
 
 
 class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
-    """`cluster`: the cell's ZooKeeper addresses (default: $LOGGOS_CLUSTER, or 127.0.0.1:2181). `webhdfs`: instead, the HTTP
-    addresses of any WebHDFS. `user`: default $HADOOP_USER_NAME, or this process's. `timeout`: the seconds that a node may be
-    silent, and that others are tried. `lock`: see `fenced`.
+    """An fsspec file system on Loggos or on any other WebHDFS server.
 
-    Whatever makes a file also takes `replication`, `blocksize`, `permission` (as 0o640) and `create_parent`.
+    - `cluster`: the cluster's ZooKeeper addresses. The default is $LOGGOS_CLUSTER, or else 127.0.0.1:2181.
+    - `webhdfs`: the HTTP addresses of WebHDFS servers, to use instead of `cluster`.
+    - `user`: the user name. The default is $HADOOP_USER_NAME, or else the user of this process.
+    - `timeout`: how many seconds to wait for a node's response, and for how long to try other nodes.
+    - `lock`: a lock's path and fencing token; see `fenced`.
+
+    Every method that creates a file also accepts `replication`, `blocksize`, `permission` (such as 0o640) and `create_parent`.
     """
 
     protocol = "loggos"
     root_marker = "/"
-    cachable = False  # fsspec would keep one for each thread, for ever; what is worth sharing is in Nodes
+    cachable = False  # fsspec would keep one instance per thread forever. Connections are shared through NodeSelector.
 
     def __init__(
         self,
@@ -100,7 +105,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self._settings: dict[str, Any] = {"webhdfs": webhdfs, "user": self.api.user, "timeout": timeout, "lock": lock}
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """With what the environment said here: a worker's may differ."""
+        """Pickle the resolved settings, because a worker's environment variables may differ."""
         return partial(type(self), **self._settings), (self.cluster,)
 
     def __eq__(self, other: object) -> bool:
@@ -117,7 +122,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if isinstance(path, list):
             return [cls._strip_protocol(one) for one in path]
         text = stringify_path(path)
-        if text.startswith("loggos://"):  # by hand: ? and # are letters of a name
+        if text.startswith("loggos://"):  # Not parsed as a URL, because a name may contain ? and #.
             text = text.removeprefix("loggos://").partition("/")[2]
         return posixpath.normpath("/" + text.lstrip("/"))
 
@@ -127,16 +132,18 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return {"cluster": cluster} if cluster else {}
 
     def unstrip_protocol(self, name: str) -> str:
+        """Return the full loggos:// URL of a path."""
         return f"loggos://{self.cluster.partition('/')[0]}{self._strip_protocol(name)}"
 
     @property
     def is_loggos(self) -> bool:
+        """Whether the server is Loggos, and not another WebHDFS server."""
         return self.api.nodes.is_loggos
 
     def fenced(self, lock: str | BaseHeld, token: int | None = None) -> LoggosFileSystem:
-        """The same files, where every change raises LockLost unless the lock is held when it takes effect. Only on Loggos.
+        """Return a file system whose changes raise LockLost unless the lock is held when they take effect. This requires Loggos.
 
-        `lock`: one that is held, or a lock's path (with its chroot, if any) and `token`.
+        `lock` is either a held lock, or a lock's path (including any chroot) together with its `token`.
         """
         if not isinstance(lock, str):
             lock, token = getattr(lock, "full_path", ""), getattr(lock, "token", None)
@@ -144,14 +151,15 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise ClientError("fenced() takes what `with cluster.lock(…) as held` gives, or a lock's path and its token")
         return type(self)(self.cluster, **{**self._settings, "lock": (lock, token)})
 
-    # --- looking ---------------------------------------------------------------------------------------------------------------
+    # --- metadata ---------------------------------------------------------------------------------------------------------------
 
     def info(self, path: str, **_: Any) -> dict[str, Any]:
+        """Return the name, size, type and other attributes of a path. Raises FileNotFoundError."""
         path = self._strip_protocol(path)
         return file_info(path, self.api.status(path))
 
     def ls(self, path: str, detail: bool = False, **_: Any) -> list[Any]:
-        """Without the drafts of files that are being written."""
+        """List a directory, as names or with `detail` as dicts. The temporary files of unfinished writes are omitted."""
         entries = {name: status for name, status in self.api.listing(self._strip_protocol(path)) if not is_temporary(name)}
         if detail:
             return [file_info(name, entries[name]) for name in sorted(entries)]
@@ -160,7 +168,9 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return sorted(entries)
 
     def glob(self, path: str, maxdepth: int | None = None, **options: Any) -> Any:
-        """Lists only the folders that can contain a match, and raises if one of those cannot be listed."""
+        """Return the paths that match a pattern. Only directories that can contain a match are listed, and their errors are
+        raised.
+        """
         pattern = self._strip_protocol(path)
         if not has_magic(pattern) or (maxdepth is not None and maxdepth < 1):
             return super().glob(pattern, maxdepth, **options)
@@ -174,54 +184,65 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def expand_path(
         self, path: Any, recursive: bool = False, maxdepth: int | None = None, assume_literal: bool = False, **_: Any
     ) -> list[str]:
-        """A name that exists selects itself, even if it could be a pattern."""
+        """Expand patterns, and with `recursive` directories, into paths. An existing name is taken literally, even if it looks
+        like a pattern.
+        """
         return expand_paths(self, path, recursive, maxdepth, assume_literal)
 
     def _kind(self, path: str) -> str | None:
         return (self.api.look(self._strip_protocol(path)) or {}).get("type")
 
     def exists(self, path: str, **_: Any) -> bool:
+        """Return whether the path exists. A failed request raises an error."""
         return self._kind(path) is not None
 
     def isdir(self, path: str) -> bool:
+        """Return whether the path is a directory."""
         return self._kind(path) == "DIRECTORY"
 
     def isfile(self, path: str) -> bool:
+        """Return whether the path is a file."""
         return self._kind(path) == "FILE"
 
     def modified(self, path: str) -> datetime:
+        """Return the modification time in UTC."""
         return datetime.fromtimestamp(self.info(path)["mtime"], UTC)
 
     def ukey(self, path: str) -> str:
-        """Changes when the content does."""
+        """Return a string that changes when the file's content changes."""
         return "{ino}-{size}-{mtime}".format_map(self.info(path))
 
     def block_locations(self, path: str) -> list[BlockLocation]:
+        """Return the hosts that store each block of a file."""
         blocks = self.api.get("GETFILEBLOCKLOCATIONS", self._strip_protocol(path))["BlockLocation"]
         return [BlockLocation(block["offset"], block["length"], tuple(block["hosts"])) for block in blocks]
 
-    # --- names -----------------------------------------------------------------------------------------------------------------
+    # --- directories, renames and copies ----------------------------------------------------------------------------------------
 
     def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
+        """Create a directory. Raises FileExistsError if the path exists."""
         if not create_parents:
             self.api.status(self._parent(path))
         self.makedirs(path)
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
+        """Create a directory and its missing parents. Raises FileExistsError if the path exists, unless `exist_ok` is true."""
         if not exist_ok and self.exists(path):
             raise os_error(errno.EEXIST, path)
         self.api.set("MKDIRS", self._strip_protocol(path))
 
     def rmdir(self, path: str) -> None:
+        """Delete an empty directory."""
         if self.isfile(path):
             raise os_error(errno.ENOTDIR, path)
         self.rm_file(path)
 
     def rm_file(self, path: str) -> None:
+        """Delete one file or empty directory, without expanding patterns."""
         self.api.delete(self._strip_protocol(path))
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
-        """For good, not into the trash. A whole tree goes in one step."""
+        """Delete paths or patterns permanently, without using the trash. Without `maxdepth`, each tree is deleted atomically."""
         if maxdepth is not None:
             super().rm(path, recursive, maxdepth)
             return
@@ -237,7 +258,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return sorted(found)
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> None:
-        """As the command `mv`: into a folder or over a file, each in one step, and no byte is copied."""
+        """Move paths into a directory or over a file, like the command `mv`. Each rename is atomic and copies no data."""
         if maxdepth is not None:
             raise ClientError("mv() moves a folder as a whole and takes no maxdepth: name what is to move by a glob")
         for old, new in move_plan(self, path1, path2):
@@ -247,6 +268,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def copy(
         self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, on_error: Any = None, **options: Any
     ) -> None:
+        """Copy files or directories within this file system."""
         sources, targets = copy_plan(self, path1, self, path2, recursive, maxdepth)
         super().copy(sources, targets, recursive, maxdepth, on_error, **options)
 
@@ -259,6 +281,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         maxdepth: Any = None,
         **options: Any,
     ) -> None:
+        """Download files or directories to the local file system."""
         sources, targets = copy_plan(self, rpath, LocalFileSystem(), lpath, recursive, maxdepth)
         super().get(sources, targets, callback=callback, **options)
 
@@ -271,7 +294,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         maxdepth: Any = None,
         **options: Any,
     ) -> None:
-        """A name that the cluster refuses does not stop the other files. Its error is raised at the end."""
+        """Upload local files or directories. An invalid name does not stop the other files; its error is raised at the end."""
         sources, targets = copy_plan(LocalFileSystem(), lpath, self, rpath, recursive, maxdepth)
         rejected = []
         callback.set_size(len(targets))
@@ -289,7 +312,11 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise rejected[0]
 
     def rename_atomically(self, old: str, new: str, overwrite: bool = False) -> None:
-        """To exactly this name, never into a folder. FileNotFoundError (also for the new parent), FileExistsError."""
+        """Rename to exactly the path `new`, never into a directory.
+
+        Raises FileNotFoundError if `old` or the parent of `new` is missing, and FileExistsError if `new` exists and `overwrite`
+        is false.
+        """
         self.api.rename(self._strip_protocol(old), self._strip_protocol(new), overwrite)
 
     # --- contents --------------------------------------------------------------------------------------------------------------
@@ -303,7 +330,10 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         compression: str | None = None,
         **options: Any,
     ) -> Any:
-        """Modes: r; w and x, which appear whole when they are closed; a, where each `flush` makes the bytes visible."""
+        """Open a file in the mode r, w, x or a.
+
+        With w and x, the file appears atomically when it is closed. With a, each `flush` makes the written bytes visible.
+        """
         if "b" not in mode and "r" not in mode:
             text = {key: options.pop(key) for key in ("encoding", "errors", "newline") if key in options}
             binary = self.open(path, mode.replace("t", "") + "b", block_size, cache_options, compression, **options)
@@ -332,7 +362,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return Appender(path, self.api, status["length"])
 
     def _draft(self, path: str, overwrite: bool, options: dict[str, Any]) -> AtomicUpload:
-        if not overwrite and self.exists(path):  # to fail early; the rename decides
+        if not overwrite and self.exists(path):  # Fail early. The rename makes the final check.
             raise os_error(errno.EEXIST, path)
         creation = {
             "replication": options.get("replication"),
@@ -343,7 +373,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return AtomicUpload(self.api, path, overwrite, creation)
 
     def stream(self, path: str, start: int | None = None, end: int | None = None) -> Iterator[bytes]:
-        """`content[start:end]` in pieces, by one request: the quickest way through a large file."""
+        """Yield `content[start:end]` in pieces from a single request. This is the fastest way to read a large file."""
         path = self._strip_protocol(path)
         version = self.api.version(path)
         if version["type"] == "DIRECTORY":
@@ -351,21 +381,25 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return self.api.read(path, version, *slice(start, end).indices(version["length"])[:2])
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
+        """Return a file's content, or the slice `content[start:end]` of it."""
         if min(start or 0, end or 0) >= 0:
             return self.api.content(self._strip_protocol(path), start or 0, end)
         return b"".join(self.stream(path, start, end))
 
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:
+        """Write bytes to a file. `mode` is "overwrite", "create" or "append"."""
         with self.open(path, _open_mode(mode), **options) as file:
             file.write(value)
 
     def put_file(self, lpath: str, rpath: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any) -> None:
+        """Upload one local file. `mode` is "overwrite", "create" or "append"."""
         if os.path.isdir(lpath):
             self.makedirs(rpath, exist_ok=True)
             return
         with open(lpath, "rb") as source:
             callback.set_size(size := os.fstat(source.fileno()).st_size)
-            if size > PIECE_BYTES and _open_mode(mode) != "ab" and not self._intrans:  # it can be read again: no copy is kept
+            # The source can be read again for a retry, so it needs no buffering.
+            if size > PIECE_BYTES and _open_mode(mode) != "ab" and not self._intrans:
                 draft = self._draft(self._strip_protocol(rpath), mode == "overwrite", options)
                 draft.add(body_of(source, size, callback.absolute_update))
                 draft.publish()
@@ -379,8 +413,11 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             callback.absolute_update(size)
 
     def walk(self, path: str, maxdepth: int | None = None, topdown: bool = True, on_error: Any = None, **options: Any) -> Any:
-        """`find` and `du` go through here. fsspec takes a folder that cannot be listed for an empty one, so that a table would
-        be read in part, and applies `on_error` to the top folder only."""
+        """Yield each directory with its subdirectories and files, like `os.walk`. `find` and `du` use this method.
+
+        A directory that cannot be listed raises an error by default. fsspec's own method treats it as empty, so that a table
+        would be read incompletely, and applies `on_error` only to the top directory.
+        """
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
         for top, directories, files in super().walk(path, 1, True, _error_handler(on_error), **options):
@@ -392,7 +429,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 yield top, directories, files
 
     def get_file(self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
-        """A local file, too, appears whole or not at all."""
+        """Download one file to a local path or a file object. A local file appears completely or not at all."""
         if outfile is not None or isfilelike(lpath):
             callback.set_size(self.size(rpath))
             for piece in self.stream(rpath):
@@ -405,6 +442,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 self.get_file(rpath, file, callback)
 
     def cp_file(self, path1: str, path2: str, callback: Any = DEFAULT_CALLBACK, **options: Any) -> None:
+        """Copy one file within this file system. The data passes through the client."""
         if self.isdir(path1):
             self.makedirs(path2, exist_ok=True)
             return
@@ -413,44 +451,50 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 callback.relative_update(file.write(piece))
 
     def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
+        """Create an empty file. An existing file is emptied, or with `truncate=False` only gets its modification time updated."""
         try:
             self.pipe_file(path, b"", "overwrite" if truncate else "create", **options)
         except FileExistsError:
             self.api.set("SETTIMES", self._strip_protocol(path), modificationtime=int(time.time() * 1000))
 
     def truncate(self, path: str, length: int) -> bool:
-        """False: HDFS needs some seconds more for the last block."""
+        """Shorten a file to `length` bytes. Returns False if HDFS is still recovering the last block."""
         return bool(self.api.once("TRUNCATE", self._strip_protocol(path), newlength=length))
 
     def concat(self, path: str, sources: Sequence[str]) -> None:
-        """Move the bytes of other files of its folder to its end, in one step. They are gone afterwards."""
+        """Atomically append other files of the same directory to a file, and delete them."""
         self.api.concat(self._strip_protocol(path), self._strip_protocol(list(sources)))
 
     # --- attributes and snapshots ----------------------------------------------------------------------------------------------
 
     def chmod(self, path: str, mode: int) -> None:
+        """Set the permission bits of a path, such as 0o640."""
         self.api.set("SETPERMISSION", self._strip_protocol(path), permission=f"{mode:o}")
 
     def chown(self, path: str, owner: str | None = None, group: str | None = None) -> None:
+        """Set the owner or the group of a path. None leaves the value unchanged."""
         self.api.set("SETOWNER", self._strip_protocol(path), owner=owner, group=group)
 
     def set_replication(self, path: str, replication: int) -> None:
+        """Set a file's replication factor."""
         if not self.api.set("SETREPLICATION", self._strip_protocol(path), replication=replication):
             raise os_error(errno.EISDIR if self.exists(path) else errno.ENOENT, path)
 
     def allow_snapshots(self, path: str) -> None:
+        """Make a directory snapshottable, which requires the superuser."""
         self.api.set("ALLOWSNAPSHOT", self._strip_protocol(path))
 
     def create_snapshot(self, path: str, name: str | None = None) -> str:
-        """Gives the path under which the folder stays as it is."""
+        """Take a snapshot of a snapshottable directory, and return the snapshot's path."""
         return self.api.create_snapshot(self._strip_protocol(path), name)
 
     def delete_snapshot(self, path: str, name: str) -> None:
+        """Delete a snapshot of a directory."""
         self.api.delete_snapshot(self._strip_protocol(path), name)
 
 
 def file_info(path: str, status: FileStatus) -> dict[str, Any]:
-    """As fsspec wants it. Without the time of access: caches take any difference here for a change."""
+    """Convert a FileStatus to fsspec's info dict. The access time is omitted, because caches treat any difference as a change."""
     return {
         "name": path,
         "size": status["length"],
@@ -463,7 +507,7 @@ def file_info(path: str, status: FileStatus) -> dict[str, Any]:
 
 
 def _error_handler(on_error: Any) -> Callable[[OSError], object]:
-    """Turns fsspec's `on_error` into a function. By default, only a folder that no longer exists is left out."""
+    """Turn fsspec's `on_error` into a function. By default, only a directory that was deleted meanwhile is skipped."""
 
     def handle(error: OSError) -> None:
         is_gone = isinstance(error, FileNotFoundError | NotADirectoryError)

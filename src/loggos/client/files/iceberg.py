@@ -17,14 +17,17 @@ class LoggosFileIO(FsspecFileIO):  # type: ignore[misc]
     """Adds `loggos://` locations to those that pyiceberg's FsspecFileIO supports."""
 
     def new_input(self, location: str) -> Any:
+        """Return an input file for the location."""
         fs = _filesystem(location)
         return FsspecInputFile(location, fs) if fs else super().new_input(location)
 
     def new_output(self, location: str) -> Any:
+        """Return an output file for the location."""
         fs = _filesystem(location)
         return FsspecOutputFile(location, fs) if fs else super().new_output(location)
 
     def delete(self, location: Any) -> None:
+        """Delete the file at the location."""
         url = location if isinstance(location, str) else location.location
         if fs := _filesystem(url):
             fs.rm_file(url)

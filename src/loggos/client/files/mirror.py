@@ -1,7 +1,7 @@
-"""Makes a folder like another, on any two file systems of fsspec's.
+"""Mirrors a directory to another one, between any two fsspec file systems.
 
-Nothing is remembered, so it goes on wherever it was stopped: a file whose size and CRC-32C are equal is left alone, and a copy
-takes its name only when it has been read back.
+The mirror keeps no state, so running it again resumes it. A file with the same size and CRC-32C is skipped, and a copy gets its
+final name only after it has been read back and verified.
 """
 
 from __future__ import annotations
@@ -49,7 +49,9 @@ class _Local(LocalFileSystem):  # type: ignore[misc]
 
 
 def _resolve(url: str) -> tuple[Any, str]:
-    """fsspec splits at every `::`. Here that chains file systems only if a URL follows; otherwise it is part of a name."""
+    """Return the file system and path of a URL. fsspec splits at every `::`, but here that chains file systems only if a URL
+    follows.
+    """
     if not url:
         raise ValueError("the path is empty")
     match = _URL.match(url)
@@ -80,13 +82,13 @@ class _Root:
         self.top = f"{path.rstrip('/')}/"
 
     def entries(self, follows: bool) -> dict[str, Any]:
-        """By their paths below the top. `follows`: links to folders."""
+        """Return all entries by their relative paths. With `follows`, links to directories are followed."""
         top = {"name": self.top, "type": "directory"}
         found = glob_entries(self.fs, top, [ANY_DEPTH], lambda name: not is_temporary(name), follows)
         return dict(sorted([(posixpath.relpath(f"/{info['name']}", f"/{self.top}"), info) for info in found], key=itemgetter(0)))
 
     def inodes(self, entries: dict[str, Any]) -> dict[str, _Inode]:
-        """Returns the inode of each local folder, or of the folder that a link leads to. Some file systems report none."""
+        """Return the inode of each local directory, or of the directory that a link leads to. Some file systems report none."""
         if not isinstance(self.fs, _Local):
             return {}
         return {
@@ -106,11 +108,11 @@ class _Root:
 
 
 def _overlap(source: _Root, target: _Root, dry_run: bool) -> bool:
-    """Returns whether one folder contains the other, also when their addresses are different names of one file system."""
+    """Return whether one directory contains the other, also when their URLs are different names of one file system."""
     if not source.top.startswith(target.top) and not target.top.startswith(source.top):
         return False
     if isinstance(source.fs, LoggosFileSystem) and "/.snapshot/" in source.top[len(target.top) - 1 :]:
-        return False  # a snapshot never changes, and its folder does not list it
+        return False  # A snapshot never changes, and its directory does not list it.
     if source.fs == target.fs:
         return True
     if isinstance(source.fs, _Local) or isinstance(target.fs, _Local):
@@ -118,13 +120,13 @@ def _overlap(source: _Root, target: _Root, dry_run: bool) -> bool:
     with suppress(OSError):
         if not dry_run and target.fs.isdir(target.top):
             return _sees_writes(source, target)
-    with suppress(OSError):  # without a write, the folder's id and modification time have to decide
+    with suppress(OSError):  # Without a write, the directory's id and modification time have to decide.
         return bool(source.fs.info(source.top) == target.fs.info(source.top))
     return False
 
 
 def _sees_writes(source: _Root, target: _Root) -> bool:
-    """Returns whether a file that is created in the target appears at the same path of the source's file system."""
+    """Return whether a file that is created in the target appears at the same path of the source's file system."""
     probe = f"{target.top}.{secrets.token_hex(12)}{_DRAFT}"
     target.fs.pipe_file(probe, b"")
     try:
@@ -135,13 +137,16 @@ def _sees_writes(source: _Root, target: _Root) -> bool:
 
 
 def _share_a_directory(in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> bool:
-    """Returns whether a bind mount or a link makes a folder of the target a different folder of the source."""
+    """Return whether a bind mount or a link makes a directory of the target a different directory of the source."""
     inodes = set(in_source.values())
     return any(inode in inodes and (name == "." or in_source.get(name) != inode) for name, inode in in_target.items())
 
 
 class DirectoryMirror:
-    """`sizes`: of the source's files. `surplus`: the target's other files."""
+    """Lists both directories and offers the steps of mirroring. Raises ClientError if the directories overlap.
+
+    `sizes` holds the size of each source file, and `surplus` lists the target's files that the source lacks.
+    """
 
     def __init__(self, source: str, target: str, dry_run: bool = False) -> None:
         self._source, self._target = one, other = _Root(source), _Root(target)
@@ -164,13 +169,15 @@ class DirectoryMirror:
         ]
 
     def _writable_directories(self, in_target: dict[str, _Inode]) -> dict[str, _Inode]:
-        """Returns the target's folders without its links or, if it does not exist, the folder in which it will be created."""
+        """Return the target's directories without its links or, if it does not exist, the directory in which it
+        will be created.
+        """
         if self._target_entries or not isinstance(self._target.fs, _Local):
             return {name: inode for name, inode in in_target.items() if not self._target_entries[name].get("islink")}
         return {".": _inode(next(parent for parent in Path(self._target.top).parents if parent.exists()))}
 
     def _find_aliases(self, in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> set[str]:
-        """Returns the target's links, such as `current -> v1`, through which a copy would overwrite another mirrored folder."""
+        """Return the target's links, such as `current -> v1`, through which a copy would overwrite another mirrored directory."""
         uses = Counter([*in_source.values(), *in_target.values()])
         links = [name for name in in_target if self._target_entries[name].get("islink") and name in self._entries]
         return {name for name in links if uses[in_target[name]] > 1 and not self._entries[name].get("is_broken")}
@@ -182,6 +189,7 @@ class DirectoryMirror:
                 raise os_error(errno.ELOOP, self._target.top + name, reason)
 
     def is_same(self, name: str) -> bool:
+        """Return whether the target has an identical copy of a file. Raises OSError if the file cannot be mirrored."""
         if self._entries[name].get("is_broken"):
             raise os_error(errno.ENOENT, self._source.top + name, "the symbolic link is broken: repair or remove it")
         there = self._target_entries.get(name, {})
@@ -190,11 +198,13 @@ class DirectoryMirror:
                 errno.EISDIR, self._target.top + name, "the source has a file of this name: remove the folder, or use --delete"
             )
         self._check_not_alias(name)
-        if there.get("islink") or there.get("type") != "file":  # a link is no copy: this run may change or delete its file
+        # A link is not a copy, because this run may change or delete its file.
+        if there.get("islink") or there.get("type") != "file":
             return False
         return there.get("size") == self.sizes[name] and self._source.checksum(name) == self._target.checksum(name)
 
     def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
+        """Copy a file, verify the copy, and rename it into place. `on_progress` receives the size of each piece."""
         fs, top, crc = self._target.fs, self._target.top, 0
         draft = posixpath.join(posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{_DRAFT}")
         fs.makedirs(posixpath.dirname(top + name), exist_ok=True)
@@ -219,15 +229,17 @@ class DirectoryMirror:
         if isinstance(fs, LoggosFileSystem):
             fs.api.overwrite(draft, path)
             return
-        if fs.isdir(path):  # mv would put the draft into it
+        if fs.isdir(path):  # `mv` would move the temporary file into it.
             raise os_error(errno.EISDIR, path)
         fs.mv(draft, path)
-        if fs.exists(draft):  # HDFS does not rename onto a file, and says nothing
+        if fs.exists(draft):  # HDFS silently declines to rename onto a file.
             fs.rm_file(path)
             fs.mv(draft, path)
 
     def remove_conflicts(self, dry_run: bool) -> int:
-        """Deletes what is a file on one side and a folder on the other, and aliases, from the target. Counts the files."""
+        """Delete aliases from the target, and what is a file on one side and a directory on the other. Returns the number of
+        files.
+        """
         known = {name: info for name, info in self._entries.items() if not info.get("is_broken")}
         conflicts = {name for name, info in self._target_entries.items() if known.get(name, info)["type"] != info["type"]}
         conflicts |= self._aliases
@@ -246,29 +258,31 @@ class DirectoryMirror:
         return count
 
     def _remove(self, name: str) -> None:
-        """Never expands a pattern, and never follows a link."""
+        """Delete one entry of the target, without expanding a pattern or following a link."""
         fs, path, info = self._target.fs, self._target.top + name, self._target_entries[name]
         try:
             if info["type"] != "directory" or info.get("islink"):
                 fs.rm_file(path)
             elif not fs.ls(path, detail=False):
                 fs.rmdir(path)
-        except OSError as error:  # a folder stays while it holds the hidden draft of a writer
+        except OSError as error:  # A directory stays while it holds the hidden temporary file of a writer.
             if not isinstance(error, FileNotFoundError) and error.errno != errno.ENOTEMPTY:
                 raise
 
     def missing_directories(self) -> list[str]:
+        """Return the source's directories that the target lacks."""
         directories = [name for name, info in self._entries.items() if info["type"] == "directory"]
         return [
             name for name in directories if self._target_entries.get(name, {}).get("type") != "directory" or name in self._aliases
         ]
 
     def make_directory(self, name: str) -> None:
+        """Create a directory in the target."""
         self._check_not_alias(name)
         self._target.fs.makedirs(self._target.top + ("" if name == "." else name), exist_ok=True)
 
     def finish(self, deletes: bool) -> None:
-        """Removes drafts of earlier runs and, if `deletes`, the files and folders that the source lacks."""
+        """Remove the temporary files of earlier runs and, with `deletes`, the files and directories that the source lacks."""
         for name in self.surplus:
             if deletes or _DRAFT_NAME.fullmatch(posixpath.basename(name)):
                 self._remove(name)

@@ -1,4 +1,6 @@
-"""Open files: a reader of one version, a writer that publishes when it is closed, and an appender whose flush is hflush."""
+"""Open files: a reader of one version of a file, a writer that publishes on close, and an appender whose flush is
+HDFS's hflush.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,7 @@ _WRAPPERS: Final = ("fsspec", "pandas", "pyarrow", "gzip", "bz2", "lzma", "zipfi
 
 
 class Reader(AbstractBufferedFile):  # type: ignore[misc]
-    """The file as long as it was when it was opened, behind any of fsspec's caches."""
+    """Reads a file as it was when it was opened, through any of fsspec's caches."""
 
     def __init__(self, fs: Any, path: str, version: FileStatus, details: dict[str, Any], **options: Any) -> None:
         self._version = version
@@ -38,7 +40,7 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
         super().__init__(fs, path, "rb", **options)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """The copy reads the same version, and not whatever has the name when it is unpickled."""
+        """Pickle the version too, so that the copy does not read another file that has taken the name."""
         reopen = partial(Reader, block_size=self.blocksize, cache_type=self.cache.name if self.cache else "none", size=self.size)
         return reopen, (self.fs, self.path, self._version, self.details), {"loc": self.loc}
 
@@ -46,7 +48,7 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
         return b"".join(self.fs.api.read(self.path, self._version, start, min(end, self.size)))
 
     def readline(self, size: int | None = -1) -> bytes:
-        """fsspec's own copies a whole block for each line."""
+        """Read one line. This replaces fsspec's method, which copies a whole block for each line."""
         line = bytearray()
         most = self.size if size is None or size < 0 else size
         while piece := self.read(min(LINE_BYTES, most - len(line))):
@@ -58,11 +60,15 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
         return bytes(line)
 
     def readlines(self) -> list[bytes]:
+        """Return the remaining lines."""
         return io.BytesIO(self.read()).readlines()
 
 
 class _Output(io.BufferedIOBase):
-    """One that belongs to the process that opened it: a forked child that ends leaves it alone."""
+    """The base of writable files.
+
+    A file belongs to the process that opened it, so the exit of a forked child does not affect it.
+    """
 
     def __init__(self, path: str, position: int = 0) -> None:
         self.path, self._position, self._process = path, position, os.getpid()
@@ -85,18 +91,21 @@ class _Output(io.BufferedIOBase):
 
 
 class Writer(_Output):
-    """`autocommit`: closing publishes it; otherwise `commit` does, as fsspec's transactions want."""
+    """Writes a file atomically. With `autocommit`, closing publishes the file; otherwise `commit` does, for fsspec's
+    transactions.
+    """
 
     mode = "wb"
 
     def __init__(self, path: str, draft: AtomicUpload, part_bytes: int, autocommit: bool) -> None:
         super().__init__(path)
         self._draft, self._part_bytes, self._autocommit = draft, part_bytes, autocommit
-        self._part = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115 (closed with the writer)
+        self._part = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115  # closed with the writer
         self._is_abandoned = False
         self._is_decided = False
 
     def write(self, data: Any) -> int:
+        """Buffer the data, uploading each full part, and return its length. An error discards the whole file."""
         rest = view = self._bytes_of(data)
         try:
             while rest:
@@ -115,7 +124,7 @@ class Writer(_Output):
         self._part.seek(0)
 
     def close(self) -> None:
-        """Writes the file or raises, unless the caller is a wrapper that is being abandoned."""
+        """Write the file or raise, unless the caller is a wrapper that is being abandoned."""
         if self._process != os.getpid():
             self.discard()
         elif self._is_abandoned:
@@ -143,6 +152,7 @@ class Writer(_Output):
             raise
 
     def commit(self) -> None:
+        """Close the file and its wrappers, and publish it."""
         _outermost(self).close()
         self.close()
         self._publish()
@@ -157,7 +167,7 @@ class Writer(_Output):
         self._is_abandoned = True
 
     def discard(self) -> None:
-        """Close it, and leave its path as it was."""
+        """Close the file without publishing it, so that its path stays unchanged."""
         self._is_decided = True
         super().close()
         if self._process == os.getpid():
@@ -182,10 +192,10 @@ def _outermost(file: io.IOBase) -> io.IOBase:
 
 
 def _failed_caller() -> Literal["__exit__", "__del__"] | None:
-    """Returns "__exit__" if close() comes from a wrapper whose `with` block raised, and "__del__" if from one that is collected.
+    """Return "__exit__" if close() comes from a wrapper whose `with` block raised, and "__del__" if from one that is collected.
 
-    Text wrappers, `fsspec.open` and pandas just close the file then. If any other code is on the stack between that `with` and
-    this call, the program has asked for the close, and the file must be written.
+    Text wrappers, `fsspec.open` and pandas just close the file in those cases. If any other code is on the stack between that
+    `with` and this call, the program has requested the close, and the file must be written.
     """
     for frame, _ in traceback.walk_stack(sys._getframe()):
         code = frame.f_code
@@ -212,9 +222,9 @@ class TextWriter(io.TextIOWrapper):
 
 
 class Appender(_Output):
-    """When `flush` returns, every reader that opens the file sees what was written. One `write` is never split.
+    """Appends to a file. When `flush` returns, every reader that opens the file sees the data. One `write` is never split.
 
-    After a failed flush, every write and the close raise its error: later bytes would follow a gap.
+    After a failed flush, every write and the close raise its error, because later bytes would follow a gap.
     """
 
     mode = "ab"
@@ -224,16 +234,19 @@ class Appender(_Output):
         self._api, self._waiting = api, bytearray()
 
     def seekable(self) -> bool:
-        """A text wrapper asks for the position only if this is true. Otherwise it writes a byte order mark on every append."""
+        """Return True. A text wrapper queries the position only then, and would otherwise write a byte-order mark on every
+        append.
+        """
         return True
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        """Returns the position, and raises unless the target is the end of the file."""
+        """Return the position. Raises UnsupportedOperation unless the target is the end of the file."""
         if offset or whence == os.SEEK_SET:
             raise io.UnsupportedOperation(f"{self.path} is open for appending, so it can only be written at its end")
         return self._position
 
     def write(self, data: Any) -> int:
+        """Buffer the data and return its length. A buffer of MEMORY_BYTES or more is flushed."""
         view = self._bytes_of(data)
         self._waiting += view
         self._position += len(view)
@@ -242,6 +255,7 @@ class Appender(_Output):
         return len(view)
 
     def flush(self) -> None:
+        """Append the buffered data to the file in one request."""
         if self._error is not None:
             raise self._error
         data, self._waiting = bytes(self._waiting), bytearray()
@@ -258,7 +272,7 @@ class Appender(_Output):
 
 
 class CompressingWriter(_Output):
-    """Closes the file beneath a compressor too, which most of them leave to the garbage collector."""
+    """Compresses into a file and closes that file too, which most compressors leave to the garbage collector."""
 
     def __init__(self, compressor: Any, file: Writer | Appender) -> None:
         super().__init__(file.path)
@@ -266,17 +280,20 @@ class CompressingWriter(_Output):
         file.wrapper = weakref.ref(self)
 
     def write(self, data: Any) -> int:
+        """Compress the data and return its uncompressed length."""
         view = self._bytes_of(data)
         self._compressor.write(view)
         self._position += len(view)
         return len(view)
 
     def flush(self) -> None:
+        """Flush the compressor and the file, if the file is open for appending."""
         if isinstance(self._file, Appender) and not self._file.closed:
             self._compressor.flush()
             self._file.flush()
 
     def close(self) -> None:
+        """Finish the compressed stream and close the file."""
         super().close()
         if not self._file.closed:
             with self._file:
@@ -291,4 +308,4 @@ class CompressingWriter(_Output):
             self._file._dealloc_warn(source)
 
     def __del__(self) -> None:
-        """What becomes of one that is dropped is the file's to say."""
+        """Do nothing. The underlying file decides what happens when it is collected without being closed."""

@@ -1,6 +1,6 @@
 """Decides which paths a name or glob pattern selects, and where a copy or move puts them.
 
-A name that exists is never a pattern, and neither is an existing folder at the start of one: `a[1]` does not select `a1`.
+An existing name is never a pattern, and neither is an existing directory at the start of one: `a[1]` does not select `a1`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from loggos.client.files.errors import os_error
 
 
 def as_pattern(fs: Any, path: str) -> str | None:
-    """Returns None if the path is a plain name, or else the pattern with its existing leading folders escaped."""
+    """Return None if the path is a plain name, or else the pattern with its existing leading directories escaped."""
     head = path
     while glob.has_magic(head) and not fs.exists(head):
         head = posixpath.dirname(head)
@@ -28,12 +28,12 @@ def as_pattern(fs: Any, path: str) -> str | None:
 
 
 def _final_slash(given: Any) -> str:
-    """A pattern that ends with a slash selects only folders, but `_strip_protocol` removes that slash."""
+    """Return the trailing slash, if any. It makes a pattern select only directories, but `_strip_protocol` removes it."""
     return "/" if str(given).endswith("/") else ""
 
 
 class Glob:
-    """Matches level by level, so that it lists only folders that can contain a match."""
+    """Matches a pattern level by level, so that it lists only directories that can contain a match."""
 
     def __init__(self, fs: Any, pattern: str, maxdepth: int | None, on_error: Callable[[OSError], object]) -> None:
         self._fs = fs
@@ -46,6 +46,7 @@ class Glob:
         self._depth_max = self._parts.index(ANY_DEPTH) + maxdepth if maxdepth and ANY_DEPTH in self._parts else None
 
     def matches(self) -> Iterator[FileInfo]:
+        """Yield the info dict of each matching path."""
         for root in self._read(lambda: [self._fs.info(self.root)]):
             yield from self._visit(root, {0}, 0)
 
@@ -87,7 +88,7 @@ class Glob:
 
 
 def expand_paths(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, literal: bool = False, **options: Any) -> list[str]:
-    """Does what fsspec's `expand_path` does, on any file system, but takes existing names literally."""
+    """Expand paths like fsspec's `expand_path`, on any file system, but take existing names literally."""
     if maxdepth is not None and maxdepth < 1:
         raise ValueError("maxdepth must be at least 1")
     found: set[str] = set()
@@ -109,11 +110,12 @@ def expand_paths(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, lit
 def copy_plan(
     fs: Any, source: Any, to_fs: Any, target: Any, recursive: bool, maxdepth: int | None
 ) -> tuple[list[str], list[str]]:
-    """Returns the sources and targets of a copy, by the rules of fsspec's "Copying files and directories"."""
+    """Return the sources and targets of a copy, by the rules of fsspec's "Copying files and directories"."""
     if isinstance(source, list) and isinstance(target, list):
         return source, target
     if isinstance(source, os.PathLike) and recursive and fs.isdir(source):
-        source = f"{os.fspath(source)}/"  # fsspec takes a Path for a list, and would put all files of the tree into one folder
+        # fsspec treats a Path as a list, and would put all files of the tree into one directory.
+        source = f"{os.fspath(source)}/"
     sources = expand_paths(fs, source, recursive, maxdepth)
     is_single = isinstance(source, str)
     if is_single and (not recursive or maxdepth is not None):
@@ -137,7 +139,7 @@ def copy_plan(
 
 
 def move_plan(fs: Any, source: Any, target: Any) -> list[tuple[str, str]]:
-    """Returns the renames of a move. Raises OSError, before anything is moved, if one would destroy another's file."""
+    """Return the renames of a move. Raises OSError, before anything is moved, if one would destroy another's file."""
     if isinstance(target, list):
         sources = fs._strip_protocol(source) if isinstance(source, list) else expand_paths(fs, source, False, None)
         moves = list(zip(sources, fs._strip_protocol(target), strict=True))
@@ -165,7 +167,7 @@ def _moves_to(fs: Any, source: Any, target: str, is_directory: bool) -> list[tup
     if (pattern := as_pattern(fs, path)) is None:
         is_into = path != target and (is_directory or fs.isdir(target))
         return [(path, posixpath.join(target, posixpath.basename(path)) if is_into else target)]
-    above = path.removesuffix(f"/{ANY_DEPTH}") or "/"  # `folder/**` also matches the folder, but means its contents
+    above = path.removesuffix(f"/{ANY_DEPTH}") or "/"  # `dir/**` also matches the directory, but means its contents.
     sources = _outermost([old for old in fs.glob(pattern + _final_slash(source)) if old not in (above, target)])
     if not sources:
         raise os_error(errno.ENOENT, path)
@@ -174,7 +176,7 @@ def _moves_to(fs: Any, source: Any, target: str, is_directory: bool) -> list[tup
 
 
 def _outermost(paths: list[str]) -> list[str]:
-    """Drops the paths that move along with a selected folder."""
+    """Drop the paths that move along with a selected directory."""
     kept: list[str] = []
     for path in sorted(paths, key=lambda each: each.split("/")):
         if not kept or not path.startswith(f"{kept[-1]}/"):

@@ -1,10 +1,10 @@
-"""The operations of WebHDFS in one user's name, on absolute paths, and what is done when an answer is lost.
+"""The WebHDFS operations for one user on absolute paths, and the handling of lost responses.
 
-Rules
-- A read is asked again; a file's bytes go on at the offset reached, as long as the path names the same file (by its id).
-- A change that may be made twice is sent again. One that takes a name away or gives one (rename, delete, concat, snapshots) is
-  settled by looking, and sent again if it has not happened: of two such requests only one can succeed.
-- Any other, above all an append, is never sent twice: OutcomeUnknown.
+- A read is retried. A download resumes at the offset reached, as long as the path still has the same file id.
+- An idempotent change is retried.
+- After a rename, delete, concat or snapshot change, the client checks whether it took effect, and retries it if not. Of two such
+  requests only one can succeed.
+- Any other change, in particular an append, is never sent twice and raises OutcomeUnknown.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from loggos.client.files.errors import UnencodableName, os_error
 from loggos.client.files.failover import NodeSelector, WebHdfsRequest, read_all
 from loggos.client.files.limits import LOST_RESPONSES_MAX, PIECE_BYTES, SCAN_TIMEOUTS, UPLOAD_TIMEOUTS
 
-FileStatus = dict[str, Any]  # the protocol's FileStatus
+FileStatus = dict[str, Any]  # WebHDFS's FileStatus object
 
 _METHODS: Final = {"APPEND": "POST", "CONCAT": "POST", "TRUNCATE": "POST", "DELETE": "DELETE", "DELETESNAPSHOT": "DELETE"}
 _REDIRECTED: Final = ("CREATE", "APPEND", "OPEN", "GETFILECHECKSUM")
@@ -33,7 +33,7 @@ _LOGGOS_ONLY: Final = ("FSCK", "GETNODES", "SETNODE", "SCRUB", "BALANCE")
 
 @dataclass(frozen=True, slots=True)
 class WebHdfs:
-    """`lock`: the path and token that every change carries."""
+    """A WebHDFS client. `lock` is the path and fencing token that every change carries, if any."""
 
     nodes: NodeSelector
     user: str
@@ -57,44 +57,47 @@ class WebHdfs:
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
     def get(self, op: str, path: str = "/", **options: Any) -> Any:
-        """The reply's one value. Options that are None are left out."""
+        """Send a GET operation and return the single value of its JSON response. Options that are None are omitted."""
         return _value(self.nodes.send(self._request("GET", op, path, options), read_all), path)
 
     def status(self, path: str, **options: Any) -> FileStatus:
+        """Return the status of a path. Raises FileNotFoundError."""
         if (found := self.look(path, **options)) is None:
             raise os_error(errno.ENOENT, path)
         return found
 
     def look(self, path: str, **options: Any) -> FileStatus | None:
-        """None: nothing is there."""
+        """Return the status of a path, or None if it does not exist."""
         try:
             return dict(self.get("GETFILESTATUS", path, **options))
         except (FileNotFoundError, NotADirectoryError, UnencodableName):
             return None
 
     def version(self, path: str) -> FileStatus:
-        """Returns the status that `read` takes. Loggos adds how often the file was truncated; HDFS ignores the parameter."""
+        """Return the status that `read` takes. Loggos adds how often the file was truncated; HDFS ignores the parameter."""
         return self.status(path, truncations=True)
 
     def _identity(self, path: str) -> int | None:
         return (self.look(path) or {}).get("fileId")
 
     def listing(self, path: str) -> Iterator[tuple[str, FileStatus]]:
-        """A folder's entries with their paths, page by page; of a file, itself."""
+        """Yield the path and status of each entry of a directory, fetching page by page. For a file, yield the file itself."""
         last = None
         while True:
             page = self.get("LISTSTATUS_BATCH", path, startafter=last)
             entries = page["partialListing"]["FileStatuses"]["FileStatus"]
             for status in entries:
                 last = status["pathSuffix"]
-                if "/" in last or last in (".", ".."):  # a download would leave its folder
+                if "/" in last or last in (".", ".."):  # A download would escape from its target directory.
                     raise os_error(errno.EPROTO, path, f"the server lists {last!r}, which is no name")
                 yield posixpath.join(path, last) if last else path, status
             if not entries or not page["remainingEntries"]:
                 return
 
     def content(self, path: str, start: int = 0, end: int | None = None) -> bytes:
-        """What the file has of this range. By one request, so it is one version however often the file is replaced."""
+        """Return a byte range of a file. It takes a single request, so the bytes are of one version however often the file is
+        replaced.
+        """
         request = self._request("GET", "OPEN", path, {"offset": start, "length": None if end is None else max(end - start, 0)})
         try:
             with self.nodes.send(request, lambda reply: reply) as reply:
@@ -109,13 +112,16 @@ class WebHdfs:
         return b"".join(self.read(path, status, *slice(start, end).indices(status["length"])[:2]))
 
     def read(self, path: str, version: FileStatus, start: int, end: int) -> Iterator[bytes]:
-        """Exactly these bytes of this version of the file, in pieces. OSError ESTALE: it was replaced or cut."""
+        """Yield exactly this byte range of this version of the file.
+
+        Raises OSError with ESTALE if it was replaced or truncated.
+        """
         breaks = 0
         while start < end:
             request = self._request("GET", "OPEN", path, {"offset": start, "length": end - start})
             try:
                 with self.nodes.send(request, lambda reply: reply) as reply:
-                    self._check_same(path, version, end)  # only now has the server chosen what it sends
+                    self._check_same(path, version, end)  # Only at this point has the server chosen which file it sends.
                     while piece := reply.read(PIECE_BYTES):
                         start, breaks = start + len(piece), 0
                         yield piece
@@ -138,18 +144,21 @@ class WebHdfs:
     # --- changing --------------------------------------------------------------------------------------------------------------
 
     def once(self, op: str, path: str, body: RequestBody | None = None, **options: Any) -> Any:
-        """A change that is never sent twice."""
+        """Send a change that must not be repeated. Raises OutcomeUnknown if its response is lost."""
         try:
             return _value(self.nodes.send(self._request(_METHODS.get(op, "PUT"), op, path, options, body), read_all), path)
         except OutcomeUnknown as error:
             raise OutcomeUnknown(f"{op} of {path} may or may not have been done ({error}): look before you repeat it") from error
 
     def set(self, op: str, path: str = "/", **options: Any) -> Any:
-        """A change that does no harm when it is made twice."""
+        """Send an idempotent change, and retry it if its response is lost."""
         return self.settled(op, path, lambda: False, **options)
 
     def settled(self, op: str, path: str, is_done: Callable[[], bool | None], **options: Any) -> Any:
-        """A change whose lost answer `is_done` stands in for; None: that cannot be told any more."""
+        """Send a change, and after a lost response call `is_done` to decide whether to retry it.
+
+        `is_done` returns whether the change took effect, or None if that cannot be determined, which raises OutcomeUnknown.
+        """
         try:
             return self.once(op, path, **options)
         except OutcomeUnknown as error:
@@ -165,24 +174,25 @@ class WebHdfs:
                 except (OSError, LockLost):
                     if (verdict := is_done()) is False:
                         raise
-                    if verdict:  # the first request was late, and won
+                    if verdict:  # The first request arrived late and succeeded.
                         return True
         except ConnectError as error:
             raise doubt from error
         raise doubt
 
     def check_writable(self, path: str) -> None:
-        """Raises PermissionError if the path exists and this user may not write it."""
+        """Raise PermissionError if the path exists and this user may not write it."""
         with suppress(FileNotFoundError):
             self.get("CHECKACCESS", path, fsaction="-w-")
 
     def overwrite(self, old: str, new: str) -> None:
-        """Renames `old` to `new`, unless CREATE would refuse to overwrite `new` because of its permission or lease."""
+        """Rename `old` to `new`, unless CREATE would refuse to overwrite `new` because of its permission or lease."""
         if not self.nodes.is_loggos:
             self.check_writable(new)
         self.rename(old, new, overwrite=True, ascreate=True)
 
     def rename(self, old: str, new: str, overwrite: bool = False, **options: Any) -> None:
+        """Rename to exactly the path `new`. After a lost response, the file id shows whether the rename took effect."""
         identity = self.status(old)["fileId"]
 
         def is_done() -> bool | None:
@@ -197,12 +207,14 @@ class WebHdfs:
             raise os_error(unlike if overwrite else errno.EEXIST, new) from None
 
     def delete(self, path: str, recursive: bool = False) -> None:
+        """Delete a file or directory. Raises FileNotFoundError."""
         if path == "/":
             raise os_error(errno.EINVAL, path, "the root cannot be deleted")
         identity = self.status(path)["fileId"]
         self.settled("DELETE", path, lambda: self._identity(path) != identity, recursive=recursive)
 
     def concat(self, path: str, sources: Sequence[str]) -> None:
+        """Append the source files to a file, and delete them."""
         if any("," in source for source in sources):
             raise os_error(errno.EINVAL, path, "WebHDFS cannot concatenate files with a comma in their paths: rename them")
         length = sum([self.status(one)["length"] for one in (path, *sources)])
@@ -213,6 +225,7 @@ class WebHdfs:
         self.settled("CONCAT", path, is_done, sources=",".join(sources))
 
     def create_snapshot(self, path: str, name: str | None) -> str:
+        """Take a snapshot and return its path. Without a name, the server chooses one."""
         made = posixpath.join(path, ".snapshot", name or "")
         if not name or self.look(made):
             return str(self.once("CREATESNAPSHOT", path, snapshotname=name or None))
@@ -220,6 +233,7 @@ class WebHdfs:
         return made
 
     def delete_snapshot(self, path: str, name: str) -> None:
+        """Delete a snapshot."""
         gone = posixpath.join(path, ".snapshot", name)
         self.settled("DELETESNAPSHOT", path, lambda: self.look(gone) is None, snapshotname=name)
 

@@ -1,1 +1,1 @@
-"""What the log knows of blocks: how long each is, who holds it, who should. Pure."""
+"""Block metadata on the replicated log: each block's length, its replicas, and where they should be. This package does no I/O."""

@@ -1,11 +1,13 @@
-"""The rules of blocks and stores.
+"""The block manager: the part of the state machine that tracks blocks, replicas and data nodes. It is independent of the
+namespace.
 
-- A node becomes a holder by having acknowledged every byte (`Commit`), or by a verified copy of a sealed block (`ReplicaCopied`).
-- A file uses only what is committed. A block goes when no file uses it and its writer's lease is over; nodes delete the replicas
-  that the log does not name.
-- A replica is given up only while enough others serve, as judged at that entry.
+Invariants:
 
-Must not know names.
+- A node becomes a holder of a block by acknowledging every byte (`CommitBlock`), or by making a verified copy of a sealed block
+  (`ReplicaCopied`).
+- A file refers only to committed bytes. A block is removed when no file uses it and its writer's lease has ended. Nodes delete
+  the replicas that the log does not list.
+- A replica is dropped only if enough others are in service when that log entry is applied.
 """
 
 from __future__ import annotations
@@ -35,6 +37,11 @@ def _without(nodes: tuple[int, ...], *gone: int) -> tuple[int, ...]:
 
 
 class BlockManager:
+    """Holds the tables of blocks and data nodes, and applies the changes to them.
+
+    A handler raises FilesError to reject a change.
+    """
+
     def __init__(self) -> None:
         self.all: Table[int, Block] = Table(Block, lambda block: block.id)
         self.stores: DataNodes = Table(DataNode, lambda store: store.node)
@@ -43,10 +50,10 @@ class BlockManager:
             SetFull: self.set_full, SetMode: self.set_mode,
         }  # fmt: skip
 
-    # --- who keeps a block alive -----------------------------------------------------------------------------------------------
+    # --- reference counting -----------------------------------------------------------------------------------------------------
 
     def committed_length(self, content: bytes) -> int:
-        """Its length. Refusal: not all of it is committed."""
+        """Return the total length of the extents. Raises FilesError if any of their bytes is not committed."""
         total = 0
         for number, offset, size in extents.unpack(content):
             if offset + size > self._block(number).length:
@@ -55,10 +62,14 @@ class BlockManager:
         return total
 
     def count_use(self, content: bytes, replication: int, times: int) -> None:
-        """`times`: 1 for a file that comes, -1 for one that goes. Count what comes first."""
+        """Count a reference to the extents: `times` is 1 to add one and -1 to remove one.
+
+        When one file replaces another, add before removing, or a block that both use would be dropped in between.
+        """
         for number, _, size in extents.unpack(content):
             block = self.all[number]
-            if times > 0 and len(block.uses) == 1 and block.uses[0][0] == replication:  # as for nearly every small file
+            # the fast path for nearly every small file
+            if times > 0 and len(block.uses) == 1 and block.uses[0][0] == replication:
                 self.all.put(replace(block, uses=((replication, block.uses[0][1] + size),)))
                 continue
             uses = dict(block.uses)
@@ -69,7 +80,7 @@ class BlockManager:
             self._put_or_drop(replace(block, uses=tuple(sorted(uses.items()))))
 
     def unpin(self, number: int) -> None:
-        """Its writer's lease is over."""
+        """Seal a block whose writer's lease has ended, and drop it if no file uses it."""
         self._put_or_drop(replace(self.all[number], lease=0, is_sealed=True))
 
     def _put_or_drop(self, block: Block) -> None:
@@ -87,6 +98,7 @@ class BlockManager:
     # --- replicas --------------------------------------------------------------------------------------------------------------
 
     def commit(self, change: CommitBlock, origin: ChangeOrigin) -> int:
+        """Record a block's durable length and its holders. A sealed block and a holder that was dropped earlier are rejected."""
         block = self._block(change.block)
         if block.is_sealed or not change.holders or _without(change.holders, *block.holders):
             raise _block_closed(block.id)
@@ -95,11 +107,15 @@ class BlockManager:
         return 0
 
     def seal(self, change: SealBlock, origin: ChangeOrigin) -> int:
+        """Prevent further writes to a block."""
         self.all.put(replace(self._block(change.block), is_sealed=True))
         return 0
 
     def damaged(self, change: ReportCorrupt, origin: ChangeOrigin) -> int:
-        """Gives whether that is news."""
+        """Mark a replica as corrupt and seal its block.
+
+        Returns 1 if the replica counted as intact until then, and 0 otherwise.
+        """
         block = self._block(change.block)
         if change.node not in block.holders:
             return 0
@@ -108,11 +124,13 @@ class BlockManager:
         return 1
 
     def add_replica(self, change: ReplicaCopied, origin: ChangeOrigin) -> int:
+        """Make the sending node a holder of the block."""
         block, node = self._block(change.block), origin.node
         self.all.put(replace(block, holders=(*_without(block.holders, node), node), damaged=_without(block.damaged, node)))
         return 0
 
     def trim(self, change: TrimReplicas, origin: ChangeOrigin) -> int:
+        """Drop the block's excess replicas, if it still has any."""
         block = self._block(change.block)
         if gone := placement.excess_replicas(block, self.stores):
             holders, damaged = _without(block.holders, *gone), _without(block.damaged, *gone)
@@ -120,23 +138,28 @@ class BlockManager:
         return 0
 
     def move(self, change: MoveReplica, origin: ChangeOrigin) -> int:
+        """Record the balancer's request to move a replica."""
         self.all.put(replace(self._block(change.block), move=(change.source, change.target)))
         return 0
 
-    # --- stores ----------------------------------------------------------------------------------------------------------------
+    # --- data nodes -------------------------------------------------------------------------------------------------------------
 
     def join(self, node: int, epoch: int, rack: str) -> None:
+        """Mark a data node as live, and register it if it is unknown."""
         self.stores.put(replace(self.stores.get(node) or DataNode(node, epoch), epoch=epoch, rack=rack, is_live=True))
 
     def leave(self, node: int) -> None:
+        """Mark a data node as not live."""
         if node in self.stores:
             self.stores.put(replace(self.stores[node], is_live=False))
 
     def set_full(self, change: SetFull, origin: ChangeOrigin) -> int:
+        """Record whether the sending node's disk is full."""
         self.stores.put(replace(self._store(origin.node), is_full=change.is_full))
         return 0
 
     def set_mode(self, change: SetMode, origin: ChangeOrigin) -> int:
+        """Set a data node's administrative state."""
         self.stores.put(replace(self._store(change.node), mode=change.mode))
         return 0
 

@@ -1,6 +1,8 @@
-"""Where replicas belong. Every node works this out for itself from its copy of the log's state, and does its own part.
+"""The rack-aware replica placement policy, and the balancer.
 
-Replicas are spread over as many racks as there are; among equals a hash of block and node decides, so all nodes agree.
+Every node evaluates these functions on its own copy of the replicated state, and carries out only the work that falls to itself.
+Replicas are spread over as many racks as possible. A hash of block id and node id breaks ties, so all nodes reach the same
+result.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ def _rank(seed: int, node: int) -> bytes:
 def choose_nodes(
     candidates: Iterable[DataNode], count: int, seed: int, racks: Sequence[str] = (), preferred: Collection[int] = ()
 ) -> list[int]:
-    """Up to `count` nodes for further replicas. `racks`: of those that there are."""
+    """Return up to `count` nodes for additional replicas. `racks` lists the racks of the existing replicas."""
     left, taken, chosen = list(candidates), list(racks), list[int]()
     while left and len(chosen) < count:
         best = min(left, key=lambda store: (taken.count(store.rack), store.node not in preferred, _rank(seed, store.node)))
@@ -29,26 +31,33 @@ def choose_nodes(
 
 
 def live_holders(block: Block, stores: DataNodes) -> list[int]:
+    """Return the live nodes that hold an intact replica of the block."""
     return [node for node in block.holders if stores[node].is_live]
 
 
 def in_service_holders(block: Block, stores: DataNodes) -> list[int]:
+    """Return the live nodes that hold an intact replica and are neither in maintenance nor being decommissioned."""
     return [node for node in block.holders if stores[node].is_in_service]
 
 
 def is_moving(block: Block, stores: DataNodes) -> bool:
+    """Return whether the balancer has requested a move of this block that is unfinished and still possible."""
     if block.move is None or not stores[block.move[1]].accepts_replicas or block.move[0] not in in_service_holders(block, stores):
         return False
     return block.move[1] not in block.holders or bool(excess_replicas(block, stores))
 
 
 def replication_target(block: Block, stores: DataNodes, gone: Collection[int]) -> int | None:
-    """The node that should fetch a replica next. `gone`: nodes that are down for too long to be waited for."""
+    """Return the node that should fetch a replica next, or None.
+
+    `gone` lists the nodes that have been down too long to wait for.
+    """
     candidates = [store for store in stores if store.accepts_replicas and store.node not in block.holders]
     if not candidates or not any(stores[node].is_live for node in (*block.holders, *block.damaged)):
         return None
     holders = [stores[node] for node in block.holders]
-    one_leaves = any(store.mode is AdminState.DECOMMISSION for store in holders)  # which it may only when enough others serve
+    # A decommissioning holder may leave only when enough other holders are in service.
+    one_leaves = any(store.mode is AdminState.DECOMMISSION for store in holders)
     racks = [
         store.rack
         for store in holders
@@ -67,7 +76,7 @@ def _counts_as_replica(store: DataNode, gone: Collection[int]) -> bool:
 
 
 def excess_replicas(block: Block, stores: DataNodes) -> list[int]:
-    """The nodes whose replicas can go: none, unless enough others serve."""
+    """Return the nodes whose replicas can be deleted. There are none unless enough replicas are in service."""
     good = in_service_holders(block, stores)
     if len(good) < block.target_replication:
         return []
@@ -81,8 +90,10 @@ def excess_replicas(block: Block, stores: DataNodes) -> list[int]:
 
 
 class BalancerPlan:
-    """Moves that bring every node's share of its capacity to within `threshold` of the cluster's. `used`, `capacity`: bytes, of
-    the nodes that serve."""
+    """Plans moves that bring each node's utilization to within `threshold` of the cluster's mean.
+
+    `used` and `capacity` give the bytes of each node that is in service.
+    """
 
     def __init__(self, stores: DataNodes, used: Mapping[int, int], capacity: Mapping[int, int], threshold: float) -> None:
         self._stores, self._used, self._capacity, self._threshold = stores, dict(used), capacity, threshold
@@ -92,7 +103,10 @@ class BalancerPlan:
         return (self._used[node] + more) / self._capacity[node] - self._mean
 
     def plan_move(self, block: Block) -> tuple[int, int] | None:
-        """Source and target, if moving this block helps and costs it no rack; it counts as done."""
+        """Return the source and target of a move that improves the balance without losing a rack, or None.
+
+        Later calls assume that the returned move was carried out.
+        """
         stores, size = self._stores, block.length
         racks = len({stores[node].rack for node in block.holders})
         nodes = sorted(self._used, key=self._excess)

@@ -1,7 +1,8 @@
-"""Blocks, and the nodes that store them.
+"""The replicated records of blocks, and of the data nodes that store them.
 
-A block has one writer, who only ever adds to its end, and its id is never given again. So any two replicas agree as far as both
-go, and what HDFS needs generations and block recovery for comes down to one number on the log: the committed length.
+A block has a single writer, which only appends, and a block id is never reused. Any two replicas are therefore equal up to the
+length of the shorter one. That is why one number on the log, the committed length, replaces HDFS's generation stamps and block
+recovery.
 """
 
 from __future__ import annotations
@@ -12,13 +13,15 @@ from loggos.base.table import Record, Table
 
 
 class AdminState(IntEnum):
+    """The administrative state of a data node, as in HDFS."""
+
     SERVICE = 0
-    MAINTENANCE = 1  # it gets nothing, and what it holds is not replaced while it is away
-    DECOMMISSION = 2  # it gives up all that it holds
+    MAINTENANCE = 1  # The node gets no replicas, and its replicas are not replaced while it is down.
+    DECOMMISSION = 2  # The node's replicas are moved to other nodes.
 
 
 class DataNode(Record, frozen=True):
-    """`epoch`: of the data process that joined last."""
+    """A node that stores blocks. `epoch` is that of the last data process that joined from it."""
 
     node: int
     epoch: int
@@ -29,33 +32,37 @@ class DataNode(Record, frozen=True):
 
     @property
     def is_in_service(self) -> bool:
+        """Whether the node is live, and neither in maintenance nor being decommissioned."""
         return self.is_live and self.mode is AdminState.SERVICE
 
     @property
     def accepts_replicas(self) -> bool:
+        """Whether the node is in service and has free space."""
         return self.is_in_service and not self.is_full
 
 
 class Block(Record, frozen=True):
-    """It lives while files use it or its writer's lease lasts."""
+    """The metadata of one block. A block exists while a file uses it or its writer's lease is held."""
 
     id: int
-    piece: int  # bytes on disk for each checksum
-    asked: int  # the replication that its writer asked for
-    holders: tuple[int, ...]  # have all `length` bytes on their disks, as far as anybody knows
+    piece: int  # the size on disk of one checksummed piece, in bytes
+    asked: int  # the replication factor that the writer requested
+    holders: tuple[int, ...]  # the nodes that are known to have all `length` bytes on disk
     length: int = 0
     is_sealed: bool = False
     lease: int = 0
-    damaged: tuple[int, ...] = ()  # were holders; their whole pieces may yet save the block
-    uses: tuple[tuple[int, int], ...] = ()  # replication, and the bytes that files of it use; ascending
-    move: tuple[int, int] | None = None  # the balancer's wish: source, target
+    damaged: tuple[int, ...] = ()  # nodes with a corrupt replica, whose intact pieces can still repair the block
+    uses: tuple[tuple[int, int], ...] = ()  # (replication factor, bytes used by files with that factor), ascending
+    move: tuple[int, int] | None = None  # (source, target) of a move that the balancer requested
 
     @property
     def target_replication(self) -> int:
+        """The highest replication factor among the files that use the block, or else the one that its writer requested."""
         return self.uses[-1][0] if self.uses else self.asked
 
     @property
     def used_bytes(self) -> int:
+        """The number of bytes that files refer to."""
         return sum([size for _, size in self.uses])
 
 

@@ -1,1 +1,1 @@
-"""What a data process does for files while nobody asks."""
+"""Background work of the files service: re-replication, scrubbing, compaction and emptying the trash."""

@@ -1,8 +1,10 @@
-"""Moves bytes that lie badly: out of blocks of which less than half is used, so that those can go; and the many small appends of
-a file into one extent. Blocks do not know their files, so all leaves are looked through, and only when there is space to gain.
+"""Rewrites file data to reclaim space and to reduce fragmentation.
 
-A full disk takes no ordinary writes. Its blocks are compacted instead: each is rewritten without its unused bytes on the nodes
-that hold it, into a part of their reserve, so every node gets back more than it lends.
+- Repacking moves the data out of blocks of which less than half is used, so that those blocks can be deleted. Blocks do not refer
+  to their files, so this scans all leaves, and does so only when there is space to gain.
+- Merging replaces the many small appends of a file by one extent.
+- Compaction replaces repacking on a full disk, which accepts no ordinary writes. Each block is rewritten without its unused bytes
+  on the nodes that hold it, using part of their reserve, so every node gains more space than it spends.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ logger = logging.getLogger(__name__)
 
 
 class _ExtentRun(NamedTuple):
-    """Extents of a file, as `RelocateExtents` names them."""
+    """Consecutive extents of a file, identified as in `RelocateExtents`."""
 
     leaf: int
     name: str
@@ -52,7 +54,10 @@ class _ExtentRun(NamedTuple):
 
 
 async def merge_appends(files: FileService, resolved: ResolvedPath) -> None:
-    """If the file's last extents are many and small. What was gathered before is left alone until it has many of its like."""
+    """Merge a file's last extents if they are many and small.
+
+    An extent that was merged before waits for others of similar size.
+    """
     file, name = resolved.node, resolved.names[-1]
     if isinstance(file, File) and (first := extents.count(file.extents) - MERGE_EXTENTS) >= 0:
         tail, leaf = file.extents[first * extents.SIZE :], files.machine.tree.leaf_of(resolved.directories[-1], name_prefix(name))
@@ -65,10 +70,10 @@ async def merge_appends(files: FileService, resolved: ResolvedPath) -> None:
 
 
 async def repack(files: FileService) -> None:
-    """For ever."""
+    """Periodically compact full disks and repack sparse blocks, if this is the first live node. Runs forever."""
     period_s = files.context.section.repack_s
     due_s = files.env.loop.time() + period_s
-    failed: set[int] = set()  # blocks that are not compacted again in this period
+    failed: set[int] = set()  # blocks that are not retried in this period
     while True:
         await asyncio.sleep(min(period_s, COMPACTION_MS / 1000))
         if not files.has_joined.is_set() or not files.is_first_live_node:
@@ -98,7 +103,7 @@ async def _compact_round(files: FileService, full: set[int], failed: set[int]) -
 
 
 async def _worth_compacting(files: FileService, full: set[int], failed: set[int]) -> list[Block]:
-    """Returns the emptiest blocks of the full nodes whose used bytes fit into their holders' reserves together."""
+    """Return the emptiest blocks on the full nodes whose used bytes together fit into their holders' reserves."""
     candidates = []
     async for block in paced(files.machine.blocks.all.walk()):
         is_wasteful = not block.lease and block.length - block.used_bytes > files.SIZES.waste
@@ -141,7 +146,7 @@ async def _compact(files: FileService, block: Block, runs: list[_ExtentRun]) -> 
 
 
 async def _rewrite(files: FileService, pipeline: WritePipeline, piece: int, runs: list[_ExtentRun]) -> dict[bytes, bytes]:
-    """Writes the runs back to back, and returns the new extent for each old one."""
+    """Write the runs back to back, and return the replacement for each extent."""
     step = files.SIZES.packet // piece * (piece - SUM_BYTES)  # whole pieces, so that no padding comes between two writes
     moved: dict[bytes, bytes] = {}
     pending = b""
@@ -160,7 +165,10 @@ async def _rewrite(files: FileService, pipeline: WritePipeline, piece: int, runs
 
 
 def _needs_repacking(block: Block, sizes: IoSizes) -> bool:
-    """Of a block that cannot be repaired, the files that do not need its lost piece are saved this way."""
+    """Return whether a block is mostly unused, or is shared and has no intact replica.
+
+    Repacking a block that cannot be repaired saves the files that do not depend on its lost pieces.
+    """
     unused = block.length - block.used_bytes
     is_shared = block.piece == sizes.pack_piece or unused > 0
     return not block.lease and (unused > max(block.used_bytes, sizes.waste) if block.holders else is_shared)
@@ -187,7 +195,7 @@ def _runs_in(leaf: Leaf, blocks: Collection[int]) -> Iterator[_ExtentRun]:
 
 
 async def _move(files: FileService, runs: list[_ExtentRun]) -> None:
-    """The small ones all at once. What cannot be moved stays where it is."""
+    """Rewrite the runs, the small ones together. A run that cannot be moved stays where it is."""
     small: list[tuple[_ExtentRun, bytes]] = []
     for run in runs:
         with suppress(FilesError):

@@ -1,8 +1,11 @@
-"""Keeps this node's shelf as the log says that it should be: fetches the replicas that fall to it, the rarest first, says which
-of its own are gone, and deletes those that the log does not name.
+"""Reconciles this node's block store with the block metadata on the log.
 
-Deleting is safe because a node comes to hold a block in two ways only: from the block's first entry on, or by its own `ReplicaCopied`,
-whose outcome it awaits. And this copy of the state is past all that an earlier process of this node sent.
+The reconciler fetches the replicas that placement assigns to this node, starting with the blocks that have the fewest. It reports
+local replicas that are missing, and deletes those that the log does not list.
+
+Deleting is safe because a node becomes a holder in only two ways: when the block is allocated, or through its own
+`ReplicaCopied`, whose outcome it awaits. In addition, the local state already includes every change that an earlier process of
+this node sent.
 """
 
 from __future__ import annotations
@@ -37,21 +40,21 @@ logger = logging.getLogger(__name__)
 
 
 class BlockReconciler(BaseLogListener):
-    """`lacking`: blocks with fewer live replicas than they should have, and how many they have."""
+    """Re-replicates and deletes blocks. `under_replicated` maps each block with too few live replicas to their number."""
 
     def __init__(self, files: FileService) -> None:
         self._files, self._block_store, self._node, self._loop = files, files.block_store, files.node, files.env.loop
         self._blocks, self._stores = files.machine.blocks.all, files.machine.blocks.stores
         self._changed, self._stores_changed = self._blocks.watch(), self._stores.watch()
         self.under_replicated: dict[int, int] = {}
-        self._epoch = 0  # under which it has joined
+        self._epoch = 0  # the epoch in which this process has joined
         self._must_join = asyncio.Event()
         self._down_since_s: dict[int, float] = {}
         self._gone: list[int] = []
-        self._garbage: dict[int, float] = {}  # since when
-        self._fetch_queue: list[tuple[int, int]] = []  # a heap: live replicas, block
+        self._garbage: dict[int, float] = {}  # when each replica was first found to be unneeded
+        self._fetch_queue: list[tuple[int, int]] = []  # a heap of (live replicas, block)
         self._fetching: dict[int, None] = {}
-        self._failed: dict[int, tuple[int, float]] = {}  # how often, and when to try again
+        self._failed: dict[int, tuple[int, float]] = {}  # (failed attempts, time of the next attempt)
         self._backoff_until_s = 0.0
         files.context.log.subscribe(FILES, self)
 
@@ -60,11 +63,11 @@ class BlockReconciler(BaseLogListener):
             self._must_join.set()
 
     def restored(self) -> None:
-        self._stores_changed[self._node] = None  # so all is looked at
+        self._stores_changed[self._node] = None  # forces a pass over all blocks
         self._must_join.set()
 
     async def join(self) -> None:
-        """For ever, under each epoch."""
+        """Report missing replicas and join as a data node, once in each epoch. Runs forever."""
         files, location = self._files, self._files.context.config.place
         while True:
             await self._must_join.wait()
@@ -78,10 +81,12 @@ class BlockReconciler(BaseLogListener):
                 files.has_joined.set()
 
     def audit(self, block: Block) -> None:
+        """Report the block if the log lists this node as a holder but its file is missing."""
         if block.length and self._node in block.holders and block.id not in self._block_store.held:
             self._files.reader.report_corrupt(block.id, self._node)
 
     async def run(self) -> None:
+        """Reconcile the changed blocks every RECONCILE_INTERVAL_MS. Runs forever."""
         files = self._files
         await files.has_joined.wait()
         while True:
@@ -102,7 +107,7 @@ class BlockReconciler(BaseLogListener):
             await asyncio.sleep(RECONCILE_INTERVAL_MS / 1000)
 
     def _blocks_to_check(self) -> Iterable[int]:
-        """The blocks to look at: all, when something is different about a node."""
+        """Return the blocks that have changed or are due for a retry, or all blocks if the state of a data node has changed."""
         now_s, timeout_s = self._loop.time(), self._files.context.section.gone_after_s
         self._down_since_s = {each.node: self._down_since_s.get(each.node, now_s) for each in self._stores if not each.is_live}
         gone = [node for node, since_s in self._down_since_s.items() if now_s - since_s >= timeout_s]
@@ -119,7 +124,7 @@ class BlockReconciler(BaseLogListener):
         return due
 
     def _reconcile(self, number: int) -> Command | None:
-        """Gives what the log should be told."""
+        """Queue a block for fetching or deletion if necessary. Returns a change for the log, or None."""
         block, stores = self._blocks.get(number), self._stores
         self.under_replicated.pop(number, None)
         if number in self._block_store.held and self.is_garbage(number):
@@ -145,9 +150,11 @@ class BlockReconciler(BaseLogListener):
     # --- deleting --------------------------------------------------------------------------------------------------------------
 
     def is_garbage(self, number: int) -> bool:
+        """Return whether the log does not list this node's replica of the block."""
         block = self._blocks.get(number)
         if block is None:
-            return number <= self._files.machine.ids.last  # else its writer has heard of it sooner
+            # A higher id was allocated in an entry that this node has not applied yet.
+            return number <= self._files.machine.ids.last
         return self._node not in (*block.holders, *block.damaged)
 
     async def _delete_garbage(self) -> None:
@@ -188,6 +195,7 @@ class BlockReconciler(BaseLogListener):
         self._fetch_more()
 
     async def copy(self, block: Block) -> None:
+        """Fetch a verified copy of a block, and record this node as a holder."""
         files = self._files
         await self._block_store.receive(block.id, files.reader.read_for_copy(block))
         if await files.sender.send(ReplicaCopied(block.id)) == 0 and block.move is None:

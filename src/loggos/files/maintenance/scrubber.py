@@ -1,7 +1,8 @@
-"""Reads this node's replicas from time to time, slowly, so that damage is found while other replicas are whole.
+"""The block scanner. It periodically verifies this node's replicas at a limited rate, to find corruption while other replicas are
+intact.
 
-How far it is stands in a file (scrub.mark: when the pass began i64, the next block i64, 0 when it is over), so a node that
-restarts often still comes to all of them. That file is only a hint.
+It saves its position in the file scrub.mark, so that a node that restarts often still reaches every replica. The file holds the
+start time of the pass (i64) and the next block (i64, or 0 when the pass is complete). It is only a hint.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _MARK: Final = struct.Struct(">qq")
 
 
 async def scrub(files: FileService) -> None:
-    """For ever."""
+    """Run a pass every `scrub_hours`, and whenever an operator requests one. Runs forever."""
     await files.has_joined.wait()
     disk, clock, requested = files.env.disk, files.env.clock, files.peers.scrub_requested
     every_ms = files.context.section.scrub_hours * 3_600_000
@@ -67,7 +68,7 @@ async def _is_damaged(files: FileService, number: int) -> bool:
     block = files.machine.blocks.all.get(number)
     if block is None or files.node not in block.holders:
         return False
-    await files.block_store.close_handle(number)  # a file that is open can be read though it was deleted
+    await files.block_store.close_handle(number)  # An open file stays readable after it was deleted, which would hide the loss.
     for first, count in files.reader.packets(block, 0, block.length):
         found = await files.reader.read_replica(files.node, block, first, count, bypasses_cache=True)
         if isinstance(found, BlockRequestError) or not all(found):

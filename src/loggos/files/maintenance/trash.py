@@ -1,5 +1,8 @@
-"""The trash as Hadoop keeps it: clients rename what they delete into /user/NAME/.Trash/Current. That becomes a checkpoint named
-by its time (UTC) once an hour, or once an interval if that is shorter; checkpoints older than the interval are deleted."""
+"""The trash, as in Hadoop. Clients delete by renaming into /user/NAME/.Trash/Current.
+
+Once an hour, or once per trash interval if that is shorter, Current is renamed to a checkpoint that is named by the time in UTC.
+Checkpoints older than the interval are deleted.
+"""
 
 from __future__ import annotations
 
@@ -21,32 +24,36 @@ _CHECKPOINT_MINUTES: Final = 60
 
 
 def home(user: str) -> str:
+    """Return a user's home directory."""
     return f"/user/{user}"
 
 
 def root(user: str) -> str:
+    """Return a user's trash directory."""
     return f"{home(user)}/.Trash"
 
 
 def users(tree: InodeTree) -> Iterator[str]:
+    """Yield the names in /user."""
     if isinstance(homes := tree.resolve(["user"]).node, Directory):
         yield from (user for user, _ in traversal.children(tree, homes))
 
 
 def roots(tree: InodeTree, of: Iterable[str]) -> Iterator[tuple[str, Directory]]:
-    """Of those of these users that have one."""
+    """Yield the path and inode of the trash directory of each of these users that has one."""
     for user in of:
         if isinstance(trash := tree.resolve(["user", user, ".Trash"]).node, Directory):
             yield root(user), trash
 
 
 def due_changes(tree: InodeTree, by: Caller, now_ms: int, minutes: int) -> Iterator[UserChange]:
+    """Yield the changes that checkpoint each trash and delete the checkpoints that are at least `minutes` old."""
     now = datetime.fromtimestamp(now_ms // 1000, UTC)
     for path, trash in roots(tree, users(tree)):
         for name, _ in traversal.children(tree, trash):
             if name == "Current":
                 yield Rename(by, f"{path}/{name}", f"{path}/{now.strftime(_CHECKPOINT)}")
-            stamp = name.partition("-")[0]  # Hadoop numbers those of one second
+            stamp = name.partition("-")[0]  # Hadoop appends a number to checkpoints of the same second.
             with suppress(ValueError):
                 age = now - datetime.strptime(stamp, _CHECKPOINT).replace(tzinfo=UTC)
                 if len(stamp) == len(_CHECKPOINT) and age.total_seconds() >= minutes * 60:
@@ -54,7 +61,7 @@ def due_changes(tree: InodeTree, by: Caller, now_ms: int, minutes: int) -> Itera
 
 
 async def run_emptier(files: FileService) -> None:
-    """For ever, where there is a trash."""
+    """Periodically checkpoint and expire the trash, if this is the first live node. Returns at once if the trash is disabled."""
     while minutes := files.context.section.trash_minutes:
         await asyncio.sleep(60 * min(minutes, _CHECKPOINT_MINUTES))
         if files.has_joined.is_set() and files.is_first_live_node:

@@ -1,1 +1,1 @@
-"""What the log knows of names: folders, files, who may do what, snapshots. Pure."""
+"""The namespace on the replicated log: directories, files, permissions, leases and snapshots. This package does no I/O."""

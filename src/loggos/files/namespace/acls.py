@@ -1,7 +1,7 @@
-"""POSIX access control lists as HDFS keeps them.
+"""POSIX access control lists, stored as HDFS stores them.
 
-A node's `mode` has the entries of its owner and of others. Its group digit is the group's entry or, once there is a list, the
-mask. `acl` has the rest as GETACLSTATUS shows it: "user:bob:rw-", "group::r-x", "default:other::---".
+An inode's `mode` holds the entries for the owner and for others. Its group bits hold the group's entry or, if the inode has an
+ACL, the mask. `acl` holds the remaining entries as GETACLSTATUS shows them: "user:bob:rw-", "group::r-x", "default:other::---".
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _DEFAULT: Final = "default:"
 
 
 def _parse(texts: Iterable[str]) -> tuple[AclEntries, AclEntries]:
-    """For access, and the defaults."""
+    """Return the access entries and the default entries."""
     found: tuple[AclEntries, AclEntries] = {}, {}
     for text in texts:
         kind, name, letters = text.removeprefix(_DEFAULT).split(":")
@@ -54,6 +54,7 @@ def _to_stored(access: AclEntries, default: AclEntries, sticky: int) -> StoredAc
 
 
 def allows(node: Inode, by: Caller, wanted: int) -> bool:
+    """Return whether the inode's mode and ACL grant the caller all permission bits in `wanted`."""
     if by.user == node.owner:
         return node.mode >> 6 & wanted == wanted
     if not node.acl:
@@ -67,7 +68,9 @@ def allows(node: Inode, by: Caller, wanted: int) -> bool:
 
 
 def inherit(parent: Directory, mode: int, unmasked: int | None, is_directory: bool) -> StoredAcl:
-    """Of what is made in a folder: its defaults, as far as the mode that was asked for allows."""
+    """Return the mode and ACL of an inode that is created in `parent`: the parent's default ACL, limited by the
+    requested mode.
+    """
     default = _parse(parent.acl)[1] if parent.acl else None
     if not default:
         return mode if is_directory else mode & ~STICKY, ()  # as in HDFS
@@ -78,7 +81,7 @@ def inherit(parent: Directory, mode: int, unmasked: int | None, is_directory: bo
 
 
 def apply_edit(node: Inode, path: str, edit: AclEdit, texts: tuple[str, ...]) -> StoredAcl:
-    """Refusal: that would be no valid list."""
+    """Return the inode's mode and ACL after the edit. Raises FilesError if the result is not a valid ACL."""
     (access, default), given = _full_acl(node), _parse(texts)
     if len(given[0]) + len(given[1]) < len(texts):
         raise _invalid("multiple entries with same scope, type and name.", path)
@@ -96,7 +99,10 @@ def apply_edit(node: Inode, path: str, edit: AclEdit, texts: tuple[str, ...]) ->
 
 
 def _edit_scope(old: AclEntries, edit: AclEdit, given: AclEntries, base: AclEntries, path: str) -> AclEntries:
-    """`base`: fills in what is missing. A mask that is not given lets through all that groups and named users are granted."""
+    """Edit either the access entries or the default entries. `base` supplies the required entries that are missing.
+
+    If no mask is given, it becomes the union of the permissions of the groups and the named users.
+    """
     removes = edit is AclEdit.REMOVE
     if not given or (removes and not any(principal in old for principal in given)):
         return old

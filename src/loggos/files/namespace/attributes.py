@@ -1,4 +1,4 @@
-"""The rules for what is said about a file or folder: owner, permissions, times, quotas, extended attributes."""
+"""The change handlers for inode attributes: owner, permissions, times, quotas, ACLs and extended attributes."""
 
 from __future__ import annotations
 
@@ -23,15 +23,19 @@ from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
 
 def may_access_xattr(by: Caller, xattr: str) -> bool:
+    """Return whether the caller may use the namespace of this extended attribute."""
     return xattr.startswith("user.") or (by.is_super and xattr.startswith("trusted."))
 
 
 def check_xattr(by: Caller, xattr: str) -> None:
+    """Raise FilesError unless the caller may use the namespace of this extended attribute."""
     if not may_access_xattr(by, xattr):
         raise FilesError(ErrorKind.ACCESS_DENIED, f"User doesn't have permission for xattr: {xattr}")
 
 
 class AttributeOps:
+    """Applies attribute changes. Each handler returns 0, or raises FilesError."""
+
     def __init__(self, tree: InodeTree) -> None:
         self._tree = tree
         self.handlers: ChangeHandlers = {
@@ -50,10 +54,12 @@ class AttributeOps:
         return resolved, node
 
     def set_permission(self, change: SetPermission, origin: ChangeOrigin) -> int:
+        """Set the mode, which requires ownership."""
         self._tree.update(self._resolve_owned(change)[0], mode=change.mode)
         return 0
 
     def set_owner(self, change: SetOwner, origin: ChangeOrigin) -> int:
+        """Set the owner and the group. Only the superuser may give an inode to another user."""
         (resolved, node), by = self._resolve_owned(change), change.by
         if not by.is_super and change.owner not in ("", by.user):
             raise FilesError(ErrorKind.ACCESS_DENIED, f"User {by.user} is not a super user (non-super user cannot change owner).")
@@ -63,11 +69,13 @@ class AttributeOps:
         return 0
 
     def set_times(self, change: SetTimes, origin: ChangeOrigin) -> int:
+        """Set the modification and access times, which requires write permission."""
         given = {"modified_ms": change.modified_ms, "accessed_ms": change.accessed_ms}
         self._tree.update(self._resolve_writable(change)[0], **{name: ms for name, ms in given.items() if ms >= 0})
         return 0
 
     def set_quota(self, change: SetQuota, origin: ChangeOrigin) -> int:
+        """Set or clear a directory's quotas, which requires the superuser."""
         checks.check_superuser(change.by, "setQuota")
         checks.require_directory(resolved := checks.resolve_for_write(self._tree, change.by, change.path))
         given = {"name_quota": change.names, "space_quota": change.space}
@@ -75,6 +83,7 @@ class AttributeOps:
         return 0
 
     def edit_acl(self, change: EditAcl, origin: ChangeOrigin) -> int:
+        """Edit the ACL, which requires ownership."""
         resolved, node = self._resolve_owned(change)
         mode, acl = acls.apply_edit(node, change.path, change.edit, change.entries)
         self._tree.update(resolved, mode=mode, acl=acl)
@@ -88,6 +97,7 @@ class AttributeOps:
         return resolved, dict(node.xattrs)
 
     def set_xattr(self, change: SetXattr, origin: ChangeOrigin) -> int:
+        """Create or replace an extended attribute, as the change's flags allow."""
         (resolved, xattrs), short = self._xattrs(change), change.name.partition(".")[2]
         if change.name in xattrs and not change.may_replace:
             raise FilesError(ErrorKind.IO, f"XAttr: {short} already exists. The REPLACE flag must be specified.")
@@ -100,6 +110,7 @@ class AttributeOps:
         return 0
 
     def remove_xattr(self, change: RemoveXattr, origin: ChangeOrigin) -> int:
+        """Remove an extended attribute, which must exist."""
         resolved, xattrs = self._xattrs(change)
         if xattrs.pop(change.name, None) is None:
             raise FilesError(ErrorKind.IO, "No matching attributes found for remove operation")

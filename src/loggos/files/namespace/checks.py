@@ -1,4 +1,6 @@
-"""What must hold before something is read or changed: permissions, quotas, names. Each raises Refusal in Hadoop's words."""
+"""The preconditions of reads and changes: permissions, quotas and valid names. A failed check raises FilesError with Hadoop's
+message.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +25,7 @@ def _describe_inode(node: Inode, path: str) -> str:
 
 
 def check_access(by: Caller, node: Inode, path: str, wanted: int) -> None:
+    """Check that the caller has the permission bits `wanted` on the inode."""
     if not by.is_super and not acls.allows(node, by, wanted):
         raise FilesError(
             ErrorKind.ACCESS_DENIED,
@@ -31,11 +34,13 @@ def check_access(by: Caller, node: Inode, path: str, wanted: int) -> None:
 
 
 def check_owner(by: Caller, node: Inode, path: str) -> None:
+    """Check that the caller owns the inode or is the superuser."""
     if not by.is_super and by.user != node.owner:
         raise FilesError(ErrorKind.ACCESS_DENIED, f"Permission denied. user={by.user} is not the owner of inode={path}")
 
 
 def check_superuser(by: Caller, operation: str) -> None:
+    """Check that the caller is the superuser."""
     if not by.is_super:
         raise FilesError(
             ErrorKind.ACCESS_DENIED,
@@ -44,13 +49,17 @@ def check_superuser(by: Caller, operation: str) -> None:
 
 
 def check_traverse(by: Caller, resolved: ResolvedPath) -> None:
+    """Check that the caller has execute permission on every ancestor directory."""
     for depth, directory in enumerate(() if by.is_super else resolved.directories):
         if not acls.allows(directory, by, EXECUTE):
             check_access(by, directory, resolved.path_at(depth), EXECUTE)
 
 
 def resolve_for_write(tree: InodeTree, by: Caller, path: str) -> ResolvedPath:
-    """The way to something that is to be changed."""
+    """Resolve a path that is about to be changed.
+
+    The caller must be able to traverse it, and it must not be inside a snapshot.
+    """
     names = paths.split(path)
     if paths.SNAPSHOTS in names[:-1]:
         raise FilesError(ErrorKind.READ_ONLY, "Modification on a read-only snapshot is disallowed")
@@ -60,18 +69,21 @@ def resolve_for_write(tree: InodeTree, by: Caller, path: str) -> ResolvedPath:
 
 
 def require_inode(resolved: ResolvedPath) -> Inode:
+    """Return the inode at the path, which must exist."""
     if resolved.node is None:
         raise FilesError(ErrorKind.NOT_FOUND, f"Directory/File does not exist {resolved.path}")
     return resolved.node
 
 
 def require_file(node: Inode | None, path: str) -> File:
+    """Return the inode, which must be a file."""
     if not isinstance(node, File):
         raise file_not_found(path) if node is None else FilesError(ErrorKind.NOT_FOUND, f"Path is not a file: {path}")
     return node
 
 
 def require_directory(resolved: ResolvedPath) -> Directory:
+    """Return the inode at the path, which must be a directory."""
     if resolved.node is None:
         raise FilesError(ErrorKind.NOT_FOUND, f"Directory does not exist: {resolved.path}")
     if not isinstance(resolved.node, Directory):
@@ -80,12 +92,13 @@ def require_directory(resolved: ResolvedPath) -> Directory:
 
 
 def check_parent_is_directory(resolved: ResolvedPath, kind: ErrorKind = ErrorKind.PARENT_NOT_DIRECTORY) -> None:
+    """Check that no ancestor of the path is a file."""
     if resolved.is_blocked:
         raise FilesError(kind, f"{resolved.path_at(len(resolved.directories))} (is not a directory)")
 
 
 def check_parent_write(by: Caller, resolved: ResolvedPath) -> None:
-    """May this name be given or taken away? The nearest folder that exists says so."""
+    """Check that the caller may create or remove this name. The nearest existing ancestor decides."""
     if by.is_super:
         return
     parent, where, node = resolved.directories[-1], resolved.path_at(len(resolved.directories) - 1), resolved.node
@@ -95,13 +108,14 @@ def check_parent_write(by: Caller, resolved: ResolvedPath) -> None:
 
 
 def check_sticky_bit(by: Caller, parent: Directory, node: Inode, path: str) -> None:
+    """Check that the parent's sticky bit does not prevent the caller from removing the inode."""
     if parent.mode & STICKY and not by.is_super and by.user not in (parent.owner, node.owner):
         what = f"path={_describe_inode(node, path)}, parent={_describe_inode(parent, paths.parent(path))}"
         raise FilesError(ErrorKind.ACCESS_DENIED, f"Permission denied by sticky bit: user={by.user}, {what}")
 
 
 def check_new_names(resolved: ResolvedPath) -> None:
-    """Those of the path that do not exist."""
+    """Check that the path components that do not exist yet are neither reserved nor too long."""
     for depth in range(len(resolved.directories) - 1, len(resolved.names)):
         name = resolved.names[depth]
         if name == paths.SNAPSHOTS or (name == paths.RESERVED and not depth):
@@ -112,13 +126,14 @@ def check_new_names(resolved: ResolvedPath) -> None:
 
 
 def check_child_limit(resolved: ResolvedPath) -> None:
+    """Check that the nearest existing ancestor can take another entry."""
     if resolved.directories[-1].children >= CHILDREN_MAX:
         what = f"The directory item limit of {resolved.path_at(len(resolved.directories) - 1)} is exceeded"
         raise FilesError(ErrorKind.DIRECTORY_FULL, f"{what}: limit={CHILDREN_MAX} items={resolved.directories[-1].children}")
 
 
 def check_quotas(resolved: ResolvedPath, names: int, space: int, first: int = 0) -> None:
-    """Have the folders on the way, from this depth, room for so much more?"""
+    """Check that the ancestors from depth `first` down have quota for `names` more inodes and `space` more bytes."""
     for depth, each in enumerate(resolved.directories[first:], first):
         if each.name_quota is not None and names > 0 and (count := each.files + each.folders + 1 + names) > each.name_quota:
             what = f"The NameSpace quota (directories and files) of directory {resolved.path_at(depth)} is exceeded"

@@ -1,4 +1,4 @@
-"""The rules that give names and take them away. Each gives 1 for what WebHDFS calls true."""
+"""The change handlers for directory entries: mkdirs, rename and delete. A handler returns 1 where WebHDFS responds with true."""
 
 from __future__ import annotations
 
@@ -17,12 +17,15 @@ _OWNER_WRITE_EXECUTE = 0o300
 
 
 class DirectoryOps:
+    """Applies changes to directory entries. A handler raises FilesError to reject a change."""
+
     def __init__(self, ids: IdAllocator, tree: InodeTree, leases: LeaseManager, snapshots: SnapshotManager) -> None:
         self._ids, self._tree, self._leases, self._snapshots = ids, tree, leases, snapshots
         self.rename_listeners: list[Callable[[str, str], None]] = []  # local to this process; not part of the state
         self.handlers: ChangeHandlers = {MakeDirectories: self.make_directories, Rename: self.rename, Delete: self.delete}
 
     def make_directories(self, change: MakeDirectories, origin: ChangeOrigin) -> int:
+        """Create a directory and its missing parents, unless it exists."""
         resolved = checks.resolve_for_write(self._tree, change.by, change.path)
         if isinstance(resolved.node, Directory):
             return 1
@@ -34,7 +37,7 @@ class DirectoryOps:
         return 1
 
     def check_new(self, by: Caller, resolved: ResolvedPath, space: int) -> None:
-        """May something be made there, with the parents that are missing?"""
+        """Check that the caller may create the path and its missing parents, using `space` bytes of quota."""
         checks.check_parent_is_directory(resolved)
         checks.check_parent_write(by, resolved)
         checks.check_new_names(resolved)
@@ -42,6 +45,7 @@ class DirectoryOps:
         checks.check_quotas(resolved, resolved.parents_missing + 1, space)
 
     def make_parents(self, by: Caller, resolved: ResolvedPath, mode: int, unmasked: int | None, now_ms: int) -> ResolvedPath:
+        """Create the missing parents of a path, and return the path resolved again."""
         if not resolved.parents_missing:
             return resolved
         unmasked = None if unmasked is None else unmasked & ~STICKY | _OWNER_WRITE_EXECUTE
@@ -57,7 +61,11 @@ class DirectoryOps:
         self._tree.put(resolved, directory, now_ms)
 
     def delete(self, change: Delete, origin: ChangeOrigin) -> int:
-        """Permissions deeper in the tree are the door's to check: that takes as long as the tree is large."""
+        """Delete a file or directory. Returns 0 if it does not exist or is the root.
+
+        The WebHDFS server checks the permissions inside the subtree beforehand, because that takes time in proportion to its
+        size.
+        """
         resolved = checks.resolve_for_write(self._tree, change.by, change.path)
         if resolved.node is None or not resolved.names:
             return 0
@@ -72,6 +80,7 @@ class DirectoryOps:
         return 1
 
     def remove(self, resolved: ResolvedPath, now_ms: int) -> None:
+        """Remove an inode without any permission check, and end the leases at or below it."""
         node = checks.require_inode(resolved)
         self._tree.put(resolved, None, now_ms)
         self._tree.release(node)
@@ -84,6 +93,7 @@ class DirectoryOps:
             self._leases.path_changed(old, new)
 
     def rename(self, change: Rename, origin: ChangeOrigin) -> int:
+        """Rename a file or directory atomically. Leases and snapshottable directories follow it."""
         tree, by, is_lenient = self._tree, change.by, change.onto is RenameMode.MOVE_INTO
         source, target = checks.resolve_for_write(tree, by, change.path), checks.resolve_for_write(tree, by, change.target)
         if is_lenient and isinstance(target.node, Directory) and source.names:
@@ -112,7 +122,7 @@ class DirectoryOps:
             if isinstance(resolved.node, Directory):
                 self._snapshots.check_no_snapshots(
                     resolved.path
-                )  # as in HDFS: so they never get into the trash, which could not expire
+                )  # As in HDFS. Snapshots therefore never reach the trash, which could not expire them.
         checks.check_new_names(target)
         if target.node is None and source.directories[-1] is not target.directories[-1]:
             checks.check_child_limit(target)
@@ -122,7 +132,7 @@ class DirectoryOps:
 
 
 def _rename_error(source: ResolvedPath, target: ResolvedPath, overwrites: bool) -> FilesError | None:
-    """Why one cannot become the other, whoever asks."""
+    """Return the error that makes this rename impossible for any user, or None."""
     old, new = source.path, target.path
     if source.node is None:
         return FilesError(ErrorKind.NOT_FOUND, f"rename source {old} is not found.")

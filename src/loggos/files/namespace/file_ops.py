@@ -1,4 +1,7 @@
-"""The rules that change what a file holds. None touches a byte: each gives the file other extents, in one entry."""
+"""The change handlers for file contents: create, append, truncate, concat and replication.
+
+No handler reads or writes data. Each one changes a file's extents in a single log entry.
+"""
 
 from __future__ import annotations
 
@@ -35,14 +38,16 @@ _RESERVED_PREFIXES: Final = {name_prefix(name) for name in ("", paths.SNAPSHOTS,
 
 
 def batching_key(change: object) -> object:
-    """Equal for uploads that differ only in name and bytes; None for what has to be looked at alone."""
+    """Return a key that is equal for file creations that differ only in name and content, or None if the change cannot be
+    batched.
+    """
     if type(change) is not WriteFile or change.creation is None or change.by.token:
         return None
     return change.path.rpartition("/")[0], change.by, change.creation
 
 
 def _quota_needed(resolved: ResolvedPath, creation: CreateOptions | None, size: int) -> int:
-    """The quota that an upload needs: as in HDFS, room for its last block to fill up."""
+    """Return the space quota that an upload needs. As in HDFS, its last block counts as full."""
     shape = creation or checks.require_file(resolved.node, resolved.path)
     length = size + (shape.length if isinstance(shape, File) else 0)
     return (length + -length % shape.block_size) * shape.replication - usage(resolved.node).space if size else 0
@@ -55,6 +60,8 @@ def _check_extent_limit(count: int, path: str) -> None:
 
 
 class FileOps:
+    """Applies changes to file contents. A handler raises FilesError to reject a change."""
+
     def __init__(
         self, ids: IdAllocator, blocks: BlockManager, tree: InodeTree, leases: LeaseManager, names: DirectoryOps
     ) -> None:
@@ -67,6 +74,7 @@ class FileOps:
     # --- uploads ---------------------------------------------------------------------------------------------------------------
 
     def write(self, change: WriteFile, origin: ChangeOrigin) -> int:
+        """Create a file from committed extents, or append them to one."""
         size = self._blocks.committed_length(change.extents)
         resolved = self.check_upload(change.by, change.path, change.creation, size)
         if change.creation is None:
@@ -76,8 +84,11 @@ class FileOps:
         return 0
 
     def write_batch(self, changes: Sequence[WriteFile], origin: ChangeOrigin) -> bool:
-        """Of one `kin`: the state that `write` of each gives, for one walk, one check and one count. False, and nothing is done,
-        unless all plainly make files that are not there."""
+        """Create several files that have the same `batching_key`, with one path lookup, one check and one usage update.
+
+        The resulting state equals that of calling `write` for each. Returns False without changing anything unless every change
+        simply creates a file that does not exist.
+        """
         by, options, now_ms = changes[0].by, changes[0].creation, origin.now_ms
         try:
             sizes = [self._blocks.committed_length(change.extents) for change in changes]
@@ -105,6 +116,7 @@ class FileOps:
         return not has_quota and not any(self._tree.has(parent, begin) for begin in prefixes)
 
     def begin(self, change: BeginUpload, origin: ChangeOrigin) -> int:
+        """Start an upload and return its lease id. If the file does not exist, an empty placeholder is created."""
         resolved = self.check_upload(change.by, change.path, change.creation, change.size)
         file = resolved.node
         if file is None:
@@ -113,6 +125,7 @@ class FileOps:
         return self._leases.grant(origin.node, file.id, change.path, resolved.node is None, change.by.token)
 
     def close(self, change: CompleteUpload, origin: ChangeOrigin) -> int:
+        """Give an upload's extents to its file, and end the lease."""
         lease = self.lease(change.lease, change.path)
         size = self._blocks.committed_length(change.extents)
         resolved = self.check_capacity(lease, change.creation, size, extents.count(change.extents))
@@ -124,12 +137,13 @@ class FileOps:
         return 0
 
     def lease(self, number: int, path: str) -> WriteLease:
+        """Return an upload's lease. Raises FilesError if the lease has ended or the file was deleted."""
         if number not in self._leases.all and self._tree.resolve(paths.split(path)).node is None:
             raise file_not_found(f"{path} (it was deleted while it was being written)")
         return self._leases.require(number)
 
     def check_capacity(self, lease: WriteLease, creation: CreateOptions | None, size: int, count: int) -> ResolvedPath:
-        """The way to its file, if that can take so many bytes in so many extents."""
+        """Check that the leased file can take `size` bytes in `count` extents, and return its resolved path."""
         resolved = self._tree.resolve(paths.split(lease.path))
         assert isinstance(resolved.node, File) and resolved.node.id == lease.file, lease
         _check_extent_limit(count + (0 if creation else extents.count(resolved.node.extents)), lease.path)
@@ -137,7 +151,7 @@ class FileOps:
         return resolved
 
     def check_upload(self, by: Caller, path: str, creation: CreateOptions | None, size: int) -> ResolvedPath:
-        """The way to where such an upload may go."""
+        """Check that the caller may upload `size` bytes to the path, and return the resolved path."""
         resolved = checks.resolve_for_write(self._tree, by, path)
         if isinstance(resolved.node, Directory):
             appending = f"Cannot append to directory {path}; already exists as a directory."
@@ -181,7 +195,7 @@ class FileOps:
         if resolved.node is not None:
             self._tree.release(resolved.node)
 
-    # --- the rest --------------------------------------------------------------------------------------------------------------
+    # --- other operations -------------------------------------------------------------------------------------------------------
 
     def _resolve_writable(self, by: Caller, path: str, action: str) -> tuple[ResolvedPath, File]:
         resolved = checks.resolve_for_write(self._tree, by, path)
@@ -191,6 +205,7 @@ class FileOps:
         return resolved, file
 
     def truncate(self, change: Truncate, origin: ChangeOrigin) -> int:
+        """Shorten a file. Returns 1, which means that the truncation is complete."""
         resolved, file = self._resolve_writable(change.by, change.path, "TRUNCATE_FILE")
         if change.length > file.length:
             sizes = f"Current size: {file.length}, truncate size: {change.length}."
@@ -204,6 +219,7 @@ class FileOps:
         return 1
 
     def concat(self, change: Concat, origin: ChangeOrigin) -> int:
+        """Append the extents of the source files to the target, and delete the sources."""
         resolved, file = self._resolve_writable(change.by, change.path, "CONCAT")
         sources = [self._source(change, path) for path in change.sources]
         if len(set(change.sources)) < len(sources):
@@ -231,6 +247,7 @@ class FileOps:
         return file
 
     def set_replication(self, change: SetReplication, origin: ChangeOrigin) -> int:
+        """Set a file's replication factor. Returns 1, or 0 if the path is not a file."""
         resolved = checks.resolve_for_write(self._tree, change.by, change.path)
         if not isinstance(file := resolved.node, File):
             return 0
@@ -240,7 +257,10 @@ class FileOps:
         return 1
 
     def relocate(self, change: RelocateExtents, origin: ChangeOrigin) -> int:
-        """Gives 0 where the file has changed or left that leaf. Equal extents are equal bytes, whichever file has them."""
+        """Replace extents by others that hold the same bytes. Returns 1, or 0 if the file has changed or has left the leaf.
+
+        The file's id is not compared, because equal extents hold equal bytes whichever file refers to them.
+        """
         size = self._blocks.committed_length(change.new)
         assert size == extents.length(change.old), change
         leaf, begin, start = self._tree.leaves.get(change.leaf), name_prefix(change.name), change.first * extents.SIZE

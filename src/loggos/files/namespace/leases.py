@@ -1,8 +1,8 @@
-"""Leases: the right of one data process to write one file, and what keeps its blocks alive before a file uses them.
+"""Write leases. A lease gives one data process the exclusive right to write a file, and protects blocks that no file uses yet.
 
-A lease ends when its upload does, when its node is fenced, when its file is deleted, and when the lock that it names is lost.
-Nothing of an upload is in the file before its end, so there is nothing to recover: its blocks go, and so does the empty file
-that stood for it.
+A lease ends when its upload ends, its node is fenced, its file is deleted, or the lock that it depends on is lost. An upload adds
+nothing to the file before it completes, so there is no lease recovery: the upload's blocks are dropped, and so is its empty
+placeholder file.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from loggos.files.namespace.tree import InodeTree
 
 
 class WriteLease(Record, frozen=True):
-    """`file`, `path`: none for a lease on blocks alone. `made_file`: there was none before."""
+    """A lease. `file` and `path` are empty if it only protects blocks. `made_file` is true if the upload created the file."""
 
     id: int
     node: int
@@ -35,6 +35,8 @@ class WriteLease(Record, frozen=True):
 
 
 class LeaseManager:
+    """Holds the table of leases, and applies the changes to it."""
+
     def __init__(self, ids: IdAllocator, blocks: BlockManager, tree: InodeTree) -> None:
         self._ids, self._blocks, self._tree = ids, blocks, tree
         self.all: Table[int, WriteLease] = Table(WriteLease, lambda lease: lease.id)
@@ -42,55 +44,65 @@ class LeaseManager:
         self.handlers: ChangeHandlers = {AcquireLease: self.reserve, ReleaseLease: self.release, AllocateBlock: self.allocate}
 
     def lease_on(self, file: File) -> WriteLease | None:
+        """Return the lease on the file, or None."""
         return next((self.all[number] for number in self._by_file.of(file.id)), None)
 
     def check_not_leased(self, file: File, path: str, action: str) -> None:
+        """Raise FilesError if the file is being written."""
         if (lease := self.lease_on(file)) is not None:
             reason = f"this file lease is currently owned by an upload through node {lease.node}: wait for its end"
             raise FilesError(ErrorKind.BEING_WRITTEN, f"Failed to {action} {path} because {reason}")
 
     def require(self, number: int) -> WriteLease:
+        """Return the lease with this id. Raises FilesError if it has ended."""
         if number not in self.all:
             raise FilesError(ErrorKind.RETRY, "The upload has lost its lease, and nothing of it is kept: write again")
         return self.all[number]
 
     def grant(self, node: int, file: int = 0, path: str = "", made_file: bool = False, token: int = 0) -> int:
+        """Create a lease and return its id."""
         number = self._ids.next()
         self.all.put(WriteLease(number, node, file, path, made_file, token))
         return number
 
     def end(self, lease: WriteLease) -> None:
+        """Remove a lease, and stop protecting its blocks."""
         for block in self.all.drop(lease.id).blocks:
             self._blocks.unpin(block)
 
     def abandon(self, lease: WriteLease, now_ms: int) -> None:
+        """End the lease of a failed upload, and delete its placeholder file."""
         self.end(lease)
         if lease.made_file:
             self._tree.put(self._tree.resolve(paths.split(lease.path)), None, now_ms)
 
     def abandon_all(self, which: Callable[[WriteLease], bool], now_ms: int) -> None:
+        """Abandon every lease for which `which` returns true."""
         for lease in list(filter(which, self.all)):
             self.abandon(lease, now_ms)
 
     def path_changed(self, old: str, new: str | None) -> None:
-        """A file or folder has another path, or none."""
+        """Update the leases at or below a renamed path. If `new` is None, the path was deleted and they end."""
         for lease in [lease for lease in self.all if paths.is_within(lease.path, old)]:
             if new is None:
                 self.end(lease)
             else:
                 self.all.put(replace(lease, path=new + lease.path[len(old) :]))
 
-    # --- rules -----------------------------------------------------------------------------------------------------------------
+    # --- change handlers --------------------------------------------------------------------------------------------------------
 
     def reserve(self, change: AcquireLease, origin: ChangeOrigin) -> int:
+        """Grant a lease that belongs to no file, and return its id."""
         return self.grant(origin.node)
 
     def release(self, change: ReleaseLease, origin: ChangeOrigin) -> int:
+        """Abandon a lease, unless it has already ended."""
         if change.lease in self.all:
             self.abandon(self.all[change.lease], origin.now_ms)
         return 0
 
     def allocate(self, change: AllocateBlock, origin: ChangeOrigin) -> int:
+        """Create an empty block under a lease, and return its id."""
         lease = self.require(change.lease)
         block = Block(self._ids.next(), change.piece, change.replication, change.holders, lease=lease.id)
         self._blocks.all.put(block)

@@ -1,4 +1,4 @@
-"""Paths: absolute, with one slash between names and none at the end."""
+"""Path validation and manipulation. A valid path is absolute, has one slash between components, and has no trailing slash."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from loggos.files.limits import PATH_CHARS_MAX, PATH_DEPTH_MAX
 SNAPSHOTS: Final = ".snapshot"
 RESERVED: Final = ".reserved"
 _INVALID: Final = re.compile(r"[:\x00-\x1f\x7f-\x9f]|/\.{0,2}/|/\.\.?\Z")
-_NEVER_FOUND: Final = re.compile(r"[:\x01-\x1f\x7f-\x9f]")  # not NUL, which ends the name in a folder's entry
+_NEVER_FOUND: Final = re.compile(r"[:\x01-\x1f\x7f-\x9f]")  # excludes NUL, which terminates the name in a directory entry
 
 
 def validate(path: str) -> str:
-    """What a client wrote, as a path. Refusal: it is none."""
+    """Return a client's path without a trailing slash. Raises FilesError if it is invalid or too long."""
     if not path.startswith("/") or _INVALID.search(path):
         raise FilesError(ErrorKind.PATH, f"Invalid path name Invalid file name: {path}")
     path = path.removesuffix("/") or "/"
@@ -26,7 +26,7 @@ def validate(path: str) -> str:
 
 
 def validate_for_lookup(path: str) -> str:
-    """As `checked`, for a path that will not be created: Hadoop reads `//` as `/`, and an illegal name is just not found."""
+    """Validate a path that will not be created. As in Hadoop, `//` means `/`, and an illegal name is simply not found."""
     if _INVALID.search(path):
         path = collapse_slashes(path)
         validate(_NEVER_FOUND.sub("_", path))
@@ -35,25 +35,30 @@ def validate_for_lookup(path: str) -> str:
 
 
 def collapse_slashes(path: str) -> str:
+    """Replace each run of slashes by one slash."""
     return re.sub("//+", "/", path)
 
 
 def split(path: str) -> list[str]:
+    """Return the components of a path. The root has none."""
     return path[1:].split("/") if path != "/" else []
 
 
 def join(names: Sequence[str]) -> str:
+    """Return the absolute path with these components."""
     return "/" + "/".join(names)
 
 
 def child(path: str, name: str) -> str:
+    """Return the path of the entry `name` in a directory."""
     return f"{path.removesuffix('/')}/{name}"
 
 
 def parent(path: str) -> str:
+    """Return the parent directory. The root is its own parent."""
     return path.rpartition("/")[0] or "/"
 
 
 def is_within(path: str, directory: str) -> bool:
-    """Or the same."""
+    """Return whether `path` is the directory itself or is below it."""
     return path.startswith(directory) and (directory == "/" or path[len(directory) : len(directory) + 1] in ("", "/"))

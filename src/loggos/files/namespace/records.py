@@ -1,7 +1,8 @@
-"""Files, folders, and the leaves that a folder keeps its entries in.
+"""The replicated records of files and directories, and the leaves that hold a directory's entries.
 
-An entry is one bytes object, so that a file costs little more than its encoding: the name, a zero, and in msgpack the file
-itself or a folder's key. Names are recoded so that entries sort as HDFS lists them, by signed bytes.
+A directory entry is a single bytes object, so that a file takes little more memory than its encoding. It consists of the name, a
+zero byte, and in MessagePack either the file itself or the key of a directory. Names are recoded so that entries sort in HDFS's
+listing order, which compares signed bytes.
 """
 
 from __future__ import annotations
@@ -18,7 +19,11 @@ Xattrs = tuple[tuple[str, bytes], ...]
 
 
 class File(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """`acl`: what `mode` does not say (acls.py). `cuts`: its truncations; while that and the id stay, it only grows."""
+    """A file's inode.
+
+    `acl` holds the ACL entries that `mode` does not (see acls.py). `truncations` counts how often the file was truncated: while
+    that count and the id are unchanged, the file has only grown.
+    """
 
     id: int
     owner: str
@@ -36,7 +41,7 @@ class File(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Directory(Record, frozen=True):
-    """`key`: of this row. `id`: of the folder, the same in all snapshots."""
+    """A directory's inode. `key` identifies this row, while `id` identifies the directory and is the same in all snapshots."""
 
     key: int
     id: int
@@ -50,16 +55,18 @@ class Directory(Record, frozen=True):
     name_quota: int | None = None
     space_quota: int | None = None
     leaves: tuple[int, ...] = ()
-    bounds: tuple[bytes, ...] = ()  # where each leaf but the first begins
+    bounds: tuple[bytes, ...] = ()  # the lowest name prefix of each leaf except the first
     children: int = 0
-    files: int = 0  # this and the next three: of all that lies below
+    files: int = 0  # This field and the next three are totals over the whole subtree.
     folders: int = 0
     length: int = 0
     space: int = 0
-    shares: int = 0  # how many refer to it beside one
+    shares: int = 0  # the number of references to this row, minus one
 
 
 class Leaf(Record, frozen=True):
+    """A sorted run of directory entries. `shares` is the number of directory rows that refer to it, minus one."""
+
     key: int
     entries: tuple[bytes, ...]
     shares: int = 0
@@ -69,7 +76,7 @@ Inode = File | Directory
 
 
 class QuotaUsage(NamedTuple):
-    """`space`: with all replicas."""
+    """What an inode or a subtree counts against quotas. `space` is in bytes and includes all replicas."""
 
     files: int = 0
     folders: int = 0
@@ -78,6 +85,7 @@ class QuotaUsage(NamedTuple):
 
     @property
     def names(self) -> int:
+        """The number of inodes, which the name quota limits."""
         return self.files + self.folders
 
 
@@ -85,7 +93,7 @@ _NOTHING: Final = QuotaUsage()
 
 
 def usage(node: Inode | None) -> QuotaUsage:
-    """Itself included."""
+    """Return the usage of an inode and everything below it."""
     if node is None:
         return _NOTHING
     if isinstance(node, File):
@@ -100,21 +108,25 @@ _DECODER: Final[msgspec.msgpack.Decoder[File | int]] = msgspec.msgpack.Decoder(F
 
 
 def name_prefix(name: str) -> bytes:
-    """What the entry of this name begins with."""
+    """Return the bytes with which the directory entry for this name begins."""
     return name.encode().translate(_TO_ORDER) + b"\0"
 
 
 def encode_entry(prefix: bytes, node: Inode) -> bytes:
+    """Return the directory entry for an inode, given its name prefix."""
     return prefix + _encode(node if isinstance(node, File) else node.key)
 
 
 def prefix_of(entry: bytes) -> bytes:
+    """Return the name prefix of a directory entry."""
     return entry[: entry.index(0) + 1]
 
 
 def name_of(entry: bytes) -> str:
+    """Return the name in a directory entry."""
     return entry[: entry.index(0)].translate(_BY_SIGN).decode()
 
 
 def value_of(entry: bytes) -> File | int:
+    """Return the file, or the key of the directory, that an entry holds."""
     return _DECODER.decode(entry[entry.index(0) + 1 :])

@@ -1,7 +1,7 @@
-"""What differs between two states of one folder, as HDFS reports it. Rows that both share are not looked into.
+"""Snapshot diffs as HDFS reports them. Subtrees that both states share are skipped.
 
-Things are the same if their ids are. What is created or deleted is named, and not what it holds, unless that was renamed into or
-out of it. Paths are those of the earlier state, but for the target of a rename.
+Inodes are matched by id. A created or deleted directory is reported without its contents, except for those that were renamed into
+or out of it. Paths refer to the earlier state, except for the target of a rename.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from loggos.files.namespace.tree import InodeTree
 
 
 class DiffEntry(NamedTuple):
+    """One entry of a snapshot diff report."""
+
     kind: str  # MODIFY, CREATE, DELETE, RENAME
     path: str
     target: str = ""
@@ -33,19 +35,27 @@ class _SeenInode(NamedTuple):
 
 
 def _attributes(node: Inode) -> tuple[object, ...]:
-    """All but where its bytes or entries lie."""
+    """Return the attributes whose change counts as a modification.
+
+    Where the inode's data or entries are stored does not count.
+    """
     own = (node.length, node.truncations, node.replication) if isinstance(node, File) else (node.name_quota, node.space_quota)
     return node.owner, node.group, node.mode, node.modified_ms, node.accessed_ms, node.acl, node.xattrs, own
 
 
 class SnapshotDiff:
-    """Take all of `compare`, then `report`: both in steps, between which the tree may change."""
+    """Compares two states of a directory. Exhaust `compare` first, then `report`.
+
+    Both are generators that work in small steps, and the tree may change between two steps.
+    """
 
     def __init__(self, tree: InodeTree, old: Directory, new: Directory) -> None:
         self._tree, self._tops = tree, (old, new)
-        self._old, self._new = {old.id: _SeenInode("/", 0, old)}, {new.id: _SeenInode("/", 0, new)}  # by id: all that may differ
+        # the inodes that may differ, by id
+        self._old, self._new = {old.id: _SeenInode("/", 0, old)}, {new.id: _SeenInode("/", 0, new)}
 
     def compare(self) -> Iterator[None]:
+        """Collect the inodes that may differ, yielding after each directory entry. Raises FilesError if there are too many."""
         waiting: list[tuple[str, Directory | None, Directory | None]] = [("/", *self._tops)]
         while waiting:
             path, old, new = waiting.pop()
@@ -66,7 +76,7 @@ class SnapshotDiff:
     def _record(
         self, path: str, *sides: tuple[Directory | None, Inode | None]
     ) -> list[tuple[str, Directory | None, Directory | None]]:
-        """`sides`: parent and child, earlier and later. Gives what is to be looked into."""
+        """Record the (parent, child) pairs of the earlier and the later state. Returns the directories to descend into."""
         for seen, (parent, node) in zip((self._old, self._new), sides, strict=True):
             if parent is not None and node is not None:
                 seen[node.id] = _SeenInode(path, parent.id, node)
@@ -78,10 +88,10 @@ class SnapshotDiff:
         return [(path, old, new)] if old or new else []
 
     def report(self) -> Iterator[DiffEntry | None]:
-        """None: a step that found nothing."""
+        """Yield the differences, and None for each step that found none."""
         old, new = self._old, self._new
         entries: list[DiffEntry] = []
-        touched: set[int] = set()  # folders whose entries differ
+        touched: set[int] = set()  # directories whose entries differ
         for number, seen in new.items():
             if number not in old and seen.parent in old:
                 entries.append(DiffEntry("CREATE", paths.child(old[seen.parent].path, seen.name)[1:]))

@@ -1,4 +1,6 @@
-"""Snapshots of folders, read as FOLDER/.snapshot/NAME. Each is a clone of the folder's row (tree.py)."""
+"""Directory snapshots, which clients read as DIRECTORY/.snapshot/NAME. A snapshot is a clone of the directory's row (see
+tree.py).
+"""
 
 from __future__ import annotations
 
@@ -25,13 +27,15 @@ from loggos.files.namespace.tree import InodeTree
 
 
 class Snapshottable(Record, frozen=True):
-    """A folder that may have snapshots, by its id."""
+    """A directory that may have snapshots. `folder` is its id."""
 
     folder: int
     path: str
 
 
 class DirectorySnapshot(Record, frozen=True):
+    """A snapshot of the directory with the id `folder`. `key` identifies the cloned row."""
+
     folder: int
     name: str
     key: int
@@ -39,6 +43,8 @@ class DirectorySnapshot(Record, frozen=True):
 
 
 class SnapshotManager:
+    """Holds the tables of snapshots and snapshottable directories, and applies the changes to them."""
+
     def __init__(self, tree: InodeTree) -> None:
         self._tree = tree
         self.snapshottable: Table[int, Snapshottable] = Table(Snapshottable, lambda snapshottable: snapshottable.folder)
@@ -53,7 +59,11 @@ class SnapshotManager:
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
     def find(self, by: Caller, path: str) -> Inode | None:
-        """What a reader finds at any path, in a snapshot or not. FOLDER/.snapshot is the folder without its content."""
+        """Return the inode at a path, which may be inside a snapshot, or None. Raises FilesError if the caller may not traverse
+        it.
+
+        DIRECTORY/.snapshot resolves to the directory without its contents.
+        """
         names = paths.split(path)
         at = names.index(paths.SNAPSHOTS) if paths.SNAPSHOTS in names else len(names)
         resolved = self._tree.resolve(names[:at])
@@ -77,17 +87,21 @@ class SnapshotManager:
         return resolved.node
 
     def page(self, directory: Directory, after: str, count: int) -> list[tuple[str, Directory]]:
-        """So many by name, from the one behind this. As in HDFS, each counts as modified when it was taken, and shows how many
-        children its folder has at present."""
+        """Return up to `count` snapshots in name order, starting after the name `after`.
+
+        As in HDFS, a snapshot's modification time is when it was taken, and its number of children is that of the current
+        directory.
+        """
         taken = [self.all[key] for key in self._after(directory, after)[:count]]
         rows, children = self._tree.directories, self._current_directory(directory).children
         return [(each.name, replace(rows[each.key], modified_ms=each.taken_ms, children=children)) for each in taken]
 
     def _current_directory(self, directory: Directory) -> Directory:
-        """FOLDER/.snapshot is no row."""
+        """Return the directory's current row. The inode that stands for DIRECTORY/.snapshot is not a stored row."""
         return checks.require_directory(self._tree.resolve(paths.split(self.snapshottable[directory.id].path)))
 
     def count_after(self, directory: Directory, name: str) -> int:
+        """Return the number of the directory's snapshots whose names sort after `name`."""
         return len(self._after(directory, name))
 
     def _after(self, directory: Directory, name: str) -> list[tuple[int, str]]:
@@ -95,30 +109,34 @@ class SnapshotManager:
         return keys[bisect_right(keys, (directory.id, name)) :]
 
     def check_snapshottable(self, directory: Inode, path: str) -> None:
+        """Raise FilesError unless the directory is snapshottable."""
         if directory.id not in self.snapshottable:
             raise FilesError(ErrorKind.SNAPSHOT, f"Directory is not a snapshottable directory: {path}")
 
-    # --- when folders move or go -----------------------------------------------------------------------------------------------
+    # --- renamed and deleted directories ----------------------------------------------------------------------------------------
 
     def _within(self, path: str) -> list[Snapshottable]:
         return [snapshottable for snapshottable in self.snapshottable if paths.is_within(snapshottable.path, path)]
 
     def check_no_snapshots(self, path: str) -> None:
+        """Raise FilesError if a directory at or below this path has snapshots."""
         for snapshottable in self._within(path):
             if self.by_directory.count(snapshottable.folder):
                 reason = f"{snapshottable.path} is snapshottable and already has snapshots"
                 raise FilesError(ErrorKind.SNAPSHOT, f"The directory {path} cannot be deleted since {reason}")
 
     def path_changed(self, old: str, new: str | None) -> None:
+        """Update the snapshottable directories at or below a renamed path. If `new` is None, the path was deleted."""
         for snapshottable in self._within(old):
             if new is None:
                 self.snapshottable.drop(snapshottable.folder)
             else:
                 self.snapshottable.put(replace(snapshottable, path=new + snapshottable.path[len(old) :]))
 
-    # --- rules -----------------------------------------------------------------------------------------------------------------
+    # --- change handlers --------------------------------------------------------------------------------------------------------
 
     def allow(self, change: AllowSnapshots, origin: ChangeOrigin) -> int:
+        """Allow or disallow snapshots of a directory, which requires the superuser."""
         checks.check_superuser(change.by, "allowSnapshot" if change.is_allowed else "disallowSnapshot")
         directory = checks.require_directory(checks.resolve_for_write(self._tree, change.by, change.path))
         if change.is_allowed == (directory.id in self.snapshottable):
@@ -137,6 +155,7 @@ class SnapshotManager:
         return 0
 
     def take(self, change: TakeSnapshot, origin: ChangeOrigin) -> int:
+        """Create a snapshot, which requires ownership of the directory."""
         directory = self._resolve_owned(change)
         if (directory.id, change.name) in self.all:
             reason = f'there is already a snapshot with the same name "{change.name}".'
@@ -149,6 +168,7 @@ class SnapshotManager:
         return 0
 
     def rename(self, change: RenameSnapshot, origin: ChangeOrigin) -> int:
+        """Rename a snapshot, which requires ownership of the directory."""
         directory = self._resolve_owned(change)
         if (directory.id, change.old) not in self.all:
             raise FilesError(ErrorKind.SNAPSHOT, f"The snapshot {change.old} does not exist for directory {change.path}")
@@ -158,6 +178,7 @@ class SnapshotManager:
         return 0
 
     def drop(self, change: DropSnapshot, origin: ChangeOrigin) -> int:
+        """Delete a snapshot, which requires ownership of the directory."""
         key = self._resolve_owned(change).id, change.name
         if key not in self.all:
             what = f"Cannot delete snapshot {change.name} from path {change.path}"

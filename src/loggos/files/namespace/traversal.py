@@ -1,4 +1,4 @@
-"""Walks over whole trees, which may change between two steps: what stays as it is meanwhile is met once."""
+"""Traversals of the tree, which may change between two steps. An inode that does not change meanwhile is visited exactly once."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from loggos.files.namespace.tree import InodeTree
 
 
 def children(tree: InodeTree, directory: Directory) -> Iterator[tuple[str, Inode]]:
+    """Yield the name and inode of each child in listing order."""
     after = ""
     while (now := tree.directories.get(directory.key)) is not None and (page := tree.page(now, after, SLICE_ITEMS)):
         yield from page
@@ -18,7 +19,10 @@ def children(tree: InodeTree, directory: Directory) -> Iterator[tuple[str, Inode
 
 
 def descendants(tree: InodeTree, path: str, top: Inode, *, directories_only: bool = False) -> Iterator[tuple[str, Inode]]:
-    """`top` and all in it. `directories_only`: those that hold only files are not looked into."""
+    """Yield the path and inode of `top` and of everything below it.
+
+    With `directories_only`, the contents of a directory that has no subdirectories are skipped.
+    """
     yield path, top
     waiting = [(path, top)]
     while waiting:

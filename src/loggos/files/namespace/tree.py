@@ -1,11 +1,14 @@
-"""The tree of names, copied on write.
+"""The copy-on-write inode tree.
 
-A folder lists its leaves, a leaf holds entries, an entry is a file or the key of a folder. A snapshot is one more row that lists
-the same leaves. Whoever changes something first makes the way to it its own: a row that is shared is copied, which shares all
-that it refers to. A folder that nobody refers to any more is let go of in bounded steps (`sweep`). So neither a snapshot nor a
-delete depends on how much lies below, and each folder knows the sums of it.
+A directory lists its leaves, a leaf holds entries, and an entry holds either a file or the key of a directory. A snapshot is one
+more directory row that lists the same leaves.
 
-Checks nothing: the rules have done that. After Rodeh, "B-trees, Shadowing, and Clones" (2008), with two levels to a folder.
+Before a change, every shared row on the path is copied, which in turn makes the rows that it refers to shared. A directory that
+has lost its last reference is released in bounded steps by `sweep`. The cost of a snapshot or a delete therefore does not depend
+on the size of the subtree. Each directory also stores the usage totals of its subtree.
+
+This module validates nothing, because the change handlers have done that. The design follows Rodeh, "B-trees, Shadowing, and
+Clones" (2008), with two levels per directory.
 """
 
 from __future__ import annotations
@@ -39,12 +42,19 @@ Item = TypeVar("Item")
 
 
 class DeletedDirectory(Record, frozen=True):
+    """A directory row without references, whose contents `sweep` has yet to release."""
+
     key: int
 
 
 class ResolvedPath:
-    """The way to a path, good until the tree changes. `folders`: those above it that exist, from the root. `node`: what is
-    there. `is_blocked`: a file stands where the next folder should. `is_shared`: with a snapshot, somewhere on the way."""
+    """The result of resolving a path, like HDFS's INodesInPath. It is valid until the tree changes.
+
+    - `directories`: the ancestors that exist, starting at the root.
+    - `node`: the inode at the path, or None.
+    - `is_blocked`: one of the ancestors is a file.
+    - `is_shared`: a row on the path is shared with a snapshot.
+    """
 
     __slots__ = ("directories", "is_blocked", "is_shared", "names", "node")
 
@@ -56,13 +66,16 @@ class ResolvedPath:
 
     @property
     def path(self) -> str:
+        """The full path."""
         return paths.join(self.names)
 
     def path_at(self, depth: int) -> str:
+        """Return the path of the ancestor at this depth, where the root has depth 0."""
         return paths.join(self.names[:depth])
 
     @property
     def parents_missing(self) -> int:
+        """The number of ancestor directories that do not exist."""
         return len(self.names) - len(self.directories)
 
 
@@ -71,12 +84,14 @@ def _spliced(items: tuple[Item, ...], start: int, end: int, *others: Item) -> tu
 
 
 def _entry_span(leaf: Leaf, prefix: bytes) -> tuple[int, int]:
-    """Of the entry that begins so; empty where it would stand."""
+    """Return the index range of the entry with this prefix. If there is none, the range is empty and marks where it belongs."""
     at = bisect_left(leaf.entries, prefix)
     return at, at + (at < len(leaf.entries) and leaf.entries[at].startswith(prefix))
 
 
 class InodeTree:
+    """Holds the tables of directories and leaves, and keeps their reference counts and usage totals."""
+
     LEAF_ENTRIES: ClassVar[int] = LEAF_ENTRIES_MAX
 
     def __init__(self, ids: IdAllocator, blocks: BlockManager) -> None:
@@ -89,9 +104,11 @@ class InodeTree:
 
     @property
     def root(self) -> Directory:
+        """The root directory."""
         return self.directories[ROOT]
 
     def resolve(self, names: Sequence[str], top: int = ROOT) -> ResolvedPath:
+        """Resolve path components, starting at the directory row with the key `top`."""
         resolved = ResolvedPath(names)
         node: Inode | None = self.directories[top]
         for name in names:
@@ -108,21 +125,25 @@ class InodeTree:
         return resolved
 
     def leaf_of(self, directory: Directory, prefix: bytes) -> Leaf | None:
+        """Return the leaf in which an entry with this prefix belongs, or None if the directory is empty."""
         return self.leaves[directory.leaves[bisect_right(directory.bounds, prefix)]] if directory.leaves else None
 
     def has(self, directory: Directory, prefix: bytes) -> bool:
+        """Return whether the directory has an entry with this prefix."""
         return (leaf := self.leaf_of(directory, prefix)) is not None and self.find_in_leaf(leaf, prefix) is not None
 
     def find_in_leaf(self, leaf: Leaf, prefix: bytes) -> Inode | None:
+        """Return the inode of the leaf's entry with this prefix, or None."""
         start, end = _entry_span(leaf, prefix)
         return self.inode_of(leaf.entries[start]) if start < end else None
 
     def inode_of(self, found: bytes) -> Inode:
+        """Return the inode that a directory entry refers to."""
         value = value_of(found)
         return self.directories[value] if isinstance(value, int) else value
 
     def page(self, directory: Directory, after: str, count: int) -> list[tuple[str, Inode]]:
-        """So many children in order, from the one behind this name."""
+        """Return up to `count` children in listing order, starting after the name `after`."""
         found: list[bytes] = []
         for entries in self._after(directory, after):
             found += entries[: count - len(found)]
@@ -131,6 +152,7 @@ class InodeTree:
         return [(name_of(each), self.inode_of(each)) for each in found]
 
     def count_after(self, directory: Directory, name: str) -> int:
+        """Return the number of children that are listed after `name`."""
         return sum(map(len, self._after(directory, name)))
 
     def _after(self, directory: Directory, name: str) -> Iterator[tuple[bytes, ...]]:
@@ -143,8 +165,11 @@ class InodeTree:
     # --- changing --------------------------------------------------------------------------------------------------------------
 
     def put(self, resolved: ResolvedPath, node: Inode | None, now_ms: int | None = None) -> None:
-        """Let the path, whose parent exists, name this or nothing. `now_ms`: the parent counts as modified. The caller counts
-        what comes (`share`) and then what goes (`release`), after this."""
+        """Store an inode at a path whose parent exists, or remove the entry if `node` is None.
+
+        If `now_ms` is given, it becomes the parent's modification time. Afterwards the caller must `share` the added inode and
+        then `release` the replaced one.
+        """
         assert resolved.names and not resolved.parents_missing, resolved.names
         directories = self._unshare_path(resolved.names[:-1]) if resolved.is_shared else resolved.directories
         parent = self._set_entry(directories[-1], name_prefix(resolved.names[-1]), node)
@@ -154,7 +179,7 @@ class InodeTree:
         self._add_usage((*directories[:-1], parent), new[0] - old[0], new[1] - old[1], new[2] - old[2], new[3] - old[3])
 
     def put_siblings(self, resolved: ResolvedPath, files: Iterable[tuple[bytes, File]], now_ms: int) -> None:
-        """As `put` for each, by prefixes that are free in the parent of a way that is not shared."""
+        """Add several files to the parent of `resolved`. Their name prefixes must be unused, and the path must not be shared."""
         parent, count, length, space = resolved.directories[-1], 0, 0, 0
         for prefix, file in files:
             parent = self._set_entry(parent, prefix, file)
@@ -163,24 +188,24 @@ class InodeTree:
         self._add_usage((*resolved.directories[:-1], parent), count, 0, length, space)
 
     def _add_usage(self, directories: Iterable[Directory], files: int, below: int, length: int, space: int) -> None:
-        """Store them with so much more."""
+        """Store the directories with these amounts added to their usage totals."""
         for each in directories:
             sums = each.files + files, each.folders + below, each.length + length, each.space + space
             self.directories.put(replace(each, files=sums[0], directories=sums[1], length=sums[2], space=sums[3]))
 
     def update(self, resolved: ResolvedPath, **attributes: object) -> None:
-        """Of what is there."""
+        """Set attributes of the inode at the path."""
         if isinstance(resolved.node, File):
             self.put(resolved, replace(resolved.node, **attributes))
         else:
             self.directories.put(replace(self._unshare_path(resolved.names)[-1], **attributes))
 
     def replace_entry(self, leaf: Leaf, prefix: bytes, file: File) -> None:
-        """Another entry for the same file, for all who share the leaf."""
+        """Replace a file's entry in place, so that every snapshot that shares the leaf sees the change."""
         self.leaves.put(replace(leaf, entries=_spliced(leaf.entries, *_entry_span(leaf, prefix), encode_entry(prefix, file))))
 
     def _set_entry(self, directory: Directory, prefix: bytes, node: Inode | None) -> Directory:
-        """Gives the folder with the leaves that it has then; the caller stores it."""
+        """Set or remove an entry. Returns the directory with its updated list of leaves, which the caller must store."""
         new = () if node is None else (encode_entry(prefix, node),)
         if not directory.leaves:
             return replace(directory, leaves=(self._add_leaf(new),))
@@ -195,13 +220,13 @@ class InodeTree:
         return self._merge_leaves(directory, position) if node is None else directory
 
     def _split_entries(self, entries: tuple[bytes, ...]) -> list[tuple[bytes, ...]]:
-        """Until each part fits a leaf."""
+        """Halve the entries repeatedly until each part fits a leaf."""
         if len(entries) <= (self.LEAF_ENTRIES if len(b"".join(entries)) <= LEAF_BYTES_MAX else 1):
             return [entries]
         return self._split_entries(entries[: len(entries) // 2]) + self._split_entries(entries[len(entries) // 2 :])
 
     def _merge_leaves(self, directory: Directory, position: int) -> Directory:
-        """A leaf that has lost an entry goes if it is empty, or joins a neighbour if both are small."""
+        """After an entry was removed, drop its leaf if that is empty, or merge it with a neighbour if both are small."""
         if not self.leaves[directory.leaves[position]].entries:
             return self._without_leaf(directory, position)
         for first in range(max(position - 1, 0), min(position + 1, len(directory.leaves) - 1)):
@@ -230,7 +255,7 @@ class InodeTree:
     # --- sharing ---------------------------------------------------------------------------------------------------------------
 
     def clone(self, directory: Directory) -> Directory:
-        """Another row with the same content, which the caller refers to."""
+        """Store and return a copy of a directory row that shares its leaves. The caller holds the only reference to the copy."""
         for key in directory.leaves:
             leaf = self.leaves[key]
             self.leaves.put(replace(leaf, shares=leaf.shares + 1))
@@ -239,7 +264,7 @@ class InodeTree:
         return copy
 
     def _unshare_path(self, names: Sequence[str]) -> list[Directory]:
-        """The folders from the root to this one, of which no snapshot shares any."""
+        """Copy the rows on a path that a snapshot shares, and return the directories from the root to that path."""
         directories = [self.root]
         for prefix in map(name_prefix, names):
             parent, leaf = self._unshare_leaf(directories[-1], bisect_right(directories[-1].bounds, prefix))
@@ -264,18 +289,18 @@ class InodeTree:
         return replace(directory, leaves=_spliced(directory.leaves, position, position + 1, key)), self.leaves[key]
 
     def share(self, node: Inode) -> None:
-        """One more entry refers to it."""
+        """Count one more reference to an inode."""
         if isinstance(node, File):
             self._blocks.count_use(node.extents, node.replication, 1)
         else:
             self.directories.put(replace(node, shares=node.shares + 1))
 
     def release(self, node: Inode) -> None:
-        """One less."""
+        """Count one reference less to an inode. A non-empty directory that has none left is queued for `sweep`."""
         if isinstance(node, File):
             self._blocks.count_use(node.extents, node.replication, -1)
             return
-        directory = self.directories[node.key]  # making the way one's own may have shared it
+        directory = self.directories[node.key]  # Unsharing the path may have changed its reference count.
         if directory.shares:
             self.directories.put(replace(directory, shares=directory.shares - 1))
         elif directory.leaves:
@@ -284,7 +309,7 @@ class InodeTree:
             self.directories.drop(directory.key)
 
     def sweep(self) -> None:
-        """Let go of about SWEEP_ITEMS things that only deleted folders hold."""
+        """Release about SWEEP_ITEMS items that only deleted directories refer to."""
         left = SWEEP_ITEMS
         while left > 0 and len(self.deleted):
             directory = self.directories[next(iter(self.deleted)).key]
@@ -294,13 +319,14 @@ class InodeTree:
                 left -= self._release_leaf(self.leaves[directory.leaves[kept]])
             if kept:
                 self.directories.put(replace(directory, leaves=directory.leaves[:kept], bounds=directory.bounds[: kept - 1]))
-                self.deleted.put(DeletedDirectory(directory.key))  # whoever watches that table goes on
+                # Writing the row again makes the table's watcher continue the sweep.
+                self.deleted.put(DeletedDirectory(directory.key))
             else:
                 self.directories.drop(directory.key)
                 self.deleted.drop(directory.key)
 
     def _release_leaf(self, leaf: Leaf) -> int:
-        """Gives how much work that was."""
+        """Drop one reference to a leaf. Returns the number of items that were released."""
         if leaf.shares:
             self.leaves.put(replace(leaf, shares=leaf.shares - 1))
             return 1

@@ -1,1 +1,1 @@
-"""The bytes of blocks: on this disk, on their way to others, and back."""
+"""Block data, as in HDFS's DataNode: storage on the local disk, write pipelines to other nodes, and verified reads."""

@@ -1,8 +1,8 @@
-"""A block on disk and on the wire: pieces of one size, each its payload and then a CRC-32C (u32, big-endian).
+"""The format of a block on disk and on the wire: pieces of equal size, each a payload followed by its CRC-32C (u32, big-endian).
 
-The sum begins from the block's id and the piece's number, so a piece in the wrong place fails it. The writer makes it once, and
-whoever reads checks it. Each write is filled up with zeros to whole pieces, which are whole pages: no later write touches a page
-that is committed.
+A piece corresponds to a checksum chunk in HDFS. The checksum is seeded with the block id and the piece's index, so a misplaced
+piece fails it. The writer computes it once, and every reader verifies it. Each write is padded with zeros to whole pieces, which
+are whole pages, so a later write never modifies a committed page.
 """
 
 from __future__ import annotations
@@ -17,33 +17,39 @@ from loggos.base.interfaces import Buffer
 
 _SUM: Final = struct.Struct(">I")
 SUM_BYTES: Final = _SUM.size
-_SPREAD: Final = 0x9E3779B1  # odd, so that no two of four billion blocks begin alike
+_SPREAD: Final = 0x9E3779B1  # odd, so that 2**32 consecutive blocks all get different seeds
 _U32: Final = 0xFFFFFFFF
 
 
 class IoSizes(NamedTuple):
-    """Bytes on disk. Blocks record their piece, so other sizes read what these wrote; the simulator's are small."""
+    """Sizes on disk, in bytes. Each block records its piece size, so changing them keeps old blocks readable. The simulator uses
+    small ones.
+    """
 
-    piece: int = 64 << 10  # of a block of one file: sums of this size cost next to nothing
-    pack_piece: int = 4 << 10  # of a pack: what a small file that comes alone takes
-    packet: int = 1 << 20  # written, sent, acknowledged or read at once; an upload that is shorter goes into a pack
-    stride: int = 4 << 20  # read at once, of a long range
-    streaming_threshold: int = 16 << 20  # what an upload has beyond this, and a range that is longer, go past the page cache
+    piece: int = 64 << 10  # for a block of a single file; at this size checksums cost almost nothing
+    pack_piece: int = 4 << 10  # for a pack; also the least space that one batch of small files takes
+    packet: int = 1 << 20  # the unit of writing, sending, acknowledging and reading; shorter uploads go into a pack
+    stride: int = 4 << 20  # the unit of reading for a long range
+    streaming_threshold: int = 16 << 20  # Upload data beyond this, and longer reads, bypass the page cache.
     pack: int = 64 << 20
-    waste: int = 256 << 10  # less than this, unused in a block, is not worth moving files for
+    waste: int = 256 << 10  # A block with fewer unused bytes than this is not worth repacking.
 
     @property
     def packet_payload(self) -> int:
+        """The bytes of file data in one packet."""
         return self.packet // self.piece * (self.piece - SUM_BYTES)
 
 
 def count(length: int, piece: int) -> int:
-    """How many hold so many bytes."""
+    """Return the number of pieces that hold `length` bytes of data."""
     return -(-length // (piece - SUM_BYTES))
 
 
 def encode(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocate: Callable[[int], memoryview]) -> memoryview:
-    """These bytes as pieces from number `first` on: their one copy, which sockets and disk share."""
+    """Encode the data as checksummed pieces, starting at index `first`.
+
+    This makes the only copy, which sockets and disk share.
+    """
     payload = piece - SUM_BYTES
     out = allocate(count(sum(map(len, chunks)), piece) * piece)
     at, remaining = 0, payload
@@ -61,7 +67,7 @@ def encode(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocat
 
 
 def verify(block: int, piece: int, first: int, wanted: int, stored: Buffer) -> list[memoryview | None]:
-    """The payloads of so many pieces; None for each that is damaged or not there."""
+    """Return the payloads of `wanted` pieces, with None for each piece that is corrupt or missing."""
     view, size = memoryview(stored), piece - SUM_BYTES
     found = [
         payload if crc32c(payload := view[end - size : end], seed & _U32) == _SUM.unpack_from(view, end)[0] else None

@@ -1,5 +1,8 @@
-"""Reading blocks: every piece is verified, and one that fails is taken from the next replica, which may be damaged elsewhere.
-Whoever finds damage tells the log."""
+"""Reads blocks and verifies every piece.
+
+A piece that fails its checksum is read from the next replica, which may itself be corrupt in other pieces. The node that finds a
+corrupt replica reports it to the log.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +35,8 @@ def _trim(found: list[memoryview], first: int, start: int, end: int) -> list[mem
 
 
 class BlockReader:
+    """Reads block ranges from the nearest intact replicas."""
+
     def __init__(
         self, context: FilesContext, sender: ChangeSender, peers: BlockPeers, block_store: BlockStore, sizes: block_format.IoSizes
     ) -> None:
@@ -43,18 +48,18 @@ class BlockReader:
             sizes,
         )
         self._reports: dict[ReportCorrupt, asyncio.Future[ChangeResult]] = {}
-        self._scanned: dict[tuple[int, int], None] = {}  # block and start of the last long ranges
-        self._scans = 0  # that run
+        self._scanned: dict[tuple[int, int], None] = {}  # the block and start of recent long reads
+        self._scans = 0  # long reads in progress
 
     def packets(self, block: Block, start: int, end: int, size: int = 0) -> list[tuple[int, int]]:
-        """That hold this range: the first piece and the count of each."""
+        """Return the first piece and the number of pieces of each packet that covers a byte range."""
         last, step = block_format.count(end, block.piece), max((size or self._sizes.packet) // block.piece, 1)
         return [(first, min(step, last - first)) for first in range(start // (block.piece - block_format.SUM_BYTES), last, step)]
 
     def read_range(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
-        """Packet by packet. Refusal: no replica has one of its pieces.
+        """Yield a byte range packet by packet. Raises FilesError if no replica has one of its pieces intact.
 
-        A long one comes into the page cache when it is read for the second time, so one pass over large files pushes nothing out.
+        A long range enters the page cache only on its second read, so that a single scan of large files evicts nothing.
         """
         if (
             end - start <= self._sizes.streaming_threshold
@@ -72,7 +77,10 @@ class BlockReader:
             yield _trim(await self.read(self._blocks.all.get(block.id) or block, first, count), first, start, end)
 
     async def _scan(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
-        """From the disk of one replica, a stride ahead of the client. From its first fault on, the other way."""
+        """Read from one replica's disk, one stride ahead of the client.
+
+        After the first error, continue through the page cache.
+        """
         strides, node = self.packets(block, start, end, self._sizes.stride), next(iter(self._sources(block)), self._peers.own_id)
         calls = [
             BlockRequest(FrameType.READ, block.id, first * block.piece, count * block.piece, bypasses_cache=True)
@@ -97,7 +105,7 @@ class BlockReader:
                 yield packet
 
     def read_cached(self, block: Block, start: int, end: int) -> list[memoryview] | None:
-        """A short range, if this node's memory has it whole."""
+        """Return a short range without waiting if it is intact in this node's page cache, or else None."""
         first = start // (block.piece - block_format.SUM_BYTES)
         count = block_format.count(end, block.piece) - first
         if count * block.piece > self._sizes.packet or self._peers.own_id not in block.holders:
@@ -107,12 +115,16 @@ class BlockReader:
         return _trim(cast("list[memoryview]", found), first, start, end) if all(found) else None
 
     async def read_for_copy(self, block: Block) -> AsyncIterator[list[Buffer]]:
-        """All of it, as it belongs on a disk."""
+        """Yield the whole block in its on-disk format."""
         for first, count in self.packets(block, 0, block.length):
             found = await self.read(block, first, count, bypasses_cache=True)
             yield [block_format.encode(block.id, block.piece, first, found, self._peers.allocate_buffer)]
 
     async def read(self, block: Block, first: int, count: int, bypasses_cache: bool = False) -> list[memoryview]:
+        """Return the payloads of `count` pieces, combining replicas if necessary.
+
+        Raises FilesError if a piece is intact nowhere.
+        """
         found: list[memoryview | None] = [None] * count
         reason: list[str] = []
         for node in self._sources(block):
@@ -133,7 +145,7 @@ class BlockReader:
     async def read_replica(
         self, node: int, block: Block, first: int, count: int, bypasses_cache: bool
     ) -> list[memoryview | None] | BlockRequestError:
-        """What one node has of these pieces."""
+        """Read pieces from one node. Returns their payloads, with None for each corrupt piece, or the request's error."""
         where = block.id, first * block.piece, count * block.piece
         cached = self._block_store.read_cached(*where) if node == self._peers.own_id and not bypasses_cache else None
         stored = cached or await self._peers.request(node, BlockRequest(FrameType.READ, *where, bypasses_cache=bypasses_cache))
@@ -146,9 +158,11 @@ class BlockReader:
         return found
 
     def verify(self, block: Block, first: int, count: int, stored: Buffer) -> list[memoryview | None]:
+        """Return the payloads of the stored pieces, with None for each corrupt piece."""
         return block_format.verify(block.id, block.piece, first, count, stored)
 
     def report_corrupt(self, block: int, node: int) -> asyncio.Future[ChangeResult]:
+        """Report a corrupt or missing replica to the log. Concurrent reports of one replica share the returned future."""
         change = ReportCorrupt(block, node)
 
         def on_reported(done: asyncio.Future[ChangeResult]) -> None:

@@ -1,7 +1,8 @@
-"""The replicas on this node's disk: one file for each, blocks/ID, and nothing beside it. What they mean, the log says.
+"""The block replicas on this node's disk. Each is one file, blocks/ID, and all metadata is on the log.
 
-Every write is durable when it returns. A copy is made as ID.N.part and renamed when it is whole. Writes stop before the volume is
-full, for the log by which files are deleted must go on. Methods raise StorageError, OutOfSpaceError, FileNotFoundError.
+Every write is durable when it returns. A copied replica is written as ID.N.part and renamed when it is complete. Writes stop
+before the volume is full, because the log must keep working so that files can be deleted. Methods raise StorageError,
+OutOfSpaceError or FileNotFoundError.
 """
 
 from __future__ import annotations
@@ -20,11 +21,12 @@ _PART: Final = ".part"
 
 
 def path_of(block: int) -> str:
+    """Return the path of a block's file, relative to the data directory."""
     return f"{DIRECTORY}/{block}"
 
 
 class _Handle:
-    """`users`: the shelf is one while it keeps it."""
+    """An open block file with a reference count. The block store holds one reference while it caches the handle."""
 
     def __init__(self, file: File) -> None:
         self.file, self.users = file, 1
@@ -36,24 +38,25 @@ class _Handle:
 
 
 class BlockStore:
-    """`held`: the blocks that have a file. `arrived`: those that got one since the keeper last took them out."""
+    """The local replicas. `held` has the blocks with a file, and `arrived` those added since the reconciler's last pass."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.held: dict[int, None] = {}
         self.arrived: dict[int, None] = {}
-        self.capacity = self.free = 0  # bytes, without the reserve
+        self.capacity = self.free = 0  # in bytes, excluding the reserve
         self.compaction_reserve = 0  # the part of the reserve that compaction may use
         self.compaction_free = 0  # bytes that compaction may still write
         self.is_full = False
-        self._handles: dict[int, _Handle] = {}  # the one used last at the end
-        self._changes = 0  # of which file a name means
+        self._handles: dict[int, _Handle] = {}  # least recently used first
+        self._changes = 0  # counts replacements and removals, to detect one during an open
 
     async def _make_directory(self) -> None:
         await self._disk.make_directory(DIRECTORY)
         await self._disk.sync_dir("")
 
     async def open(self) -> None:
+        """List the existing replicas, and delete incomplete copies."""
         await self._make_directory()
         for name in await self._disk.list(DIRECTORY):
             if name.isdecimal():
@@ -63,10 +66,12 @@ class BlockStore:
         await self.measure_space()
 
     async def measure_space(self) -> None:
-        """Once it was full, it takes a little more room to count as having some."""
+        """Update the capacity and the free space. A full disk needs some extra free space to count as not full, which avoids
+        flapping.
+        """
         volume = await self._disk.volume_bytes()
         reserve = min(BULK_RESERVE_BYTES, volume // BULK_RESERVE_DIVISOR)
-        log_reserve = min(DISK_RESERVE_BYTES, volume // RESERVE_VOLUME_SHARE)  # below it, the log takes no writes
+        log_reserve = min(DISK_RESERVE_BYTES, volume // RESERVE_VOLUME_SHARE)  # Below this, the log rejects writes.
         unreserved = await self._disk.free_bytes() - reserve
         self.capacity, self.free = volume - reserve, max(unreserved, 0)
         self.compaction_reserve = (reserve - log_reserve) * 3 // 4
@@ -82,7 +87,10 @@ class BlockStore:
         self.compaction_free -= size
 
     async def create(self, block: int, uses_reserve: bool = False) -> None:
-        """One that is there stays: this may come late, after a copy."""
+        """Create an empty block file.
+
+        An existing file is kept, because this request may arrive late, after the block was copied.
+        """
         self._reserve_space(0, uses_reserve)
         if block not in self.held:
             await (await self._disk.open(path_of(block), create=True)).close()
@@ -90,6 +98,7 @@ class BlockStore:
         await self._disk.sync_dir(DIRECTORY)
 
     async def write(self, block: int, offset: int, chunks: Sequence[Buffer], is_read: bool, uses_reserve: bool = False) -> None:
+        """Write to a block file durably. `is_read` keeps the data in the page cache."""
         self._reserve_space(sum(map(len, chunks)), uses_reserve)
         handle = await self._handle(block)
         try:
@@ -99,15 +108,16 @@ class BlockStore:
             await handle.release()
 
     async def write_durably(self, file: File, offset: int, chunks: Sequence[Buffer]) -> None:
+        """Write to an open file and sync it."""
         await file.write_sync(offset, chunks)
 
     def read_cached(self, block: int, offset: int, size: int) -> Buffer | None:
-        """If that takes no waiting."""
+        """Return the bytes if they can be read without waiting, or else None."""
         handle = self._handles.get(block)
         return None if handle is None else handle.file.read_cached(offset, size)
 
     async def read(self, block: int, offset: int, size: int, bypasses_cache: bool) -> Buffer:
-        """Less, or nothing, of what is not there or cannot be read: the reader finds that damaged."""
+        """Read from a block file. Missing or unreadable data gives a short result, which the reader detects as corruption."""
         try:
             handle = await self._handle(block)
         except FileNotFoundError:
@@ -122,10 +132,10 @@ class BlockStore:
             await handle.release()
 
     async def receive(self, block: int, packets: AsyncIterator[Sequence[Buffer]]) -> None:
-        """A whole replica, in the place of the one that may be here."""
+        """Store a complete replica, atomically replacing the existing one if there is any."""
         self._changes += 1
         part, offset = f"{path_of(block)}.{self._changes}{_PART}", 0
-        await self._make_directory()  # somebody may have deleted it
+        await self._make_directory()  # The directory may have been deleted from outside.
         file = await self._disk.open(part, create=True)
         file.keep_cached = False
         try:
@@ -143,19 +153,20 @@ class BlockStore:
                 await self._disk.remove(part)
 
     async def remove(self, block: int) -> None:
+        """Delete a replica, if it exists."""
         with suppress(FileNotFoundError):
             await self._disk.remove(path_of(block))
         self.held.pop(block, None)
         await self.close_handle(block)
 
     async def close_handle(self, block: int) -> None:
-        """It is opened by its name when it is next used."""
+        """Drop a block's cached handle, so that its next use opens the file by name."""
         self._changes += 1
         if (handle := self._handles.pop(block, None)) is not None:
             await handle.release()
 
     async def _handle(self, block: int) -> _Handle:
-        """For the caller to let go of."""
+        """Return an open handle for a block, which the caller must release."""
         handle = self._handles.pop(block, None)
         if handle is None:
             changes = self._changes

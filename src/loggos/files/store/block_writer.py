@@ -1,4 +1,4 @@
-"""Many bytes into blocks of their own, one after another, under a lease."""
+"""Writes a large upload into a sequence of blocks under one lease."""
 
 from __future__ import annotations
 
@@ -13,13 +13,16 @@ from loggos.files.store.pipeline import WritePipeline
 
 
 class BlockWriter:
-    """`write` as much as it `wants`, and less only at the end; then `finish`. Both raise Refusal."""
+    """Writes one stream of bytes. Pass `write` exactly `next_write_size` bytes each time except the last, then call `finish`.
+
+    Both methods raise FilesError.
+    """
 
     def __init__(self, files: FileService, lease: int, replication: int, block_size: int) -> None:
         self._files, self._lease, self._replication = files, lease, replication
         self._block_size = min(block_size, BLOCK_BYTES_MAX)
         self._pipeline: WritePipeline | None = None
-        self.extents = b""  # of the blocks that are committed
+        self.extents = b""  # the extents of the committed blocks
         self.size = 0
 
     @property
@@ -28,11 +31,12 @@ class BlockWriter:
 
     @property
     def next_write_size(self) -> int:
-        """A long upload goes two packets at a time, which halves its syncs."""
+        """The bytes that the next write should have. A long upload writes two packets at a time, which halves its syncs."""
         most = self._files.SIZES.packet_payload * (2 if self._is_long else 1)
         return min(most, self._block_size - (self._pipeline.length if self._pipeline else 0))
 
     async def write(self, chunks: Sequence[Buffer], size: int) -> None:
+        """Write the next bytes. The block is committed when it is full or has lost a holder."""
         if self._pipeline is None:
             self._pipeline = await self._files.pipelines.begin(self._lease, self._files.SIZES.piece, self._replication)
         expected = self._pipeline.length
@@ -51,7 +55,7 @@ class BlockWriter:
         self._pipeline = None
 
     async def finish(self) -> bytes:
-        """Gives the extents, once each block is safe: one that lost all holders but one has been copied by then."""
+        """Commit the last block, wait until every block has its minimum number of replicas, and return the extents."""
         if self._pipeline is not None:
             await self._end_block(self._pipeline)
         files = self._files

@@ -1,5 +1,7 @@
-"""All nodes' shelves, this one's too, behind one kind of call. Each call gets an answer in time; a node that failed one is
-shunned for a while."""
+"""Sends block requests to any node, including this one, and serves the requests of other nodes.
+
+Every request gets a response or fails within a timeout. A node that fails a request is excluded for a while.
+"""
 
 from __future__ import annotations
 
@@ -30,33 +32,40 @@ from loggos.node.config import parse_address
 
 
 class BlockPeers:
-    """`status`: this node's, for others to count in. `scrub_requested`: somebody wants a pass. `failures`: each node's last."""
+    """One interface to the block stores of all nodes.
+
+    `status` holds this node's counters, which other components update. `scrub_requested` is set when an operator requests a
+    scrub. `failures` holds each node's last error.
+    """
 
     def __init__(self, context: FilesContext, block_store: BlockStore) -> None:
         self._context, self._block_store, self._loop, self.own_id = context, block_store, context.env.loop, context.config.id
         self.status, self.scrub_requested = DataNodeStatus(), asyncio.Event()
-        self.allocate_buffer = context.env.disk.allocate_buffer  # for what is to be written
+        self.allocate_buffer = context.env.disk.allocate_buffer  # allocates buffers for data that will be written to disk
         self.failures: dict[int, str] = {}
         self._excluded_until_s: dict[int, float] = {}
         self._links: dict[int, PeerClient] = {}
         self._incoming: dict[PeerHandler, bool] = {}
-        self._in_flight: dict[int, tuple[int, float, Callable[[BlockResponse], None]]] = {}  # node, since when, and who is told
+        self._in_flight: dict[int, tuple[int, float, Callable[[BlockResponse], None]]] = {}  # (node, start time, callback)
         self._count = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def is_excluded(self, node: int) -> bool:
+        """Return whether the node has failed a request recently."""
         return node in self._excluded_until_s and self._loop.time() < self._excluded_until_s[node]
 
     def request(self, node: int, call: BlockRequest) -> asyncio.Future[BlockResponse]:
+        """Send a request and return a future for its response. An error is returned as the result, and is not raised."""
         future: asyncio.Future[BlockResponse] = self._loop.create_future()
         self.call(node, call, lambda answer: resolve_future(future, answer))
         return future
 
     def call(self, node: int, call: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
-        """`then` is called once."""
+        """Send a request. `callback` is called exactly once with the response or the error."""
         self._count += 1
         self._in_flight[self._count] = node, self._loop.time(), callback
-        answered = partial(self._complete, self._count)  # in no cycle, which would keep the answer's bytes
+        # A closure would form a reference cycle, which would keep the response's bytes alive.
+        answered = partial(self._complete, self._count)
         self._timer = self._timer or self._loop.call_later(RETRY_MS / 1000, self._tick)
         if node == self.own_id:
             self._context.env.spawner.spawn(self._call_self(call, answered), "blocks-call")
@@ -92,7 +101,7 @@ class BlockPeers:
         return link
 
     def _tick(self) -> None:
-        """While calls are out."""
+        """Fail the requests that have timed out or whose node is down. Runs periodically while requests are in flight."""
         late_s = self._loop.time() - REPLICA_TIMEOUT_MS / 1000
         for number, (node, since_s, _) in list(self._in_flight.items()):
             if node == self.own_id and since_s < late_s:
@@ -101,10 +110,13 @@ class BlockPeers:
                 self._links[node].end("it does not answer")
         self._timer = self._loop.call_later(RETRY_MS / 1000, self._tick) if self._in_flight else None
 
-    # --- being called ----------------------------------------------------------------------------------------------------------
+    # --- serving other nodes ----------------------------------------------------------------------------------------------------
 
     def accept(self) -> PeerHandler:
-        """Where there are too many, the oldest that has not said hello makes way."""
+        """Return the protocol for an incoming connection.
+
+        At the limit, the oldest one is closed, preferably one without a HELLO.
+        """
         if len(self._incoming) >= PEER_CONNECTIONS_MAX:
             oldest = min(self._incoming, key=self._incoming.__getitem__)
             del self._incoming[oldest]
@@ -112,7 +124,11 @@ class BlockPeers:
         return PeerHandler(self._context.env, hello(self._context.config.cell, self.own_id), self._handle, self._incoming)
 
     async def _handle(self, call: BlockRequest, is_own: bool = False) -> BlockResponse:
-        """Memory keeps what is written only where it came in: that is where it is likely to be asked for."""
+        """Carry out a request on the local block store.
+
+        Written data stays in the page cache only on the node that received the upload, because it is most likely to be read
+        there.
+        """
         try:
             match call.kind:
                 case FrameType.WRITE:
@@ -135,7 +151,7 @@ class BlockPeers:
         return b""
 
     async def statuses(self) -> dict[int, DataNodeStatus]:
-        """Of the live stores that answer."""
+        """Return the status of each live data node that responds."""
         stores = self._context.machine.blocks.stores
         asked = {store.node: self.request(store.node, BlockRequest(FrameType.STATUS)) for store in stores if store.is_live}
         answers = {node: await answer for node, answer in asked.items()}

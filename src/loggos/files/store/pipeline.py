@@ -1,8 +1,9 @@
-"""Writing one block: the node that has the bytes sends each packet to all holders at once, and each says when it is durable.
+"""Writes one block to its replicas. The node that receives the upload sends each packet to all holders in parallel, and each
+holder acknowledges when the packet is durable.
 
-A holder that fails once is out for this block, which then ends where it is; the next block has another node in its place, and
-repair brings this one its missing replica. So no replica is ever rewound or recovered. (As in "Windows Azure Storage", SOSP
-2011: seal and go on.)
+A holder that fails once is dropped from the block, and the block is sealed at its current length. The next block uses another
+node, and re-replication restores the missing replica. No replica is therefore ever rewound or recovered. This follows the sealing
+of extents in "Windows Azure Storage" (SOSP 2011).
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from loggos.files.store.transfer_protocol import DISK_FULL, BlockRequest, BlockR
 
 
 class WritePipeline:
-    """`holders`: those that have failed in nothing. `room`: for packets, shared by the process."""
+    """Writes one block. `holders` lists the nodes that have not failed. `packet_slots` limits the process's packets in flight."""
 
     def __init__(
         self, peers: BlockPeers, packet_slots: asyncio.Semaphore, block: int, piece: int, holders: Sequence[int]
@@ -35,11 +36,11 @@ class WritePipeline:
         self.holders, self.is_intact = list(holders), True
         self.length = 0
         self.uses_reserve = False
-        self._in_flight = 0  # calls that not all holders have answered
+        self._in_flight = 0  # requests that some holder has yet to answer
         self._progress = asyncio.Event()
 
     async def write(self, chunks: Sequence[Buffer], size: int, bypasses_cache: bool = False) -> int:
-        """From the next piece on. Gives where they begin; they are durable after `flush`."""
+        """Send data, starting at the next piece boundary, and return its offset in the block. It is durable after `flush`."""
         await self.flush(PIPELINE_PACKETS - 1)
         first = block_format.count(self.length, self._piece)
         start = first * (self._piece - block_format.SUM_BYTES)
@@ -51,6 +52,7 @@ class WritePipeline:
         return start
 
     async def call(self, call: BlockRequest) -> None:
+        """Send a request to all holders, without waiting for their responses."""
         await self._packet_slots.acquire()
         if not (waiting := list(self.holders)):
             self._packet_slots.release()
@@ -69,21 +71,23 @@ class WritePipeline:
             self._progress.set()
 
     def drop_holder(self, node: int) -> None:
+        """Remove a failed node from the pipeline."""
         self.holders.remove(node)
         self.is_intact = False
 
     async def flush(self, in_flight_max: int = 0) -> None:
+        """Wait until at most `in_flight_max` requests are unanswered."""
         while self._in_flight > in_flight_max:
             self._progress.clear()
             await self._progress.wait()
 
     def commit(self, is_last: bool) -> CommitBlock:
-        """After `flush`."""
+        """Return the change that commits what was written. Call `flush` first."""
         return CommitBlock(self.block, self.length, tuple(self.holders), is_last)
 
 
 class PipelineFactory:
-    """Finds nodes for blocks."""
+    """Chooses the nodes for each block and opens its pipeline."""
 
     PIPELINE: ClassVar[type[WritePipeline]] = WritePipeline
 
@@ -93,13 +97,16 @@ class PipelineFactory:
         self._first_write_s = 0.0
 
     def min_replicas(self, replication: int) -> int:
-        """How many copies make a write safe. Nodes that are down count as the cluster's, until somebody says otherwise."""
+        """Return the number of durable replicas that a write needs before it is acknowledged.
+
+        Nodes that are down still count as part of the cluster, until an operator takes them out of service.
+        """
         node_count = sum([store.mode is AdminState.SERVICE for store in self._stores])
         node_count += sum([node not in self._stores for node in self._joining()])
         return max(min(MIN_REPLICATION, replication, node_count), 1)
 
     def _joining(self) -> list[int]:
-        """Nodes that are about to store. For the first writes that may be any voter of which nothing is known."""
+        """Return the nodes that are about to join. During the first writes, that includes every voter that has never joined."""
         context, stores = self._context, self._stores
         parts = [part for part in context.members.registrations if not part.is_fenced and address_of(context, part.node, BLOCKS)]
         found = [part.node for part in parts if part.node not in stores or stores[part.node].epoch != part.epoch]
@@ -110,7 +117,9 @@ class PipelineFactory:
         return found
 
     async def begin(self, lease: int, piece: int, replication: int) -> WritePipeline:
-        """A block whose holders have all made its file. Refusal."""
+        """Allocate a block, create its file on every holder, and return its pipeline. Raises FilesError if too few nodes are
+        available.
+        """
         loop = self._context.env.loop
         began_s = loop.time()
         while True:
@@ -133,7 +142,7 @@ class PipelineFactory:
                 await asyncio.sleep(RETRY_MS / 1000)
 
     async def begin_in_reserve(self, lease: int, piece: int, replication: int, holders: Sequence[int]) -> WritePipeline:
-        """Begins a block on exactly these nodes, even if they are full. The caller checks `is_whole`. Raises Refusal."""
+        """Begin a block on exactly these nodes, even if they are full. The caller checks `is_intact`. Raises FilesError."""
         block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
         pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
         pipeline.uses_reserve = True
@@ -156,6 +165,7 @@ class PipelineFactory:
         return reason
 
     def not_enough_nodes(self, replication: int) -> FilesError:
+        """Return the error for a write that reached too few nodes, with the reason for each unavailable node."""
         details = "".join([f"; node {node}: {reason}" for node, reason in sorted(self._unavailable_reasons().items())])
         what = f"The file could not be written to {self.min_replicas(replication)} node(s), and nothing of it is kept{details}"
         if self._is_out_of_space(replication):

@@ -1,7 +1,10 @@
-"""Small files share a block, a pack. While one batch of them is being synced the next gathers: one write, one sync and one
-message for each holder, and one entry of the log for all of them.
+"""Stores many small files in one shared block, which is called a pack.
 
-A pack never loses a holder by a write: when one fails the pack ends as it was, and the batch goes into another.
+While one batch of files is being synced, the next accumulates. A batch costs one write, one sync and one message per holder, and
+its changes share a log entry.
+
+A write never removes a holder from a pack. If a holder fails, the pack is closed at its committed length and the batch is written
+to another pack.
 """
 
 from __future__ import annotations
@@ -24,18 +27,18 @@ from loggos.files.state_machine import ChangeResult
 from loggos.files.store.block_format import IoSizes
 from loggos.files.store.pipeline import PipelineFactory, WritePipeline
 
-ChangeFactory = Callable[[bytes], Command]  # the change that gives these extents to a file
+ChangeFactory = Callable[[bytes], Command]  # builds the change that gives the written extents to a file
 
 
 class _SmallFile(NamedTuple):
     chunks: Sequence[Buffer]
     size: int
     make_change: ChangeFactory
-    sent: asyncio.Future[asyncio.Future[ChangeResult] | ChangeResult | None]  # None: a holder has failed
+    sent: asyncio.Future[asyncio.Future[ChangeResult] | ChangeResult | None]  # None if a holder has failed
 
 
 class SmallFilePacker:
-    """For files of one replication."""
+    """Writes the small files of one replication factor into packs."""
 
     def __init__(
         self, context: FilesContext, sender: ChangeSender, pipelines: PipelineFactory, sizes: IoSizes, replication: int
@@ -56,7 +59,7 @@ class SmallFilePacker:
         context.env.spawner.spawn(self._run(), "packer")
 
     async def store(self, chunks: Sequence[Buffer], size: int, make_change: ChangeFactory) -> int:
-        """Make the bytes durable, then the change. Gives what its rule gave; Refusal."""
+        """Write the bytes durably, then apply the change and return its handler's result. Raises FilesError."""
         until_s, tries = self._loop.time() + PLACEMENT_TIMEOUT_MS / 1000, 0
         while True:
             self._queue.append(small := _SmallFile(chunks, size, make_change, self._loop.create_future()))
@@ -64,13 +67,14 @@ class SmallFilePacker:
             sent, tries = await small.sent, tries + 1
             result = await sent if isinstance(sent, asyncio.Future) else sent
             is_late = self._loop.time() > until_s
-            if result is None and is_late and tries > 2:  # one holder that hangs takes all the time there is
+            # A single hung holder can use up the whole timeout, so try at least three times.
+            if result is None and is_late and tries > 2:
                 raise self._pipelines.not_enough_nodes(self._replication)
             if result is not None and (isinstance(result, int) or result[0] is not ErrorKind.RETRY or is_late or tries > 2):
                 return unwrap_result(result)
 
     def close_if_idle(self) -> None:
-        """Now and then."""
+        """Close the pack if it has been idle for too long or cannot take more files. Called periodically."""
         if self._idle_since_s is not None and self._lease:
             is_unused = self._loop.time() - self._idle_since_s > PACK_IDLE_MS / 1000
             if is_unused or not self._is_open():
@@ -97,7 +101,7 @@ class SmallFilePacker:
         return block is not None and not block.is_sealed and all(blocks.stores[node].accepts_replicas for node in pack.holders)
 
     def _close(self) -> None:
-        """Behind the changes that name what is in it."""
+        """Release the pack's lease. The release is queued after the changes that refer to the pack's contents."""
         if self._lease:
             self._sender.send(ReleaseLease(self._lease))
         self._pack, self._lease = None, 0
@@ -121,6 +125,7 @@ class SmallFilePacker:
             resolve_future(small.sent, self._sender.send(change, waits_forever=False) if pack.is_intact else None)
             offset += small.size
         if committed is not None and size < self._sizes.packet:
-            if len(batch) > 1:  # or the clients fall into three small groups: at the disks, at the log, and on their way
+            # Without this wait, clients split into three small batches: at the disks, at the log, and in transit.
+            if len(batch) > 1:
                 await asyncio.wait([committed], timeout=2 * ROUND_GAP_MS_MAX / 1000)
             await asyncio.sleep(began_s + round_gap_s(len(batch) + len(self._queue)) - self._loop.time())

@@ -1,15 +1,17 @@
-"""Calls between data processes about replicas: frames as between nodes (node/wire.py), many calls on one connection.
+"""The block transfer protocol between data processes. It uses the framing of node/wire.py, and many requests share one
+connection.
 
-    HELLO    first: protocol, the node that is meant, and the cell, as text
-    CREATE   call u64, block u64, offset u64, size u32, flags u8: make the block's file
-    WRITE    the same, and pieces; answered when they are durable
-    READ     the same; answered with what the disk has there
-    STATUS   answered with a Status in msgpack
-    SCRUB    begin a pass
-    DONE     call u64, and what was asked for
-    FAILED   call u64, and why, as text
+    HELLO    the first frame: the protocol version, the intended node and the cluster name, as text
+    CREATE   request id u64, block u64, offset u64, size u32, flags u8; creates the block's file
+    WRITE    the same header, then pieces; answered when they are durable
+    READ     the same header; answered with the bytes on disk
+    STATUS   answered with a DataNodeStatus in MessagePack
+    SCRUB    starts a scrub pass
+    DONE     request id u64, then the result
+    FAILED   request id u64, then the reason as text
 
-A late call harms nothing, so none carries an epoch: a block's bytes never differ, and they count only once the log says so.
+Requests carry no epoch, because a late request is harmless: a block's bytes never change, and they count only once the log has
+committed them.
 """
 
 from __future__ import annotations
@@ -30,12 +32,15 @@ from loggos.node.bulk_frames import BulkFrameReader
 from loggos.node.wire import frame
 
 _CALL: Final = struct.Struct(">QQQIB")
-_BYPASS_CACHE: Final = 1  # flags. A node that does not know _RESERVE reads it as _ONCE, and refuses the write if it is full
+# A request flag. A node that does not know _RESERVE reads it as this flag, and rejects the write if it is full.
+_BYPASS_CACHE: Final = 1
 _RESERVE: Final = 2
 _NUMBER: Final = struct.Struct(">Q")
 
 
 class FrameType(IntEnum):
+    """The frame types of the block transfer protocol."""
+
     HELLO = 1
     CREATE = 2
     WRITE = 3
@@ -47,17 +52,19 @@ class FrameType(IntEnum):
 
 
 class BlockRequest(NamedTuple):
+    """A request to a node's block store."""
+
     kind: FrameType
     block: int = 0
     offset: int = 0
     size: int = 0
     chunks: Sequence[Buffer] = ()
-    bypasses_cache: bool = False  # memory need not keep it: a read is from the disk itself
+    bypasses_cache: bool = False  # Do not keep the data in the page cache, and read it from the disk itself.
     uses_reserve: bool = False  # a write that frees space, which a full disk still accepts
 
 
 class DataNodeStatus(msgspec.Struct, rename="camel"):
-    """What only a node itself knows. The counts are since its data process started."""
+    """A data node's local status, which is not on the log. The counters start at 0 when its data process starts."""
 
     capacity: int = 0
     free: int = 0
@@ -69,14 +76,15 @@ class DataNodeStatus(msgspec.Struct, rename="camel"):
 
 
 class BlockRequestError(LoggosError):
-    """A node did not do what it was called for, or did not say so."""
+    """A block request failed or got no response."""
 
 
 BlockResponse = Buffer | BlockRequestError
-DISK_FULL: Final = "its disk is full"  # as a reason, word for word: trying again will not help
+DISK_FULL: Final = "its disk is full"  # This exact reason signals that a retry will not help.
 
 
 def hello(cluster: str, node: int) -> bytes:
+    """Return the body of the HELLO frame for a connection to this node."""
     return f"blocks 1 {node} {cluster}".encode()
 
 
@@ -107,7 +115,9 @@ class _Endpoint(asyncio.BufferedProtocol):
 
 
 class PeerClient(_Endpoint):
-    """One connection to another node. It takes calls before it is made; once it has ended, all have their answers."""
+    """An outgoing connection to another node. It accepts requests before it is established, and fails all pending ones when it
+    ends.
+    """
 
     def __init__(self, env: Environment, address: tuple[str, int], greeting: bytes) -> None:
         super().__init__(env, self._received)
@@ -129,6 +139,7 @@ class PeerClient(_Endpoint):
         self.write(early)
 
     def call(self, call: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
+        """Send a request. `callback` receives the response or the error."""
         self._count += 1
         self._calls[self._count] = callback
         flags = _BYPASS_CACHE * call.bypasses_cache | _RESERVE * call.uses_reserve
@@ -148,6 +159,7 @@ class PeerClient(_Endpoint):
         self.end("the connection broke")
 
     def end(self, reason: str) -> None:
+        """Close the connection, and fail all pending requests with this reason."""
         self.has_ended = True
         self.abort()
         calls, self._calls = self._calls, {}
@@ -156,8 +168,11 @@ class PeerClient(_Endpoint):
 
 
 class PeerHandler(_Endpoint):
-    """The other end. It reads no further calls while many are being answered, or answers are not taken. `all`: those that are
-    open, and whether each has said hello."""
+    """An incoming connection from another node.
+
+    For backpressure, it stops reading while many requests are in progress or the peer is not reading responses. `all` maps each
+    open connection to whether it has sent HELLO.
+    """
 
     def __init__(
         self,

@@ -1,1 +1,1 @@
-"""WebHDFS: HTTP, its parameters, and one function for each operation."""
+"""The WebHDFS server: HTTP, request parameters, and one function for each operation."""

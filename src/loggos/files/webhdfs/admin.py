@@ -1,4 +1,4 @@
-"""Operations for whoever runs the cluster. But for GETSTATUS they are our own: Hadoop has commands for them, and no WebHDFS."""
+"""The administrative operations. All except GETSTATUS are extensions: Hadoop offers them as commands, but not through WebHDFS."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from loggos.files.webhdfs.http import HttpResponse
 
 
 class _BlockCounts(NamedTuple):
-    """By node. `needed`: blocks that have too few replicas without it."""
+    """Block statistics by node. `needed` counts the blocks that would be under-replicated without the node."""
 
     blocks: Counter[int]
     used: Counter[int]
@@ -34,7 +34,7 @@ async def _count_blocks(call: WebHdfsCall) -> _BlockCounts:
     counts, stores = _BlockCounts(Counter(), Counter(), Counter(), []), call.machine.blocks.stores
     async for block in paced(call.machine.blocks.all.walk()):
         serving = placement.in_service_holders(block, stores)
-        for node in (*block.holders, *block.damaged):  # what is whole of a damaged replica may be the last copy
+        for node in (*block.holders, *block.damaged):  # The intact pieces of a corrupt replica may be the last copy.
             counts.blocks[node] += 1
             counts.used[node] += block.length
             counts.needed[node] += len(serving) - (node in serving) < block.target_replication
@@ -44,12 +44,14 @@ async def _count_blocks(call: WebHdfsCall) -> _BlockCounts:
 
 
 async def fs_status(call: WebHdfsCall) -> HttpResponse:
+    """GETSTATUS: return the capacity, used bytes and free bytes of the nodes that respond."""
     counts, statuses = await _count_blocks(call), await call.files.peers.statuses()
     free, capacity = sum([each.free for each in statuses.values()]), sum([each.capacity for each in statuses.values()])
     return json({"FsStatus": {"used": sum([counts.used[node] for node in statuses]), "remaining": free, "capacity": capacity}})
 
 
 async def nodes(call: WebHdfsCall) -> HttpResponse:
+    """GETNODES: return the state and usage of every data node."""
     counts, statuses, found = await _count_blocks(call), await call.files.peers.statuses(), []
     for node in sorted(call.machine.blocks.stores.keys()):
         store = call.machine.blocks.stores[node]
@@ -67,9 +69,13 @@ async def nodes(call: WebHdfsCall) -> HttpResponse:
 
 
 async def fsck(call: WebHdfsCall) -> HttpResponse:
-    """By what the log knows; the scrubber and readers keep that true. A block is missing when no live node has all of it."""
+    """FSCK: report the missing and under-replicated blocks of a subtree. A block is missing if no live node has an intact
+    replica.
+
+    This reads only the metadata on the log, which the scrubber and readers keep accurate.
+    """
     top, blocks = await call.require_inode(), call.machine.blocks
-    live, under_replicated = dict[int, int](), set[int]()  # replicas, by block; the blocks that have too few for these files
+    live, under_replicated = dict[int, int](), set[int]()  # live replicas by block; the blocks that have too few for these files
     counts = {"damagedReplicas": 0, "missingFiles": 0}
     missing: list[dict[str, object]] = []
     async for path, node in paced(traversal.descendants(call.machine.tree, call.path, top)):
@@ -92,6 +98,7 @@ async def fsck(call: WebHdfsCall) -> HttpResponse:
 
 
 async def set_node(call: WebHdfsCall) -> HttpResponse:
+    """SETNODE: put a data node into service or maintenance, or decommission it."""
     checks.check_superuser(call.by, "setNode")
     if (mode := AdminState.__members__.get(call.required("mode").upper())) is None:
         raise outside_domain("mode", call.text("mode"), "|".join(AdminState.__members__).lower())
@@ -101,6 +108,7 @@ async def set_node(call: WebHdfsCall) -> HttpResponse:
 
 
 async def scrub(call: WebHdfsCall) -> HttpResponse:
+    """SCRUB: start a scrub pass on every live data node."""
     checks.check_superuser(call.by, "scrub")
     await call.files.read_barrier()
     for node in [store.node for store in call.machine.blocks.stores if store.is_live]:
@@ -119,7 +127,7 @@ def _threshold(call: WebHdfsCall) -> float:
 
 
 async def balance(call: WebHdfsCall) -> HttpResponse:
-    """Begins further moves once those under way are done."""
+    """BALANCE: start a round of balancer moves, unless the previous round is still in progress."""
     checks.check_superuser(call.by, "balance")
     threshold, stores = _threshold(call), call.machine.blocks.stores
     counts, statuses = await _count_blocks(call), await call.files.peers.statuses()

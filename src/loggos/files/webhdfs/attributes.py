@@ -1,4 +1,4 @@
-"""Operations on owners, permissions, times, quotas, ACLs and extended attributes."""
+"""The WebHDFS operations on owners, permissions, times, quotas, ACLs and extended attributes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from loggos.files.webhdfs.call import EMPTY, LONG_MAX, Operations, WebHdfsCall, 
 from loggos.files.webhdfs.http import HttpResponse
 
 _ACL_ENTRY: Final = re.compile(r"(default:)?(user|group|mask|other):[A-Za-z0-9._-]{0,255}:([r-][w-][x-])?")
-_ACL_DOMAIN: Final = "(default:)?(user|group|mask|other):[[A-Za-z_][A-Za-z0-9._-]]*:([rwx-]{3})?"  # as Hadoop's message has it
+_ACL_DOMAIN: Final = "(default:)?(user|group|mask|other):[[A-Za-z_][A-Za-z0-9._-]]*:([rwx-]{3})?"  # as in Hadoop's error message
 _SPACES: Final = ("user", "trusted", "security", "system", "raw")
 _ENCODINGS: Final[dict[str, Callable[[bytes], str]]] = {
     "TEXT": lambda value: f'"{value.decode(errors="replace")}"',
@@ -52,7 +52,7 @@ def _times(call: WebHdfsCall) -> UserChange:
 
 
 def _quota(call: WebHdfsCall) -> UserChange:
-    """The largest long leaves one as it is."""
+    """Parse SETQUOTA. As in HDFS, the largest Java long leaves a quota unchanged."""
     names, space = (call.number(name, LONG_MAX, -1) for name in ("namespacequota", "storagespacequota"))
     if not names:
         raise invalid_parameter("namespacequota", "A directory counts itself: give 1 or more, or -1 for no quota.")
@@ -75,6 +75,7 @@ def _acl(edit: AclEdit, call: WebHdfsCall) -> UserChange:
 
 
 async def acl_status(call: WebHdfsCall) -> HttpResponse:
+    """GETACLSTATUS: return the inode's ACL."""
     node = await call.require_inode()
     shape = {"entries": node.acl, "group": node.group, "owner": node.owner, "permission": f"{node.mode:o}"}
     return json({"AclStatus": shape | {"stickyBit": bool(node.mode & STICKY)}})
@@ -121,6 +122,7 @@ async def _xattrs(call: WebHdfsCall) -> dict[str, bytes]:
 
 
 async def get_xattrs(call: WebHdfsCall) -> HttpResponse:
+    """GETXATTRS: return the named extended attributes, or all that the caller may see."""
     if (encode := _ENCODINGS.get(call.required("encoding").upper())) is None:
         raise outside_domain("encoding", call.text("encoding"), "|".join(_ENCODINGS))
     names, xattrs = list(dict.fromkeys(map(_xattr_name, call.all_values("xattr.name")))), await _xattrs(call)
@@ -132,6 +134,7 @@ async def get_xattrs(call: WebHdfsCall) -> HttpResponse:
 
 
 async def list_xattrs(call: WebHdfsCall) -> HttpResponse:
+    """LISTXATTRS: return the names of the extended attributes that the caller may see."""
     return json({"XAttrNames": msgspec.json.encode(list(await _xattrs(call))).decode()})
 
 

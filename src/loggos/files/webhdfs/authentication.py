@@ -1,5 +1,8 @@
-"""Who asks. Authentication has its place here; without it `user.name` is believed from this machine, and from the networks that
-the configuration trusts. Whoever gives no name is dr.who, as in Hadoop."""
+"""Identifies the caller of a request, like Hadoop's simple authentication.
+
+The parameter `user.name` is trusted only from loopback and from the networks that the configuration lists. A request without it
+runs as dr.who, as in Hadoop.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +24,15 @@ _NAME: Final = re.compile(r"^[A-Za-z_][A-Za-z0-9._-]*[$]?$")
 
 
 class Authenticator:
+    """Maps the peer address, `user.name` and `doas` to a caller. `authenticate` caches the results."""
+
     def __init__(self, section: FilesConfig, superuser: str) -> None:
         self._groups, self._superuser = section.groups, superuser
         self._trusted = [ipaddress.ip_network(network, strict=False) for network in section.trusted]
         self.authenticate = lru_cache(1024)(self._authenticate)
 
     def _authenticate(self, peer: str, user: str, doas: str) -> Caller:
-        """Refusal."""
+        """Return the caller. Raises FilesError if a name is invalid, the peer is not trusted, or impersonation is not allowed."""
         for parameter, name in (("user.name", user), ("doas", doas)):
             if name and name != self._superuser and (len(name) > NAME_BYTES_MAX or not _NAME.fullmatch(name)):
                 raise outside_domain(parameter, name, _NAME.pattern)

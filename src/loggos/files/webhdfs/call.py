@@ -1,6 +1,7 @@
-"""One call of WebHDFS: who asks, about which path, with which parameters; and the replies that all operations give.
+"""A parsed WebHDFS request, with its caller, path and parameters, and the responses that all operations share.
 
-Parameters are taken in any case, and of two the first. One that is empty or "null" is absent, as Java's client writes it.
+Parameter names are case-insensitive, and the first of two duplicates counts. An empty value counts as absent, and so does "null"
+for a number, which is how Hadoop's Java client writes it.
 """
 
 from __future__ import annotations
@@ -35,28 +36,33 @@ Default = TypeVar("Default")
 
 
 def json(value: object, status: int = 200) -> HttpResponse:
+    """Return a response with a JSON body."""
     return HttpResponse(status, (msgspec.json.encode(value),), JSON)
 
 
 def boolean(value: object) -> HttpResponse:
+    """Return WebHDFS's boolean response."""
     return json({"boolean": bool(value)})
 
 
 def error_reply(error: FilesError) -> HttpResponse:
+    """Return the RemoteException response for an error."""
     remote_exception = {"exception": error.kind.class_name, "javaClassName": error.kind.value, "message": error.reason}
     return json({"RemoteException": remote_exception}, _STATUSES.get(error.kind, 403))
 
 
 def invalid_parameter(name: str, reason: str) -> FilesError:
+    """Return Hadoop's error for an invalid parameter."""
     return FilesError(ErrorKind.ARGUMENT, f'Invalid value for webhdfs parameter "{name}": {ErrorKind.ARGUMENT.value}: {reason}')
 
 
 def outside_domain(name: str, value: str, domain: str) -> FilesError:
+    """Return Hadoop's error for a parameter that does not match its pattern."""
     return invalid_parameter(name, f'Invalid value: "{value}" does not belong to the domain {domain}')
 
 
 def unquote_url(text: str) -> str:
-    """Of a URL, which was read as Latin-1."""
+    """Percent-decode a part of a URL that was read as Latin-1, and interpret it as UTF-8."""
     return text if text.isascii() and "%" not in text else unquote_to_bytes(text.encode("latin-1")).decode(errors="replace")
 
 
@@ -67,11 +73,12 @@ def _pairs(query: str) -> list[tuple[str, str]]:
 
 @lru_cache(HTTP_PARSE_CACHE_SIZE)
 def parameters(query: str) -> Mapping[str, str]:
+    """Parse a query string into values by lower-case name."""
     return dict(reversed(_pairs(query)))
 
 
 class WebHdfsCall:
-    """`by`: the door sets it. Whatever reads a parameter raises Refusal."""
+    """One WebHDFS request. The server sets `by` after authentication. Methods that parse a parameter raise FilesError."""
 
     __slots__ = ("query", "by", "files", "params", "machine", "op", "path", "request")
     by: Caller
@@ -84,23 +91,28 @@ class WebHdfsCall:
         self.path = check(unquote_url(path) or "/")
 
     def text(self, name: str) -> str:
+        """Return a parameter's value, or "" if it is absent."""
         return self.params.get(name, "")
 
     def all_values(self, name: str) -> list[str]:
+        """Return all non-empty values of a repeated parameter."""
         return [value for each, value in _pairs(self.query) if each == name and value]
 
     def required(self, name: str) -> str:
+        """Return the value of a parameter that must be present."""
         if not self.text(name):
             raise FilesError(ErrorKind.ARGUMENT, f"Required param {name} for op: {self.op} is null or empty")
         return self.params[name]
 
     def flag(self, name: str, default: bool = False) -> bool:
+        """Parse a boolean parameter."""
         text = self.text(name).lower()
         if text not in ("", "true", "false"):
             raise invalid_parameter(name, f'Failed to parse "{self.params[name]}" to Boolean.')
         return text == "true" if text else default
 
     def number(self, name: str, default: Default, minimum: int = 0, maximum: int = LONG_MAX, radix: int = 10) -> int | Default:
+        """Parse an integer parameter and check its range."""
         text = self.text(name)
         if text in ("", "null"):
             return default
@@ -114,25 +126,26 @@ class WebHdfsCall:
         return value
 
     def mode(self, name: str, default: Default) -> int | Default:
+        """Parse an octal permission parameter."""
         return self.number(name, default, maximum=0o1777, radix=8)
 
     def words(self, name: str, known: tuple[str, ...]) -> list[str]:
-        """With commas between them."""
+        """Parse a comma-separated parameter whose values must be among `known`."""
         words = [word.strip().upper() for word in self.text(name).split(",") if word.strip()]
         if any(word not in known for word in words):
             raise invalid_parameter(name, f'"{self.params[name]}" is not of {", ".join(known)}.')
         return words
 
     def lookup(self) -> Inode | None:
-        """At its path, in this node's copy as it is."""
+        """Return the inode at the path from the local state, which may be stale, or None."""
         return self.machine.snapshots.find(self.by, self.path)
 
     async def require_inode(self) -> Inode:
-        """What is at its path for certain."""
+        """Return the inode at the path after a read barrier. Raises FilesError if there is none."""
         await self.files.read_barrier()
         if (node := self.lookup()) is None:
             raise file_not_found(self.path)
         return node
 
 
-Operations = dict[tuple[str, str], Callable[[WebHdfsCall], Awaitable[HttpResponse]]]  # by method and op
+Operations = dict[tuple[str, str], Callable[[WebHdfsCall], Awaitable[HttpResponse]]]  # by HTTP method and op

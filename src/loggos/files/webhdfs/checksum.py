@@ -1,5 +1,8 @@
-"""The checksum by which Hadoop compares files, worked out from the bytes: the MD5 of the blocks' MD5s, each over the CRC-32C of
-every 512 bytes. Blocks are counted by the file's block size, however it is stored."""
+"""Hadoop's file checksum, computed from the file's bytes.
+
+It is the MD5 of the blocks' MD5s, each of which covers the CRC-32C of every 512 bytes. Block boundaries follow the file's block
+size, regardless of how the file is stored.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,8 @@ CHUNK_BYTES: Final = 512
 
 
 class FileChecksum:
+    """Computes the checksum of one file incrementally."""
+
     def __init__(self, block_size: int) -> None:
         self._per_block = block_size // CHUNK_BYTES
         self._blocks: list[hashlib._Hash] = []
@@ -20,6 +25,7 @@ class FileChecksum:
         self._rest = b""
 
     def add(self, data: bytes) -> None:
+        """Add the next bytes of the file."""
         data = self._rest + data
         whole = len(data) - len(data) % CHUNK_BYTES
         self._take([crc32c(data[at : at + CHUNK_BYTES]) for at in range(0, whole, CHUNK_BYTES)])
@@ -35,7 +41,10 @@ class FileChecksum:
             self._chunks += len(taken)
 
     def to_json(self) -> dict[str, object]:
-        """At the end. Java sums and sends whole buffers, which hold 32 bytes and double: hence the zeros."""
+        """Finish the checksum and return its JSON object.
+
+        Hadoop hashes and sends whole buffers, which start at 32 bytes and double in size. The zero padding reproduces that.
+        """
         self._take([crc32c(self._rest)] if self._rest else [])
         digests = b"".join([block.digest() for block in self._blocks])
         whole = hashlib.md5(digests.ljust(max(32, 1 << (len(digests) - 1).bit_length()), b"\0"), usedforsecurity=False).digest()

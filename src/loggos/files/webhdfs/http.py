@@ -1,7 +1,8 @@
-"""HTTP/1.1 for one connection (RFC 9112): requests one after another, bodies by length or in chunks, nothing copied.
+"""An HTTP/1.1 server connection (RFC 9112) with sequential requests, fixed-length or chunked bodies, and no copying.
 
-Our own, because a body's bytes must reach the disk and the peers as the socket gave them, and a small request must cost tens of
-microseconds. Framing that two parsers could read differently is refused. Knows nothing of files.
+Loggos has its own implementation because a body must reach the disk and the peers in the buffers that the socket returned, and a
+small request must cost only tens of microseconds. Framing that two parsers could read differently is rejected. This module is
+independent of the file system.
 """
 
 from __future__ import annotations
@@ -25,17 +26,21 @@ _LINE: Final = re.compile(r"(?:\r\n)?([A-Z]+) ([^\x00-\x20\x7f]+) HTTP/1\.([01])
 _HEADERS: Final = re.compile(r"(?:\r\n[!#-'*+.0-9A-Z^-z|~-]+:[^\r\n\x00]*)*")
 _CHUNK: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[^\r\n]*)?")
 _LENGTH: Final = re.compile(r"[0-9]{1,18}")
-_NEXT: Final = re.compile(rb"[\r\n]*(?:[A-Z]{0,7}\Z|[A-Z]{3,7} )")  # what may follow a body: nothing, or a request
+_NEXT: Final = re.compile(rb"[\r\n]*(?:[A-Z]{0,7}\Z|[A-Z]{3,7} )")  # Only another request may follow a body.
 _COMMON_HEADERS: Final = "Server: Loggos\r\nCache-Control: no-cache\r\nX-Content-Type-Options: nosniff\r\n"
 _STATUS_LINES: Final = {int(status): f"HTTP/1.1 {status.value} {status.phrase}\r\n{_COMMON_HEADERS}" for status in HTTPStatus}
 
 
 class ClientDisconnected(ClientError):
-    """The client is, or has stopped in the middle of a request."""
+    """The client closed the connection or stalled in the middle of a request."""
 
 
 class HttpResponse(NamedTuple):
-    """`rest`: follows `body`, and makes it `size` long, if that is known; a ClientError from it breaks the connection."""
+    """An HTTP response.
+
+    `rest` streams more data after `body`, and `size` is the total length if it is known. A ClientError from `rest` aborts the
+    connection.
+    """
 
     status: int = 200
     body: Sequence[Buffer] = ()
@@ -46,7 +51,7 @@ class HttpResponse(NamedTuple):
 
 
 class HttpRequest:
-    """Its head, and its body as uploads.Source. `headers`: by names in small letters. FrameError: it is no HTTP."""
+    """A request's head, and its body as an `UploadSource`. Header names are in lower case. Raises FrameError for invalid HTTP."""
 
     __slots__ = (
         "_held", "_held_bytes", "_left", "announced", "awaits_continue", "closes", "connection", "has_ended", "headers",
@@ -65,9 +70,11 @@ class HttpRequest:
         self._held_bytes = 0
 
     def has_arrived(self, size: int) -> bool:
+        """Return whether `ends_within` can answer without waiting."""
         return (self.announced is not None and self.announced >= size) or self._gather(size)
 
     async def ends_within(self, size: int, timeout_s: float) -> bool:
+        """Return whether the body is shorter than `size` bytes and arrives completely within the timeout."""
         if self.announced is not None and self.announced >= size:
             return False
         if not self._gather(size):
@@ -77,6 +84,7 @@ class HttpRequest:
         return self.has_ended
 
     async def take(self, size: int) -> tuple[list[Buffer], int]:
+        """Return the next `size` bytes of the body, or fewer at its end, and their count."""
         await self._fill(size)
         assert self._held_bytes <= size
         if self.has_ended and not _NEXT.match(self.connection.peek(16)):
@@ -85,7 +93,7 @@ class HttpRequest:
         return taken
 
     async def skip(self) -> None:
-        """The rest. FrameError would be a second reply, so it is Gone."""
+        """Discard the rest of the body. A framing error raises ClientDisconnected, because the response was already sent."""
         try:
             while not self.has_ended:
                 self._held, self._held_bytes = [], 0
@@ -98,7 +106,7 @@ class HttpRequest:
             await self.connection.wait_for_data()
 
     def _gather(self, size: int) -> bool:
-        """From what has come. Is so much held, or all?"""
+        """Consume received data without waiting. Returns whether `size` bytes or the rest of the body are held."""
         if self.awaits_continue:
             self.awaits_continue = False
             self.connection.write([b"HTTP/1.1 100 Continue\r\n\r\n"])
@@ -132,7 +140,7 @@ class HttpRequest:
 
 @lru_cache(HTTP_PARSE_CACHE_SIZE)
 def _headers(text: str, is_http_10: bool) -> tuple[Mapping[str, str], int | None, bool, bool]:
-    """And the body's size, whether the connection is to end, and whether the client waits for 100 Continue."""
+    """Return the headers, the body's size, whether to close the connection, and whether the client expects 100 Continue."""
     if not _HEADERS.fullmatch(text):
         raise FrameError("A header is folded, has no name, or has a blank before its colon: correct the request")
     headers: dict[str, str] = {}
@@ -154,8 +162,11 @@ def _announced(headers: dict[str, str]) -> int | None:
 
 
 class HttpConnection(asyncio.Protocol):
-    """`answer` is called for each request, `refuse` for what is none. `all`: those that are open. `waits_since_s`: for the
-    client; None while the server works. `is_idle`: between two requests."""
+    """One client connection.
+
+    `answer` is called for each request, and `reject` for invalid HTTP. `all` holds the open connections. `waits_since_s` is when
+    the connection began to wait for its client, or None while the server is working. `is_idle` is true between two requests.
+    """
 
     def __init__(
         self,
@@ -168,7 +179,7 @@ class HttpConnection(asyncio.Protocol):
         self.waits_since_s: float | None = None
         self.is_idle = True
         self._received: deque[bytes] = deque()
-        self._at = self._received_bytes = 0  # how much of the first is used; of all, unused
+        self._at = self._received_bytes = 0  # the consumed bytes of the first buffer; the unconsumed bytes of all buffers
         self._waiter: asyncio.Future[None] | None = None
         self._has_eof = self._is_paused = self._is_write_paused = False
 
@@ -191,7 +202,7 @@ class HttpConnection(asyncio.Protocol):
     def eof_received(self) -> bool:
         self._has_eof = True
         self._wake()
-        return True  # it may still wait for its reply
+        return True  # A client that has half-closed may still be waiting for its response.
 
     def connection_lost(self, error: Exception | None) -> None:
         self._has_eof, self._is_write_paused = True, False
@@ -216,9 +227,10 @@ class HttpConnection(asyncio.Protocol):
         finally:
             self._waiter = self.waits_since_s = None
 
-    # --- bytes -----------------------------------------------------------------------------------------------------------------
+    # --- reading and writing ----------------------------------------------------------------------------------------------------
 
     async def wait_for_data(self) -> None:
+        """Wait for the next event on the connection. Raises ClientDisconnected if no more data can arrive."""
         if self._has_eof or self.transport.is_closing():
             raise ClientDisconnected
         if self._is_paused:
@@ -227,7 +239,7 @@ class HttpConnection(asyncio.Protocol):
         await self._wait()
 
     def read_some(self, size: int) -> Buffer:
-        """At most so much of what has come."""
+        """Consume and return up to `size` bytes that have already arrived."""
         if not self._received:
             return b""
         part = memoryview(self._received[0])[self._at : self._at + size]
@@ -235,10 +247,11 @@ class HttpConnection(asyncio.Protocol):
         return part
 
     def peek(self, size: int) -> bytes:
+        """Return up to `size` bytes of the first buffer without consuming them."""
         return self._received[0][self._at : self._at + size] if self._received else b""
 
     def read_until(self, end: bytes) -> bytes | None:
-        """What stands before it, once that has come."""
+        """Consume the data through the delimiter `end` and return what precedes it, or None if the delimiter has not arrived."""
         while self._received:
             first, at = self._received[0], self._at
             if (found := first.find(end, at, at + HTTP_HEAD_BYTES_MAX)) >= 0:
@@ -260,6 +273,7 @@ class HttpConnection(asyncio.Protocol):
             self._at = 0
 
     def write(self, buffers: Sequence[Buffer]) -> None:
+        """Send the buffers. Raises ClientDisconnected if the connection is closing."""
         if self.transport.is_closing():
             raise ClientDisconnected
         self.transport.writelines(buffers)
@@ -270,7 +284,7 @@ class HttpConnection(asyncio.Protocol):
         try:
             while await self._exchange():
                 if self._received:
-                    await asyncio.sleep(0)  # who sends requests ahead does not keep the loop
+                    await asyncio.sleep(0)  # A client that pipelines requests must not starve the event loop.
         except FrameError as error:
             with suppress(ClientDisconnected):
                 reply = self._reject(str(error))
@@ -279,12 +293,14 @@ class HttpConnection(asyncio.Protocol):
             pass
         except ClientError:
             self.transport.abort()
-        self.waits_since_s = self._loop.time()  # for it to take the rest
+        self.waits_since_s = self._loop.time()  # The client has yet to read the buffered data.
         self.transport.close()
 
     async def _exchange(self) -> bool:
-        """Gives whether another may follow. A body that was not wanted is read and dropped: most clients look for the reply only
-        when they have sent all."""
+        """Serve one request, and return whether the connection stays open.
+
+        An unused body is read and discarded, because most clients read the response only after they have sent everything.
+        """
         self.is_idle = True
         while (head := self.read_until(b"\r\n\r\n")) is None:
             if self.peek(1) == b"\x16":

@@ -1,4 +1,4 @@
-"""Files, folders and blocks in the JSON of WebHDFS, with keys in Hadoop's order."""
+"""The JSON objects of WebHDFS for files, directories and blocks, with their keys in Hadoop's order."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ JsonObject = dict[str, Any]
 
 
 def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObject:
+    """Return the FileStatus object of an inode."""
     file = node if isinstance(node, File) else None
     shape = {
         "accessTime": node.accessed_ms,
@@ -43,7 +44,7 @@ def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObje
 
 
 def blocks_of(files: FileService, file: File, start: int, end: int) -> Iterator[tuple[Block, int, int]]:
-    """Those that touch the range, each with the offset and length of what it holds of the file."""
+    """Yield each block that overlaps a byte range of the file, with the file offset and the length of its extent."""
     offset = 0
     for number, _, size in extents.unpack(file.extents):
         if offset + size > start and offset < max(end, start + 1):
@@ -63,6 +64,7 @@ def _datanodes(files: FileService, block: Block) -> list[JsonObject]:
 
 
 def location(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
+    """Return the BlockLocation object of one extent."""
     nodes = _datanodes(files, block)
     return {
         "topologyPaths": [f"{node['networkLocation']}/{node['name']}" for node in nodes],
@@ -77,11 +79,11 @@ def location(files: FileService, block: Block, offset: int, size: int) -> JsonOb
 
 
 def located_block(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
-    """The private form, which Java's clients before 3.4 ask for."""
+    """Return the LocatedBlock object of one extent. Hadoop's Java clients before 3.4 request this private form."""
     nodes = _datanodes(files, block)
     return {
         "block": {"blockId": block.id, "blockPoolId": files.context.config.cell, "generationStamp": 1, "numBytes": size},
-        "blockToken": {"urlString": "AAAAAA"},  # an empty one
+        "blockToken": {"urlString": "AAAAAA"},  # an empty token
         "cachedLocations": [],
         "isCorrupt": not block.holders,
         "locations": nodes,

@@ -1,4 +1,8 @@
-"""Operations that tell what is there. Each takes a read barrier first: WebHDFS says nothing of what its client has seen."""
+"""The WebHDFS operations that read metadata.
+
+Each read of the namespace waits for a read barrier first, because a WebHDFS request does not state what its client has already
+seen.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +30,7 @@ def _status(call: WebHdfsCall, node: Inode, name: str = "") -> json_objects.Json
 
 
 async def file_status(call: WebHdfsCall) -> HttpResponse:
+    """GETFILESTATUS: return the status of a file or directory."""
     node = await call.require_inode()
     shape = _status(call, node)
     if isinstance(node, File) and call.flag("truncations"):  # lets a reader tell an append from a truncate and append
@@ -34,7 +39,7 @@ async def file_status(call: WebHdfsCall) -> HttpResponse:
 
 
 def _page(call: WebHdfsCall, after: str) -> tuple[Inode, list[json_objects.JsonObject]]:
-    """What is listed, and its entries behind that name."""
+    """Return the listed inode, and one page of its entries after the name `after`."""
     node = call.lookup()
     if node is None:
         raise FilesError(ErrorKind.NOT_FOUND, f"File {call.path} does not exist.")
@@ -53,7 +58,7 @@ def _lines(page: list[json_objects.JsonObject]) -> bytes:
 
 
 async def list_status(call: WebHdfsCall) -> HttpResponse:
-    """A long one page by page, as the client takes it."""
+    """LISTSTATUS: list a directory. A long listing is streamed page by page as the client reads it."""
     begin, end = b'{"FileStatuses":{"FileStatus":[\n', b"\n]}}\n"
 
     async def rest(page: list[json_objects.JsonObject]) -> AsyncIterator[list[bytes]]:
@@ -73,6 +78,7 @@ async def list_status(call: WebHdfsCall) -> HttpResponse:
 
 
 async def list_batch(call: WebHdfsCall) -> HttpResponse:
+    """LISTSTATUS_BATCH: return one page of a listing, and the number of remaining entries."""
     await call.files.read_barrier()
     node, page = _page(call, call.text("startafter"))
     left = _listing_source(call).count_after(node, page[-1]["pathSuffix"]) if page and isinstance(node, Directory) else 0
@@ -88,19 +94,23 @@ async def _quota_fields(call: WebHdfsCall) -> tuple[Inode, json_objects.JsonObje
 
 
 async def content_summary(call: WebHdfsCall) -> HttpResponse:
+    """GETCONTENTSUMMARY: return the usage totals and quotas of a subtree."""
     node, shape = await _quota_fields(call)
     sums, policy = usage(node), "Replicated" if isinstance(node, File) else ""
     shape |= {"directoryCount": sums.folders, "ecPolicy": policy, "fileCount": sums.files, "length": sums.length}
-    shape |= {f"snapshot{what}": 0 for what in ("DirectoryCount", "FileCount", "Length", "SpaceConsumed")}  # none is in the sums
+    # The totals exclude snapshots.
+    shape |= {f"snapshot{what}": 0 for what in ("DirectoryCount", "FileCount", "Length", "SpaceConsumed")}
     return json({"ContentSummary": dict(sorted(shape.items()))})
 
 
 async def quota_usage(call: WebHdfsCall) -> HttpResponse:
+    """GETQUOTAUSAGE: return the quotas of a subtree and their usage."""
     node, shape = await _quota_fields(call)
     return json({"QuotaUsage": {"fileAndDirectoryCount": usage(node).names, **shape}})
 
 
 async def block_locations(call: WebHdfsCall) -> HttpResponse:
+    """GETFILEBLOCKLOCATIONS and GET_BLOCK_LOCATIONS: return the nodes that hold a byte range of a file."""
     start, files = call.number("offset", 0), call.files
     end = start + call.number("length", LONG_MAX)
     file = checks.require_file(await call.require_inode(), call.path)
@@ -122,6 +132,7 @@ async def block_locations(call: WebHdfsCall) -> HttpResponse:
 
 
 async def check_access(call: WebHdfsCall) -> HttpResponse:
+    """CHECKACCESS: fail unless the caller has the given permissions."""
     if (action := call.required("fsaction")) not in acls.PERMISSION_STRINGS:
         raise outside_domain("fsaction", action, "[r-][w-][x-]")
     checks.check_access(call.by, await call.require_inode(), call.path, acls.PERMISSION_STRINGS.index(action))
@@ -129,14 +140,17 @@ async def check_access(call: WebHdfsCall) -> HttpResponse:
 
 
 async def home(call: WebHdfsCall) -> HttpResponse:
+    """GETHOMEDIRECTORY: return the caller's home directory."""
     return json({"Path": trash.home(call.by.user)})
 
 
 async def trash_root(call: WebHdfsCall) -> HttpResponse:
+    """GETTRASHROOT: return the caller's trash directory."""
     return json({"Path": trash.root(call.by.user)})
 
 
 async def trash_roots(call: WebHdfsCall) -> HttpResponse:
+    """GETTRASHROOTS: return the caller's trash directory if it exists, or those of all users for the superuser."""
     await call.files.read_barrier()
     tree, of_all = call.machine.tree, call.flag("allusers") and call.by.is_super
     found = [
@@ -149,6 +163,7 @@ async def trash_roots(call: WebHdfsCall) -> HttpResponse:
 
 
 async def server_defaults(call: WebHdfsCall) -> HttpResponse:
+    """GETSERVERDEFAULTS: return the configured defaults."""
     section = call.files.context.section
     shape = {
         "replication": section.replication,
@@ -160,7 +175,7 @@ async def server_defaults(call: WebHdfsCall) -> HttpResponse:
         "trashInterval": section.trash_minutes,
         "keyProviderUri": "",
         "blockSize": section.block_bytes,
-        "bytesPerChecksum": 512,  # of GETFILECHECKSUM
+        "bytesPerChecksum": 512,  # as GETFILECHECKSUM uses it
     }
     return json({"FsServerDefaults": shape})
 

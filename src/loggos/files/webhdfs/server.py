@@ -1,4 +1,4 @@
-"""The port for WebHDFS: keeps its connections within bounds, turns requests into calls, and finds their operations."""
+"""The WebHDFS server. It limits connections, authenticates requests, and routes them to their operations."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class _RejectedConnection(asyncio.Protocol):
 
 
 class WebHdfsServer:
-    """`calls`: by operation. `refusals`: by exception."""
+    """Serves WebHDFS on one node. `calls` counts requests by operation, and `errors` counts errors by exception."""
 
     def __init__(self, files: FileService, connections_max: int) -> None:
         self._files, self._connections_max = files, connections_max
@@ -51,7 +51,11 @@ class WebHdfsServer:
         self.calls, self.errors = Counter[str](), Counter[str]()
 
     def connection(self) -> asyncio.Protocol:
-        """Where there is no room, the one that has waited longest for its client makes way: an idle one if there is any."""
+        """Return the protocol for an incoming connection.
+
+        At the limit, the connection that has waited longest for its client is closed, preferably an idle one. If none is waiting,
+        the incoming connection is rejected.
+        """
         if len(self.connections) >= self._connections_max:
             waiting = [each for each in self.connections if each.waits_since_s is not None]
             if not waiting:
@@ -66,7 +70,7 @@ class WebHdfsServer:
         connection.transport.abort()
 
     async def close_idle_connections(self) -> None:
-        """For ever."""
+        """Close connections that have waited for their client for HTTP_IDLE_TIMEOUT_MS. Runs forever."""
         while True:
             await asyncio.sleep(HTTP_IDLE_TIMEOUT_MS / 10_000)
             old_s = self._files.env.loop.time() - HTTP_IDLE_TIMEOUT_MS / 1000
@@ -83,7 +87,7 @@ class WebHdfsServer:
             return error_reply(refusal)
         except (ClientError, InternalError):
             raise
-        except Exception as error:  # no request ends the process that others' files and topics are in
+        except Exception as error:  # A request must not crash the process, which also serves other clients' files and topics.
             logger.exception("a request of WebHDFS has failed: %s %.200r", request.method, request.target)
             return error_reply(
                 FilesError(ErrorKind.UNKNOWN, f"This node failed at the request ({error!r}): report that, with its log")
@@ -125,7 +129,7 @@ class WebHdfsServer:
         call.by = replace(call.by, token=token)
 
     async def _path_of(self, number: int) -> str:
-        """Nothing is kept by id, so this takes as long as the tree is large."""
+        """Return the path of the inode with this id. There is no index by id, so this scans the tree."""
         await self._files.read_barrier()
         tree = self._files.machine.tree
         async for path, node in paced(traversal.descendants(tree, "/", tree.root)):

@@ -1,4 +1,4 @@
-"""Operations on snapshots."""
+"""The WebHDFS operations on snapshots."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from loggos.files.webhdfs.http import HttpResponse
 
 
 def _path(call: WebHdfsCall, name: str) -> str:
-    """Refusal: no snapshot can be called so."""
+    """Return the path of a snapshot. Raises FilesError if the name is invalid."""
     if "/" in name or name == paths.SNAPSHOTS or len(name.encode()) > NAME_BYTES_MAX:
         reason = f'contain "/", be "{paths.SNAPSHOTS}", or have more than {NAME_BYTES_MAX} bytes'
         raise FilesError(ErrorKind.HADOOP_ARGUMENT, f"Snapshot name cannot {reason}: {name}")
@@ -25,11 +25,13 @@ def _path(call: WebHdfsCall, name: str) -> str:
 
 
 async def allow(call: WebHdfsCall) -> HttpResponse:
+    """ALLOWSNAPSHOT and DISALLOWSNAPSHOT: set whether a directory is snapshottable."""
     await call.files.sender.submit(AllowSnapshots(call.by, call.path, call.op == "ALLOWSNAPSHOT"))
     return EMPTY
 
 
 async def take(call: WebHdfsCall) -> HttpResponse:
+    """CREATESNAPSHOT: take a snapshot and return its path. The default name is made from the time in UTC."""
     seconds, ms = divmod(call.files.env.clock.wall_ms(), 1000)
     name = call.text("snapshotname") or f"s{datetime.fromtimestamp(seconds, UTC):%Y%m%d-%H%M%S}.{ms:03}"
     path = _path(call, name)
@@ -38,12 +40,14 @@ async def take(call: WebHdfsCall) -> HttpResponse:
 
 
 async def rename(call: WebHdfsCall) -> HttpResponse:
+    """RENAMESNAPSHOT: rename a snapshot."""
     _path(call, name := call.required("snapshotname"))
     await call.files.sender.submit(RenameSnapshot(call.by, call.path, call.required("oldsnapshotname"), name))
     return EMPTY
 
 
 async def drop(call: WebHdfsCall) -> HttpResponse:
+    """DELETESNAPSHOT: delete a snapshot."""
     await call.files.sender.submit(DropSnapshot(call.by, call.path, call.required("snapshotname")))
     return EMPTY
 
@@ -57,12 +61,12 @@ async def _snapshottable_directory(call: WebHdfsCall) -> Directory:
 
 
 async def list_snapshots(call: WebHdfsCall) -> HttpResponse:
-    """Page by page, each behind a barrier of its own."""
+    """GETSNAPSHOTLIST: list a directory's snapshots. Each page is read after its own read barrier."""
     found, after = list[json_objects.JsonObject](), ""
     while page := call.machine.snapshots.page(await _snapshottable_directory(call), after, LISTING_ENTRIES):
         found += [
             {"deletionStatus": "ACTIVE", "dirStatus": json_objects.status(each, name), "fullPath": _path(call, name)}
-            | {"snapshotID": each.key % (1 << 31)}  # an int for Java
+            | {"snapshotID": each.key % (1 << 31)}  # must fit a Java int
             for name, each in page
         ]
         after = page[-1][0]
@@ -70,7 +74,7 @@ async def list_snapshots(call: WebHdfsCall) -> HttpResponse:
 
 
 async def list_snapshottable(call: WebHdfsCall) -> HttpResponse:
-    """Those of the caller."""
+    """GETSNAPSHOTTABLEDIRECTORYLIST: list the caller's snapshottable directories, or all of them for the superuser."""
     await call.files.read_barrier()
     snapshots, found = call.machine.snapshots, []
     for path in sorted(allowed.path for allowed in snapshots.snapshottable):
@@ -82,7 +86,7 @@ async def list_snapshottable(call: WebHdfsCall) -> HttpResponse:
 
 
 def _state(call: WebHdfsCall, name: str) -> Directory:
-    """Without a name, the present one."""
+    """Return the directory as it is in the named snapshot, or as it is currently if the name is empty or "."."""
     state = call.machine.snapshots.find(call.by, _path(call, name) if name not in ("", ".") else call.path)
     if not isinstance(state, Directory):
         raise FilesError(ErrorKind.SNAPSHOT, f"Cannot find the snapshot of directory {call.path} with name {name}")
@@ -90,7 +94,10 @@ def _state(call: WebHdfsCall, name: str) -> Directory:
 
 
 async def snapshot_diff(call: WebHdfsCall) -> HttpResponse:
-    """It names what lies anywhere below, so the caller must be allowed to read every folder."""
+    """GETSNAPSHOTDIFF: compare two states of a directory.
+
+    The report reveals names anywhere in the subtree, so the caller needs read permission on every directory.
+    """
     await _snapshottable_directory(call)
     tree, names = call.machine.tree, (call.text("oldsnapshotname"), call.text("snapshotname"))
     states = [_state(call, name) for name in names]

@@ -1,6 +1,10 @@
-"""The operations that move bytes. Hadoop takes two steps for them, at two servers; here the first points back at the same node,
-under the name by which the client reached it. The second is known by `namenoderpcaddress`, as at a DataNode; `data=true`, as at
-HttpFS, leaves the first out. The second trusts nothing of the first, so that needs no barrier unless it refuses.
+"""The WebHDFS operations that transfer data: CREATE, APPEND, OPEN and GETFILECHECKSUM.
+
+In Hadoop each takes two requests, the first to the NameNode and the second to a DataNode. Here the first request redirects to the
+same node, under the host name that the client used. The parameter `namenoderpcaddress` identifies the second request, as at a
+DataNode. `data=true` skips the first request, as in HttpFS.
+
+The second request repeats every check, so the first needs a read barrier only before it returns an error.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ _CREATE_FLAGS: Final = (
     "CREATE", "OVERWRITE", "APPEND", "SYNC_BLOCK", "LAZY_PERSIST", "NEW_BLOCK", "NO_LOCAL_WRITE", "SHOULD_REPLICATE",
     "IGNORE_CLIENT_LOCALITY", "NO_LOCAL_RACK",
 )  # fmt: skip
-_PASSED_ON: Final[dict[str, dict[str, str | None]]] = {  # in this order, and what stands for one that was not given
+_PASSED_ON: Final[dict[str, dict[str, str | None]]] = {  # the parameters that a redirect keeps, in order, with their defaults
     "CREATE": {
         "blocksize": None, "buffersize": None, "createflag": "", "createparent": "true", "lock": None, "locktoken": None,
         "overwrite": "false", "permission": None, "replication": None, "unmaskedpermission": None,
@@ -49,7 +53,9 @@ def _second_query(query: str, op: str, host: str) -> str:
 
 
 def _quoted(path: str) -> str:
-    """Older fsspec makes the address for APPEND by replacing every CREATE in the one that it was given."""
+    """Quote a path for a URL. "CREATE" is escaped, because older fsspec derives the APPEND URL by replacing every occurrence of
+    it.
+    """
     return quote(path, safe="/+&=").replace("CREATE", "%43REATE")
 
 
@@ -69,11 +75,11 @@ async def _in_two_steps(
     return json({"Location": location}) if call.flag("noredirect") else HttpResponse(307, headers=f"Location: {location}\r\n")
 
 
-# --- first steps ----------------------------------------------------------------------------------------------------------------
+# --- first requests -------------------------------------------------------------------------------------------------------------
 
 
 def _check_create(call: WebHdfsCall) -> None:
-    """Only that its parameters can be read."""
+    """Check only that the parameters can be parsed."""
     call.number("blocksize", 0, 1)
     call.number("replication", 0, 1, SHORT_MAX)
     call.mode("permission", 0)
@@ -94,7 +100,7 @@ def _offset_out_of_range(call: WebHdfsCall, start: int, file: File) -> FilesErro
     return FilesError(ErrorKind.IO, f"Offset={start} out of the range [0, {file.length}); OPEN, path={call.path}")
 
 
-# --- second steps ---------------------------------------------------------------------------------------------------------------
+# --- second requests ------------------------------------------------------------------------------------------------------------
 
 
 def _block_size(call: WebHdfsCall) -> int:
@@ -111,6 +117,7 @@ def _block_size(call: WebHdfsCall) -> int:
 
 
 async def create(call: WebHdfsCall) -> HttpResponse:
+    """CREATE: store the request's body as a file."""
     flags = call.words("createflag", _CREATE_FLAGS)
     if "APPEND" in flags:
         raise FilesError(ErrorKind.UNSUPPORTED, "createflag=APPEND is not supported: use op=APPEND")
@@ -122,6 +129,7 @@ async def create(call: WebHdfsCall) -> HttpResponse:
 
 
 async def append(call: WebHdfsCall) -> HttpResponse:
+    """APPEND: append the request's body to a file."""
     await Upload(call.files, call.by, call.path, None).run(call.request)
     return EMPTY
 
@@ -133,7 +141,9 @@ async def _readable(call: WebHdfsCall) -> File:
 
 
 async def open_file(call: WebHdfsCall) -> HttpResponse:
-    """The first packet is read before the reply begins, so that it can still be a refusal."""
+    """OPEN: stream a byte range of a file. The first packet is read before the response starts, so that its failure is a proper
+    error.
+    """
     start, length = call.number("offset", 0), call.number("length", LONG_MAX)
     file = await _readable(call)
     if start > file.length:
@@ -149,6 +159,7 @@ async def open_file(call: WebHdfsCall) -> HttpResponse:
 
 
 async def checksum(call: WebHdfsCall) -> HttpResponse:
+    """GETFILECHECKSUM: read the whole file and return Hadoop's checksum of it."""
     file = await _readable(call)
     total = FileChecksum(file.block_size)
     async for packet in call.files.read(call.path, file, 0, file.length):

@@ -1,4 +1,6 @@
-"""What Hadoop has and Loggos has not. Who asks is told what is true here; who wants it otherwise is refused."""
+"""The WebHDFS operations for features that Loggos lacks. Queries return the fixed value that applies here, and changes are
+rejected.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,8 @@ _UNSUPPORTED: Final = {
         "POST UNSETECPOLICY",
     ),
     "Delegation tokens are not supported: there is no authentication": ("PUT RENEWDELEGATIONTOKEN", "PUT CANCELDELEGATIONTOKEN"),
-    "GETSNAPSHOTDIFFLISTING is not supported: use GETSNAPSHOTDIFF": ("GET GETSNAPSHOTDIFFLISTING",),  # Java's client then does
+    # Hadoop's Java client then falls back to that.
+    "GETSNAPSHOTDIFFLISTING is not supported: use GETSNAPSHOTDIFF": ("GET GETSNAPSHOTDIFFLISTING",),
 }  # fmt: skip
 
 

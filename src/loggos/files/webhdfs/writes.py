@@ -1,4 +1,4 @@
-"""Operations that change names and contents without bytes of their own: parameters in, one change out."""
+"""The WebHDFS operations that change the namespace without a request body. Each turns its parameters into one change."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from loggos.files.webhdfs.http import HttpResponse
 
 
 def replication(call: WebHdfsCall) -> int:
+    """Return the requested replication factor, or the configured default."""
     count = call.number("replication", call.files.context.section.replication, 1, SHORT_MAX)
     if count > REPLICATION_MAX:
         what = f"Requested replication factor of {count} exceeds maximum of {REPLICATION_MAX}"
@@ -27,14 +28,16 @@ def _other_path(name: str, text: str) -> str:
 
 
 async def make_directories(call: WebHdfsCall) -> HttpResponse:
+    """MKDIRS: create a directory and its missing parents."""
     change = MakeDirectories(call.by, call.path, call.mode("permission", 0o755), call.mode("unmaskedpermission", None))
     return boolean(await call.files.sender.submit(change))
 
 
 async def rename(call: WebHdfsCall) -> HttpResponse:
+    """RENAME: move a file or directory. With `renameoptions`, a failure is an error instead of the result false."""
     target = _other_path("destination", paths.collapse_slashes(call.required("destination")))
     options = call.words("renameoptions", ("NONE", "OVERWRITE", "TO_TRASH"))
-    if "TO_TRASH" in options or "/.Trash/" in target:  # the trash is emptied with the superuser's rights
+    if "TO_TRASH" in options or "/.Trash/" in target:  # The trash is emptied with the superuser's permissions.
         await _check_deletable(call)
     if call.flag("ascreate"):
         await _check_overwritable(call, target)
@@ -44,7 +47,7 @@ async def rename(call: WebHdfsCall) -> HttpResponse:
 
 
 async def _check_overwritable(call: WebHdfsCall, path: str) -> None:
-    """A client that publishes an upload by a rename asks for the checks that CREATE makes before it overwrites a file."""
+    """Make the checks that CREATE makes before it overwrites a file, for a client that publishes an upload by renaming it."""
     await call.files.read_barrier()
     if isinstance(file := checks.resolve_for_write(call.machine.tree, call.by, path).node, File):
         call.machine.leases.check_not_leased(file, path, "CREATE_FILE")
@@ -52,13 +55,16 @@ async def _check_overwritable(call: WebHdfsCall, path: str) -> None:
 
 
 async def delete(call: WebHdfsCall) -> HttpResponse:
+    """DELETE: remove a file or directory."""
     if recursive := call.flag("recursive"):
         await _check_deletable(call)
     return boolean(await call.files.sender.submit(Delete(call.by, call.path, recursive)))
 
 
 async def _check_deletable(call: WebHdfsCall) -> None:
-    """Every folder that holds something must be open to the caller, and no sticky bit may protect what it holds."""
+    """Check that the caller has full access to every non-empty directory in the subtree, and that no sticky bit protects an
+    entry.
+    """
     if call.by.is_super:
         return
     await call.files.read_barrier()
@@ -73,6 +79,7 @@ async def _check_deletable(call: WebHdfsCall) -> None:
 
 
 async def truncate(call: WebHdfsCall) -> HttpResponse:
+    """TRUNCATE: shorten a file."""
     call.required("newlength")
     if (length := call.number("newlength", None)) is None:
         raise invalid_parameter("newlength", "it must be a number.")
@@ -80,6 +87,7 @@ async def truncate(call: WebHdfsCall) -> HttpResponse:
 
 
 async def concat(call: WebHdfsCall) -> HttpResponse:
+    """CONCAT: move the contents of other files to the end of a file."""
     sources = tuple([_other_path("sources", text) for text in call.required("sources").split(",")])
     if len(sources) > CONCAT_SOURCES_MAX:
         raise FilesError(
@@ -91,6 +99,7 @@ async def concat(call: WebHdfsCall) -> HttpResponse:
 
 
 async def set_replication(call: WebHdfsCall) -> HttpResponse:
+    """SETREPLICATION: set a file's replication factor."""
     return boolean(await call.files.sender.submit(SetReplication(call.by, call.path, replication(call))))
 
 

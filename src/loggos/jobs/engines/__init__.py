@@ -1,4 +1,4 @@
-"""Where attempts run. An engine decides nothing, and keeps nothing that a job needs to go on."""
+"""The engines that run task attempts. An engine makes no scheduling decisions, and keeps no state that a job needs to resume."""
 
 from __future__ import annotations
 
@@ -12,27 +12,30 @@ EndedAttempts = list[tuple[AttemptKey, AttemptResult | AttemptFailure]]
 
 
 class Engine(ABC):
-    """`shuffles`: it is given whole steps."""
+    """Runs task attempts. If `shuffles` is true, the engine has its own shuffle and accepts a whole step as one task."""
 
     shuffles = False
 
     @abstractmethod
     def free(self) -> list[FreeSlot]:
-        """One for each attempt that it has room for."""
+        """Return one slot for each further attempt that the engine can run."""
 
     @abstractmethod
     def start(self, task: TaskAttempt, worker: str) -> str:
-        """Gives who runs it, for people."""
+        """Start an attempt, and return a description of its worker for display."""
 
     @abstractmethod
-    def wait(self, seconds: float) -> EndedAttempts: ...
+    def wait(self, seconds: float) -> EndedAttempts:
+        """Wait up to about `seconds`, and return the attempts that have ended."""
 
     @abstractmethod
-    def stop(self, key: AttemptKey) -> None: ...
+    def stop(self, key: AttemptKey) -> None:
+        """Cancel an attempt."""
 
     @abstractmethod
     def close(self) -> None:
-        """It may be called twice."""
+        """Stop all attempts and release the engine's resources. Calling it twice is harmless."""
 
     def now_s(self) -> float:
+        """Return the monotonic time in seconds, which the scheduler uses."""
         return time.monotonic()

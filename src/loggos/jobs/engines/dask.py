@@ -1,8 +1,10 @@
-"""A Dask cluster. Its workers need Loggos installed, and must reach the job's input and folder.
+"""The engine for Dask clusters. Dask's workers need Loggos installed, and access to the job's input and working directory.
 
-With its P2P shuffle a step is one graph and one commit: frames cross as an Arrow column, in the bytes that files would have had.
-Dask may run a task twice; counters travel with the data, so they count once. With `shuffle=files` each task is sent by itself, as
-on the local engine: a lost scheduler then costs less. Either way mappers prefer the hosts of their blocks.
+With Dask's P2P shuffle, a step is one graph and one commit. Frames cross the shuffle as an Arrow column, with the same bytes that
+shuffle files would hold. Dask may run a task twice, so counters travel with the data and are counted once.
+
+With `shuffle=files`, each task is submitted separately, as on the local engine, so less work is lost when the scheduler fails. In
+both modes, mappers prefer the hosts that store their blocks.
 """
 
 from __future__ import annotations
@@ -27,13 +29,14 @@ from loggos.jobs.records import WHOLE, AttemptFailure, AttemptResult, JobError, 
 from loggos.jobs.scheduler import AttemptKey, FreeSlot, key_of
 from loggos.jobs.task_planner import maps_of, reduce_of
 
-_RESULT: Final = -1  # in the place of a run's number: the row has its task's result
-_LOST: Final = OSError, CancelledError, distributed.client.ClosedClientError, AttributeError  # the last: it has no scheduler
+_RESULT: Final = -1  # in place of a run's number, marks the row that holds the map task's result
+# A client without a scheduler raises AttributeError.
+_LOST: Final = OSError, CancelledError, distributed.client.ClosedClientError, AttributeError
 Row = tuple[int, int, int, int, bytes]  # partition, map, run, frame, payload
 
 
 class _Failed(Exception):
-    """Carries a Failure out of a graph."""
+    """Carries an AttemptFailure out of a Dask graph."""
 
 
 def _supervised(task: TaskAttempt) -> AttemptResult | AttemptFailure:
@@ -87,14 +90,20 @@ def _preferring(workers: list[str]) -> dict[str, Any]:
 
 
 def _holders(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
-    """`hosts`: by worker. None where all are: Dask hands out tasks without a preference only as workers get free."""
+    """Return the workers on the hosts of the task's block. `hosts` maps each worker to its host.
+
+    If all workers qualify, none is returned, because Dask holds back a task until a worker is free only if it has no preference.
+    """
     near = [worker for worker, host in hosts.items() if host in task.hosts]
     return near if len(near) < len(hosts) else []
 
 
 def _submit_step(client: Any, whole: TaskAttempt) -> Any:
-    """Mappers are sent by themselves, for a data frame's graph loses where its tasks should run. The graph goes before them, and
-    alone refers to them: so what one has made is shuffled and dropped before many more have run."""
+    """Submit a whole step and return its future.
+
+    Mappers are submitted separately, because a data frame's graph loses their placement. The graph has a higher priority and
+    holds the only references to them, so each mapper's output is shuffled and freed before many more mappers run.
+    """
     hosts = {worker: get_address_host(worker) for worker in client.nthreads()}
     maps = [client.submit(_map, pickle.dumps(task), pure=False, **_preferring(_holders(task, hosts))) for task in maps_of(whole)]
     try:
@@ -116,7 +125,7 @@ def _graph(whole: TaskAttempt, maps: list[Any]) -> Any:
 
 
 class DaskEngine(Engine):
-    """Without an `address` it starts a LocalCluster."""
+    """Runs attempts on a Dask cluster. If `address` is empty, it starts a LocalCluster."""
 
     def __init__(self, address: str, shuffles: bool, workers: int = 0) -> None:
         self._address, self.shuffles, self._workers = address, shuffles, workers
@@ -133,11 +142,11 @@ class DaskEngine(Engine):
             raise JobError(f"no Dask scheduler answers at {self._address}: start it, or name another --engine") from None
 
     def free(self) -> list[FreeSlot]:
-        """A scheduler that was lost is waited for."""
+        """Return the free worker threads. If the scheduler was lost, reconnect once no attempt is pending."""
         with suppress(*_LOST):
             if self._client.status == "running":
                 busy, threads = [worker for _, worker in self._futures.values()], self._client.nthreads()
-                if not threads and not busy:  # a cluster that adapts starts workers only for what waits
+                if not threads and not busy:  # An adaptive cluster starts workers only when tasks are waiting.
                     return [("", ())]
                 free = [worker for worker, count in threads.items() for _ in range(count - busy.count(worker))]
                 return [(worker, (get_address_host(worker),)) for worker in free]
@@ -176,7 +185,7 @@ class DaskEngine(Engine):
         return result
 
     def stop(self, key: AttemptKey) -> None:
-        self._futures.pop(key, None)  # Dask gives up what nobody refers to
+        self._futures.pop(key, None)  # Dask cancels a future that has no references.
 
     def close(self) -> None:
         self._futures.clear()

@@ -1,4 +1,4 @@
-"""An engine by its name. Light to import, so that a worker can start while the rest is being loaded."""
+"""Creates an engine from its name. This module imports little, so that a worker can start while the rest is still loading."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ _DASK: Final = re.compile(r"dask(?:://([^?]*))?(?:\?shuffle=(p2p|files))?")
 
 
 def create_engine(name: str, workers: int) -> Engine:
+    """Return the engine with this name. `workers` is 0 for the engine's default. Raises JobError if the engine is unavailable."""
     if workers < 0:
         raise JobError(f"{workers} workers were asked for: give 1 or more")
     if name == "local":

@@ -1,4 +1,6 @@
-"""One attempt after another in the caller's own process, for tests and debuggers. Nothing stops one that hangs."""
+"""The engine for tests and debuggers, which runs attempts one at a time in the calling process. It cannot stop an attempt that
+hangs.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +13,8 @@ from loggos.jobs.scheduler import AttemptKey, FreeSlot, key_of
 
 
 class InlineEngine(Engine):
+    """Runs each attempt inside `wait`."""
+
     _task: TaskAttempt | None = None
 
     def free(self) -> list[FreeSlot]:

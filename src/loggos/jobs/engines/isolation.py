@@ -1,5 +1,7 @@
-"""Attempts on another system's worker. Each runs in a process of the local engine: a thread that hangs could not be stopped, and
-one that exits or eats memory would take that worker along, and the work of others."""
+"""Runs an attempt in a child process of another system's worker, such as Dask's.
+
+A thread that hangs cannot be stopped, and one that exits or exhausts memory would end the worker along with its other tasks.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ def _retire(ticket: tuple[str, object]) -> None:
 
 
 def run_in_subprocess(task: TaskAttempt, share_bytes: int) -> AttemptResult | AttemptFailure:
-    """In any thread."""
+    """Run an attempt in a child process with a memory limit, and return its result. This is thread-safe."""
     # A process keeps the modules that it has imported, so it serves one run of one job.
     idle = (_IDLE.pop(ticket, None) for ticket in list(_IDLE) if ticket[0] == task.run_id)
     if (engine := next(filter(None, idle), None)) is None:

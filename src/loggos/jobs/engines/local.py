@@ -1,5 +1,8 @@
-"""Processes on this machine, started when they are needed and used again. One that dies, makes no progress or takes too much
-memory fails its attempt and is replaced; the others go on."""
+"""The default engine, which runs attempts in worker processes on this machine.
+
+Workers are started on demand and reused. A worker that dies, makes no progress or exceeds its memory limit fails its attempt and
+is replaced, while the others continue.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +26,9 @@ from loggos.jobs.scheduler import AttemptKey, FreeSlot, key_of
 
 _SOURCE = __file__.rsplit(os.sep, 4)[0]
 _DEFAULT_ENVIRONMENT = {
-    "OMP_NUM_THREADS": "1",  # there is a worker for each core
-    # glibc gives large buffers back to the system at once, which clears their pages again: a third of a sort. See mallopt(3).
+    "OMP_NUM_THREADS": "1",  # There is already one worker per core.
+    # By default glibc returns large buffers to the kernel at once, which must then zero their pages again. That takes a third of
+    # a sort's time. See mallopt(3).
     "MALLOC_MMAP_THRESHOLD_": str(32 << 20),
     "MALLOC_TRIM_THRESHOLD_": str(96 << 20),
 }
@@ -53,10 +57,11 @@ class _Worker:
 
     def assign(self, task: TaskAttempt) -> None:
         self.task, self._progress_s = task, time.monotonic()
-        with suppress(ConnectionError):  # found dead by the next look
+        with suppress(ConnectionError):  # The next poll detects a dead worker.
             self.connection.send((sys.path, task))
 
     def limit_violation(self, task: TaskAttempt, share_bytes: int) -> str:
+        """Return why the worker must be stopped, for a timeout or for its memory use, or "" if it is within its limits."""
         import psutil
 
         settings, count = task.spec.settings, worker.HEARTBEAT.unpack(os.pread(self._heartbeat_file, worker.HEARTBEAT.size, 0))[0]
@@ -71,7 +76,10 @@ class _Worker:
         return ""
 
     def collect_failure(self, task: TaskAttempt, reason: str) -> AttemptFailure:
-        """Ends it, if `why` is ours."""
+        """Clean up after the worker and return its failure.
+
+        If `reason` is given, the worker is still alive and is stopped first.
+        """
         if reason:
             self.process.send_signal(signal.SIGUSR1)
         with suppress(subprocess.TimeoutExpired):
@@ -85,7 +93,7 @@ class _Worker:
             )
         how = f"was ended by a signal: {signal.strsignal(-status)}" if status < 0 else f"exited with the status {status}"
         trace = stack.decode(errors="replace").partition(f'  File "{_SOURCE}/loggos/jobs')[0]
-        trace = trace if '  File "' in trace else ""  # a heading alone, where none of the frames is the user's
+        trace = trace if '  File "' in trace else ""  # Without any of the user's frames, only a heading remains.
         reason = "; ".join(filter(None, [reason or f"its worker {how}", blame.hot_key]))
         return replace(blame, why=reason, task=task.name, trace=trace, is_death=True)
 
@@ -97,13 +105,13 @@ class _Worker:
 
 
 class LocalEngine(Engine):
-    """`workers`: one for each core, unless told. `share_bytes`: of memory, for each."""
+    """Runs attempts in worker processes. `workers` defaults to one per core, and `share_bytes` is each one's memory limit."""
 
     def __init__(self, workers: int = 0, share_bytes: int = 0) -> None:
         self._workers_max = workers or (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
         self._share_bytes = share_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // (self._workers_max + 1)
         self._hosts = "127.0.0.1", "localhost", socket.gethostname()
-        self._workers = [_Worker()]  # it starts while the job is planned
+        self._workers = [_Worker()]  # The first worker starts while the job is being planned.
         self._polled_s = time.monotonic() + POLL_INTERVAL_S
 
     def free(self) -> list[FreeSlot]:

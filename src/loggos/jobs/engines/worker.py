@@ -1,7 +1,8 @@
-"""A worker process of the local engine: tasks in and results out over a socket. It ends with its coordinator, however that does.
+"""A worker process of the local engine. It receives tasks and returns results over a socket, and exits when its coordinator does.
 
-Its *pulse* is memory that both share, so it can be read when the worker hangs or is dead: a count of progress u64, and of a
-careful attempt what is to blame (size u32, msgpack). Its stack goes to a file when it crashes, and at SIGUSR1.
+The heartbeat is in shared memory, so the coordinator can read it even if the worker hangs or has died. It consists of a progress
+counter (u64), a size (u32), and in MessagePack the failure to record if the worker dies. The worker writes its stack to a file
+when it crashes or receives SIGUSR1.
 """
 
 from __future__ import annotations
@@ -25,16 +26,17 @@ import msgspec
 from loggos.jobs.limits import POLL_INTERVAL_S
 from loggos.jobs.records import AttemptFailure
 
-if TYPE_CHECKING:  # the coordinator imports this module before it has time for that one
+if TYPE_CHECKING:  # The coordinator imports this module early, before it can afford that import.
     from loggos.jobs.attempt import Attempt
 
 HEARTBEAT_BYTES: Final = 64 << 10
 HEARTBEAT: Final = struct.Struct("QI")
-_COLLECTED_AFTER: Final = 200_000  # objects: more than a block or a window makes, none of which is in a cycle
+# the garbage collector's threshold: more objects than a block or a merge window creates, none of them in a cycle
+_COLLECTED_AFTER: Final = 200_000
 
 
 def _watch(lifeline: int, scratch: str, running: list[Attempt]) -> None:
-    """Sees a slow mapper go from record to record, which that need not tell."""
+    """Send heartbeats while a slow mapper advances between records, and kill the process group when the coordinator exits."""
     last = 0
     with selectors.PollSelector() as parent:
         parent.register(lifeline, selectors.EVENT_READ)
@@ -43,10 +45,11 @@ def _watch(lifeline: int, scratch: str, running: list[Attempt]) -> None:
                 if not attempt.task.is_careful and (current := attempt.current) and last != (last := current()[0]):
                     attempt.heartbeat(None)
     shutil.rmtree(scratch, ignore_errors=True)
-    os.killpg(0, signal.SIGKILL)  # its own group, with the commands that it runs
+    os.killpg(0, signal.SIGKILL)  # The group includes the commands that this worker runs.
 
 
 def main(socket: int, lifeline: int, heartbeat_file: int, stack_file: int, scratch: str) -> None:
+    """Run attempts until the coordinator closes the socket. All arguments except `scratch` are inherited file descriptors."""
     gc.set_threshold(_COLLECTED_AFTER)
     from loggos.jobs.attempt import Attempt
     from loggos.jobs.shipping import enter_job_environment
@@ -56,7 +59,8 @@ def main(socket: int, lifeline: int, heartbeat_file: int, stack_file: int, scrat
     running: list[Attempt] = []
     threading.Thread(target=_watch, args=(lifeline, scratch, running), daemon=True).start()
     faulthandler.enable(stack_file, all_threads=False)
-    faulthandler.register(signal.SIGUSR1, stack_file, all_threads=False, chain=True)  # which then ends it
+    # The chained default action then ends the process.
+    faulthandler.register(signal.SIGUSR1, stack_file, all_threads=False, chain=True)
     shared, count, connection = mmap.mmap(heartbeat_file, HEARTBEAT_BYTES), itertools.count(1), Connection(socket)
 
     def heartbeat(blame: AttemptFailure | None) -> None:

@@ -1,1 +1,1 @@
-"""From URLs to splits, and from a split to records."""
+"""Job input: computes the splits of input URLs, and reads the records of a split."""

@@ -1,5 +1,7 @@
-"""A range as records, as blocks of bytes, or as Arrow batches. A record that cannot be read is a `BadRecord` one, and may be
-skipped."""
+"""The input formats, which read a range as records, blocks of bytes or Arrow batches.
+
+An unreadable record is returned as a `BadRecord`, which the job may skip.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ from loggos.jobs.limits import BLOCK_BYTES, BLOCK_ROWS, RECORD_BYTES_MAX
 from loggos.jobs.records import InputRange, JobError
 from loggos.lib.tabular.records import BadRecord, CsvOptions, RecordReader
 
-INTERMEDIATE: Final = "passed"  # what the step before has given
+INTERMEDIATE: Final = "passed"  # the format of the previous step's output
 LINES: Final = ("text", "bytes", "jsonl")
 _KNOWN: Final = re.compile(r"text|bytes|jsonl|parquet|records:[1-9][0-9]{0,6}")
 _BATCH_BYTES: Final = 8 * BLOCK_BYTES  # of a Parquet batch with wide rows
@@ -45,6 +47,7 @@ def csv_options(format: str) -> CsvOptions | None:
 
 
 def check(format: str, encoding: str) -> None:
+    """Raise JobError if the format or the encoding is unknown."""
     if not _KNOWN.fullmatch(format) and csv_options(format) is None:
         raise JobError(f"there is no format {format!r}: give text, bytes, jsonl, csv, tsv, parquet or records:SIZE")
     try:
@@ -54,6 +57,7 @@ def check(format: str, encoding: str) -> None:
 
 
 def arrow() -> Any:
+    """Import and return pyarrow. Raises JobError if it is not installed."""
     try:
         import pyarrow
     except ImportError:
@@ -73,7 +77,7 @@ def _json(line: bytes) -> Any:
         return msgspec.json.decode(line)
     except (ValueError, msgspec.MsgspecError, RecursionError):
         try:
-            return json.loads(line.decode())  # which takes NaN, as Python writes it
+            return json.loads(line.decode())  # Unlike msgspec, this accepts NaN as Python writes it.
         except UnicodeDecodeError:
             return BadRecord(line, _NO_UTF8)
         except (ValueError, RecursionError) as error:
@@ -84,19 +88,21 @@ _PARSERS: Final[dict[str, Callable[[bytes], Any]]] = {"text": _text, "jsonl": _j
 
 
 class InputReader:
-    """`warn` receives a message for each part of a file that is left out."""
+    """Reads input ranges in one format. `warn` receives a message for each part of a file that is left out."""
 
     def __init__(self, format: str, encoding: str, secret: bytes, warn: Callable[[str], None] = lambda _: None) -> None:
         self._csv = csv_options(format)
         self._warn = warn
         self._format, _, size = ("csv" if self._csv else format).partition(":")
         self._encoding, self._secret, self.record_bytes = encoding, secret, int(size or 0)
-        self._last_valid_block: list[str] = []  # the last block that was text as a whole
+        self._last_valid_block: list[str] = []  # the last block that decoded without errors
 
     def has_bad(self, records: list[Any]) -> bool:
+        """Return whether a block of records contains a BadRecord."""
         return records is not self._last_valid_block and BadRecord in map(type, records)
 
     def blocks(self, input_range: InputRange) -> Iterator[bytes]:
+        """Yield blocks of bytes that contain whole records. Raises JobError unless the records are lines or have a fixed size."""
         if topics.is_topic(input_range.url):
             return (b"\n".join([*values, b""]) for values in topics.values(input_range))
         if self.record_bytes:
@@ -106,6 +112,7 @@ class InputReader:
         return text.lines(input_range, self._encoding, is_text=self._format != "bytes")
 
     def records(self, input_range: InputRange) -> Iterator[list[Any]]:
+        """Yield the parsed records in lists of bounded size."""
         if topics.is_topic(input_range.url):
             return (list(map(_PARSERS[self._format], values)) for values in topics.values(input_range))
         if self._format == INTERMEDIATE:
@@ -129,7 +136,7 @@ class InputReader:
         return list(map(_PARSERS[self._format], filter(bytes.strip, lines) if self._format == "jsonl" else lines))
 
     def batches(self, input_range: InputRange) -> Iterator[Any]:
-        """What is no table has the one column "record"."""
+        """Yield Arrow batches, and each BadRecord separately. Records that are not dicts form the single column "record"."""
         if self._format == "parquet":
             yield from _parquet(input_range)
             return
@@ -155,7 +162,7 @@ def slices(table: Any) -> Iterator[Any]:
 
 
 def _with_partition_columns(batch: Any, input_range: InputRange) -> Any:
-    """A column that the file has itself wins over a folder of the same name."""
+    """Add the Hive partition columns. A column in the file takes precedence over a directory of the same name."""
     pa = arrow()
     for column in input_range.partition:
         if column.name not in batch.schema.names:
@@ -165,7 +172,7 @@ def _with_partition_columns(batch: Any, input_range: InputRange) -> Any:
 
 
 def _parquet(input_range: InputRange) -> Iterator[Any]:
-    """Row groups are dealt out to ranges as if all were of one size."""
+    """Yield the batches of a range. Row groups are assigned to ranges as if they all had the same size."""
     invalid = arrow().ArrowInvalid
     from pyarrow.parquet import ParquetFile
 

@@ -1,4 +1,4 @@
-"""Hive partitioning: the columns of a Parquet table that are stored in folder names, as in sales/year=2025/part-0.parquet."""
+"""Hive partitioning: the columns of a Parquet table that are stored in directory names, as in sales/year=2025/part-0.parquet."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")  # fits 64 bits; "007" sta
 
 
 def partition_columns(paths: Sequence[str]) -> list[tuple[PartitionColumn, ...]]:
-    """Return the columns of each file, given its path below the table's folder.
+    """Return the columns of each file, given its path below the table's directory.
 
     All files get the same columns with the same types. A column is an integer if all its values are, and text otherwise.
     """

@@ -1,5 +1,8 @@
-"""From the URLs that a job was given to its splits: large files are cut, small ones share one. They depend on the input and the
-settings alone, and so does the output. Names that begin with _ or . are left out, as in Hadoop, unless they are named."""
+"""Computes a job's input splits. Large files are divided, and small files are combined.
+
+The splits depend only on the input and the settings, which makes the output reproducible. As in Hadoop, names that begin with _
+or . are skipped unless the input names them explicitly.
+"""
 
 from __future__ import annotations
 
@@ -33,12 +36,13 @@ def _version(info: dict[str, Any]) -> str:
 
 
 def check_unchanged(input_range: InputRange) -> None:
+    """Raise InputError if the file has changed since the job was planned."""
     if input_range.version and _version(resolve_url(input_range.url)[0].info(input_range.path)) != input_range.version:
         raise InputError(f"{input_range.path} has changed since the job began: run it anew, with --snapshot on loggos://")
 
 
 def _fixed_part(fs: Any, path: str) -> str:
-    """Up to its first name that is a pattern."""
+    """Return the longest prefix of the path that is not a glob pattern."""
     while has_magic(path) and not fs.exists(path):
         path = posixpath.dirname(path)
     return path
@@ -49,7 +53,10 @@ def _ancestors(path: str) -> list[str]:
 
 
 def _pin_snapshot(fs: Any, path: str, job: str) -> str:
-    """The same in a snapshot of the nearest folder that allows them; failing that, its own folder is made one."""
+    """Snapshot the nearest snapshottable ancestor, and return the corresponding path inside the snapshot.
+
+    If there is no such ancestor, the input's own directory is made snapshottable.
+    """
     if not has_protocol(fs, "loggos"):
         raise JobError(f"{path} is not on loggos://, and has no snapshots: leave --snapshot out; a change fails the job")
     own = fixed if fs.info(fixed := _fixed_part(fs, path))["type"] == "directory" else posixpath.dirname(fixed)
@@ -62,6 +69,7 @@ def _pin_snapshot(fs: Any, path: str, job: str) -> str:
 
 
 def unpin(spec: JobSpec) -> None:
+    """Delete the snapshots that pinned a job's input."""
     for fs, path in [resolve_url(url) for url in spec.inputs if spec.settings.snapshot and url.startswith("loggos://")]:
         for directory in _ancestors(path):
             with suppress(NotADirectoryError):
@@ -95,7 +103,7 @@ def _files(spec: JobSpec, url: str, format: str) -> Iterator[_File]:
 
 
 def _copy_if_in_memory(file: _File, work: FsDirectory, number: int) -> _File:
-    """What is in this process's memory, workers read from a copy."""
+    """Copy a memory:// file into the working directory, where workers can read it. Other files are returned unchanged."""
     fs = resolve_url(file.url)[0]
     if not has_protocol(fs, "memory"):
         return file
@@ -107,7 +115,7 @@ def _copy_if_in_memory(file: _File, work: FsDirectory, number: int) -> _File:
 
 @lru_cache(1024)
 def _host_aliases(host: str) -> tuple[str, ...]:
-    """A file system may name a machine that an engine knows by its address."""
+    """Return a host's name and addresses, because a file system and an engine may identify the same host differently."""
     try:
         return tuple(dict.fromkeys([host, *[str(found[4][0]) for found in socket.getaddrinfo(host, None)]]))
     except (OSError, UnicodeError):
@@ -115,7 +123,9 @@ def _host_aliases(host: str) -> tuple[str, ...]:
 
 
 def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[InputRange]:
-    """A line end may stand inside a field, so CSV is not cut."""
+    """Divide a file into ranges of `step` bytes, if it is splittable. CSV is not, because a quoted field may contain a line
+    break.
+    """
     fs, path, size = resolve_url(file.url)[0], file.info["name"], file.info["size"]
     if size > step and format != "parquet":
         head = fs.cat_file(path, start=0, end=min(HEAD_BYTES, size))
@@ -130,6 +140,7 @@ def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[Inpu
 
 
 def group_into_splits(ranges: Iterable[InputRange], split_bytes: int) -> list[Split]:
+    """Combine consecutive ranges into splits of up to `split_bytes`. Each range counts as at least FILE_COST_BYTES."""
     splits, remaining = list[list[InputRange]](), 0
     for each in ranges:
         if (cost := max(each.end - each.start, FILE_COST_BYTES)) > remaining:
@@ -141,7 +152,10 @@ def group_into_splits(ranges: Iterable[InputRange], split_bytes: int) -> list[Sp
 
 
 def _partitions(spec: JobSpec, files: list[_File]) -> list[tuple[PartitionColumn, ...]]:
-    """As in pyarrow and Spark, only the folders below the input count. Several inputs count from their common folder."""
+    """Return each file's Hive partition columns.
+
+    As in pyarrow and Spark, only the directories below the input count. Several inputs count from their common directory.
+    """
     root = posixpath.commonprefix([_fixed_part(*resolve_url(url)).rstrip("/").split("/") for url in spec.inputs])
     paths = [file.info["name"].replace(f"/.snapshot/{spec.id}", "").split("/") for file in files]
     return partition_columns(["/".join(path[len(root) :]) for path in paths])
@@ -164,6 +178,7 @@ def _by_lines(files: list[_File], count: int) -> tuple[Split, ...]:
 
 
 def compute_splits(spec: JobSpec, format: str, work: FsDirectory, lines_per_split: int = 0) -> tuple[Split, ...]:
+    """Return the splits of a job's first step. Raises JobError if an input is missing or does not suit the format."""
     settings = spec.settings
     formats.check(format, settings.encoding)
     if format not in formats.LINES and any(map(topics.is_topic, spec.inputs)):

@@ -1,6 +1,7 @@
-"""Files as people save them, as blocks of whole lines: compressed or not, in any encoding and with any line ends.
+"""Reads text files as blocks of whole lines, with any compression, encoding and line ends.
 
-A range has the lines that begin in it. Only a file that needs no unpacking or recoding from its start can be cut into ranges.
+A range contains the lines that begin in it. A file is splittable only if it need not be decompressed or transcoded from its
+start.
 """
 
 from __future__ import annotations
@@ -30,12 +31,16 @@ _COMPRESSED: Final = re.compile(
 
 
 def compression_of(head: bytes) -> str:
+    """Return the compression of a file that begins with these bytes, or "" if it has none."""
     match = _COMPRESSED.match(head)
     return match.lastgroup or "" if match else ""
 
 
 class TextLayout(NamedTuple):
-    """`encoding`: what it must be recoded from, if anything. `mark`: bytes of its byte-order mark."""
+    """How a text file is stored.
+
+    `encoding` is "" unless the file needs transcoding. `mark` is the size of its byte-order mark.
+    """
 
     encoding: str
     mark: int
@@ -44,17 +49,19 @@ class TextLayout(NamedTuple):
 
     @property
     def is_splittable(self) -> bool:
+        """Whether a reader can start in the middle of the file."""
         return not self.encoding and not self.ends_by_return
 
 
 def layout_of(head: bytes, configured: str) -> TextLayout:
+    """Detect the layout of a file from its first bytes. `configured` is the encoding that the user named, or ""."""
     encoding, mark = encoding_of(head, configured)
     return TextLayout("" if encoding == "utf-8" else encoding, mark, has_cr_line_ends(head, encoding), not encoding)
 
 
 @contextmanager
 def open_decompressed(input_range: InputRange) -> Iterator[tuple[IO[bytes], bytes]]:
-    """The file, unpacked, and its head, behind which it stands."""
+    """Open and decompress a file. Yields the file and its first bytes, with the position after those bytes."""
     with ExitStack() as stack:
         file = stack.enter_context(resolve_url(input_range.url)[0].open(input_range.path, "rb"))
         compression = compression_of(head := file.read(HEAD_BYTES))
@@ -91,7 +98,7 @@ def _whole(file: IO[bytes], head: bytes) -> Iterator[bytes]:
 
 
 def _cut(file: IO[bytes], input_range: InputRange, mark: int) -> Iterator[bytes]:
-    """From behind the line end that the range may begin with, to the first one at or behind its last byte."""
+    """Yield the bytes of the lines that begin in the range. The last line may extend beyond the range's end."""
     at, is_behind = max(input_range.start - 1, mark), input_range.start > 0
     file.seek(at)
     while block := file.read(min(BLOCK_BYTES, max(input_range.end - at, 0) + HEAD_BYTES)):
@@ -150,7 +157,7 @@ def exact_lines(input_range: InputRange, encoding: str) -> Iterator[str]:
 
 
 def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> Iterator[bytes]:
-    """Each block ends with "\\n", as each of its lines. `is_text`: a binary file is refused."""
+    """Yield blocks of UTF-8 lines that each end with a line feed. With `is_text`, a binary file raises InputError."""
     with open_decompressed(input_range) as (file, head):
         layout, rest = layout_of(head, encoding), b""
         for block in _utf8_blocks(file, head, input_range, layout, is_text=is_text):
@@ -165,7 +172,7 @@ def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> It
 
 
 def fixed_size_records(input_range: InputRange, size: int) -> Iterator[bytes]:
-    """Blocks of whole records of one size."""
+    """Yield blocks of whole records of `size` bytes each. Raises InputError if the file ends inside a record."""
     with open_decompressed(input_range) as (file, head):
         start, end = input_range.start + -input_range.start % size, input_range.end + -input_range.end % size
         blocks, rest = _whole(file, head), b""

@@ -1,5 +1,7 @@
-"""A topic as input: kafka://HOST:PORT/NAME?from=OFFSET&to=OFFSET&partition=N. Its offsets are fixed when the job is planned;
-records of aborted transactions and those without a value are left out."""
+"""Reads a Kafka topic as job input: kafka://HOST:PORT/NAME?from=OFFSET&to=OFFSET&partition=N.
+
+The offsets are fixed when the job is planned. Records of aborted transactions and records without a value are skipped.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +17,13 @@ from loggos.jobs.records import InputRange, JobError
 
 
 def is_topic(url: str) -> bool:
+    """Return whether an input URL names a topic."""
     return url.startswith("kafka://")
 
 
 @contextmanager
 def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
-    """And the client's module."""
+    """Yield a consumer and the confluent_kafka module. Kafka's errors become InputError."""
     try:
         import confluent_kafka as kafka
     except ImportError:
@@ -35,6 +38,7 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
 
 
 def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
+    """Divide each partition into offset ranges of about `split_bytes`, assuming TOPIC_RECORD_BYTES per record."""
     topic, options = urlsplit(url).path.strip("/"), dict(parse_qsl(urlsplit(url).query))
     if not all(name in ("from", "to", "partition") and value.isdecimal() for name, value in options.items()):
         raise JobError(f"{url}: a topic takes from, to and partition, each with a number")
@@ -50,7 +54,7 @@ def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
 
 
 def values(input_range: InputRange) -> Iterator[list[bytes]]:
-    """In blocks that do not depend on how they were fetched."""
+    """Yield the record values of an offset range, in blocks whose boundaries do not depend on how they were fetched."""
     (topic, _, partition), block = input_range.path.rpartition("/"), list[bytes]()
     size = 0
     with _consumer(input_range.url) as (consumer, kafka):

@@ -1,1 +1,3 @@
-"""What must not be forgotten of a job: its entries, what they add up to, and where they are kept."""
+"""The job ledger, a durable record of a job's progress: its entries, the state that they produce, and the backends that store
+them.
+"""

@@ -1,5 +1,7 @@
-"""The book in coordination's tree, so on the replicated log: a node for each entry, /loggos/jobs/ID/PLACE. Apache ZooKeeper does
-as well. No session is relied on, so a coordinator sits out a restart of the whole cell."""
+"""The ledger backend on a cluster. Each entry is a znode, /loggos/jobs/ID/POSITION, so Apache ZooKeeper works as well.
+
+Entries do not depend on a session, so a coordinator survives a restart of the whole cluster.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +20,15 @@ from loggos.jobs.records import JobError
 
 ROOT: Final = "/loggos/jobs"
 _QUIET: Final = logging.Logger(__name__, logging.CRITICAL)
-_READ_BATCH_MAX: Final = 500  # reads
+_READ_BATCH_MAX: Final = 500  # reads in flight
 
 
 class ClusterBackend:
+    """A LedgerBackend on znodes. Requests are retried for CLUSTER_TIMEOUT_S, and then raise JobError."""
+
     def __init__(self, cluster: str, connect_s: float = 10) -> None:
         self.cluster = cluster
-        self._running: tuple[str, object] | None = None  # the job, and the session that shows it
+        self._running: tuple[str, object] | None = None  # the job, and the session of its ephemeral znode
         try:
             self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET)
             self._client.start(connect_s)
@@ -71,7 +75,7 @@ class ClusterBackend:
         path = f"{ROOT}/{job}/{position}"
         try:
             self._call(self._client.create_async, path, data, makepath=not position)
-        except NodeExistsError:  # perhaps by a first try whose answer was lost
+        except NodeExistsError:  # An earlier try whose response was lost may have created it.
             return bool(self._call(self._client.get_async, path)[0] == data)
         except NoNodeError:
             raise JobError(f"the job {job} was removed from the cluster: run it anew") from None
@@ -85,14 +89,14 @@ class ClusterBackend:
         return any(name.startswith("by-") for name in self._children(f"{ROOT}/{job}"))
 
     def delete(self, job: str) -> None:
-        """The last entry first: what is left is a job all the same."""
+        """Delete a job's entries, the last one first, so that an interrupted deletion leaves a valid ledger."""
         names = sorted(self._children(f"{ROOT}/{job}"), key=lambda name: (len(name), name), reverse=True)
         for path in [*[f"{ROOT}/{job}/{name}" for name in names], f"{ROOT}/{job}"]:
             with suppress(NoNodeError):
                 self._call(self._client.delete_async, path)
 
     def kafka_address(self) -> str:
-        """Where the cell speaks Kafka's protocol."""
+        """Return the address of the cluster's Kafka listener. Raises JobError if it has none."""
         for line in self._client.command(b"conf").splitlines():
             if line.startswith("kafka="):
                 return str(line.removeprefix("kafka="))

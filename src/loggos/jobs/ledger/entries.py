@@ -1,4 +1,7 @@
-"""The entries of a job, and its state as their sum. Of two commits of a task the first counts, and only commits have counters."""
+"""The entries of a job's ledger, and the state that results from applying them in order.
+
+If a task is committed twice, the first commit counts. Only committed attempts contribute counters.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,10 @@ from loggos.jobs.records import WHOLE, AttemptFailure, AttemptResult, Counters, 
 
 
 class JobStatus(StrEnum):
+    """The status of a job."""
+
     RUNNING = "running"
-    PUBLISHING = "publishing"  # too late for a kill
+    PUBLISHING = "publishing"  # The job cannot be killed from here on.
     SUCCEEDED = "succeeded"
     FAILED = "failed"
     KILLED = "killed"
@@ -22,7 +27,7 @@ class _Entry(msgspec.Struct, frozen=True, tag=True):
 
 
 class Claimed(_Entry, frozen=True, tag="Claimed"):
-    """A coordinator begins, or goes on; any other stops when it reads this."""
+    """A coordinator has started or resumed the job. Any earlier coordinator stops when it reads this entry."""
 
     spec: JobSpec
     by: str
@@ -31,7 +36,7 @@ class Claimed(_Entry, frozen=True, tag="Claimed"):
 
 
 class Planned(_Entry, frozen=True, tag="Planned"):
-    """`file`: in the job's folder, with the Plan."""
+    """A step has been planned. `file` is the name of its StepPlan in the job's working directory."""
 
     step: int
     name: str
@@ -41,26 +46,34 @@ class Planned(_Entry, frozen=True, tag="Planned"):
 
 
 class Began(_Entry, frozen=True, tag="Began"):
+    """An attempt at a task has started."""
+
     task: str
     worker: str
 
 
 class Committed(_Entry, frozen=True, tag="Committed"):
+    """An attempt has succeeded, and its output is durable."""
+
     task: str
     done: AttemptResult
 
 
 class Failed(_Entry, frozen=True, tag="Failed"):
+    """An attempt has failed."""
+
     failure: AttemptFailure
 
 
 class Lost(_Entry, frozen=True, tag="Lost"):
-    """These commits do not count: what a map task wrote cannot be read."""
+    """The commits of these tasks are revoked, because a map task's output is unreadable."""
 
     tasks: tuple[str, ...]
 
 
 class Became(_Entry, frozen=True, tag="Became"):
+    """The job's status has changed."""
+
     status: JobStatus
     at_ms: int
     why: str = ""
@@ -70,7 +83,7 @@ LedgerEntry = Claimed | Planned | Began | Committed | Failed | Lost | Became
 
 
 class JobState:
-    """`claim`: the last. `is_decided`: publishing has begun at some time."""
+    """The state of a job. `claim` is the latest claim, and `is_decided` is true once publishing has started."""
 
     claim: Claimed
 
@@ -83,9 +96,11 @@ class JobState:
 
     @property
     def spec(self) -> JobSpec:
+        """The job's specification, as of the latest claim."""
         return self.claim.spec
 
     def apply(self, entry: LedgerEntry) -> None:
+        """Update the state with the next entry."""
         match entry:
             case Claimed():
                 self.claim, self.began_ms, self.why = entry, self.began_ms or entry.at_ms, ""
@@ -105,19 +120,21 @@ class JobState:
                 self.is_decided |= entry.status is JobStatus.PUBLISHING
 
     def commits_of(self, step: int, kind: str = "") -> list[AttemptResult]:
-        """Its commits in order. One of the whole step stands for all."""
+        """Return a step's committed results in task order. If the step was committed as a whole, that is the only result."""
         if (whole := self.commits.get(task_name(step, WHOLE, 0))) is not None:
             return [whole]
         names = sorted([name for name in self.commits if name.startswith(f"{step + 1}-{kind}")], key=lambda n: (len(n), n))
         return [self.commits[name] for name in names]
 
     def progress(self, step: int) -> tuple[int, int]:
-        """Tasks that are committed, and all."""
+        """Return the number of committed tasks of a step, and its total number of tasks."""
         total = self.plans[step].maps + self.plans[step].reducers
         return total if task_name(step, WHOLE, 0) in self.commits else len(self.commits_of(step)), total
 
     def all_commits(self) -> list[AttemptResult]:
+        """Return the committed results of all steps."""
         return [done for step in self.plans for done in self.commits_of(step)]
 
     def counters(self) -> Counters:
+        """Return the counters, summed over all committed results."""
         return sum_counters([done.counters for done in self.all_commits()])

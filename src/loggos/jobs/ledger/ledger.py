@@ -1,7 +1,9 @@
-"""A job's entries in a book. An entry is written at the next place or not at all, so whoever writes has read all before it: that
-is what fences a former coordinator, and what decides between a kill and publishing.
+"""Reads and appends the entries of one job's ledger.
 
-Entries say which code runs on which files, so they are signed with a key that only the job's user has.
+An append succeeds only at the next free position, so a writer has always read all earlier entries. This fences a former
+coordinator, and decides the race between a kill and publishing.
+
+Entries determine which code runs on which files, so they are signed with a key that only the job's user has.
 """
 
 from __future__ import annotations
@@ -26,31 +28,36 @@ _DECODER: Final[msgspec.msgpack.Decoder[LedgerEntry]] = msgspec.msgpack.Decoder(
 
 
 class LedgerBackend(Protocol):
-    """`cluster`: where it is; "" on this machine."""
+    """Stores the entries of ledgers. `cluster` is the cluster's address, or "" for a backend on this machine."""
 
     cluster: str
 
-    def jobs(self) -> list[str]: ...
+    def jobs(self) -> list[str]:
+        """Return the ids of the stored jobs."""
 
-    def read(self, job: str, first: int) -> list[bytes]: ...
+    def read(self, job: str, first: int) -> list[bytes]:
+        """Return a job's entries from position `first` on."""
 
     def write(self, job: str, position: int, data: bytes) -> bool:
-        """Durably. False: something else stands there."""
+        """Store an entry durably. Returns False if the position is taken."""
         ...
 
     def mark_running(self, job: str) -> None:
-        """Show that a coordinator lives, until this is closed or its process ends."""
+        """Mark the job as having a live coordinator, until this backend is closed or its process exits."""
         ...
 
-    def has_coordinator(self, job: str) -> bool: ...
+    def has_coordinator(self, job: str) -> bool:
+        """Return whether a live coordinator has marked the job."""
 
-    def delete(self, job: str) -> None: ...
+    def delete(self, job: str) -> None:
+        """Delete a job's entries."""
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Release the connection and the marks."""
 
 
 def jobs_directory() -> Path:
-    """This user's folder for jobs."""
+    """Return this user's directory for ledgers and the signing key, creating it if necessary."""
     state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state"
     path = Path(os.environ.get("LOGGOS_JOBS") or Path(state, "loggos/jobs")).absolute()
     try:
@@ -61,6 +68,7 @@ def jobs_directory() -> Path:
 
 
 def signing_key() -> bytes:
+    """Return this user's signing key, creating it atomically on first use."""
     if not (path := jobs_directory() / "job.key").exists():
         with tempfile.NamedTemporaryFile(dir=path.parent, buffering=0) as draft, suppress(FileExistsError):
             draft.write(secrets.token_bytes(32))
@@ -70,8 +78,11 @@ def signing_key() -> bytes:
 
 
 class Ledger:
-    """`is_trusted`: refuse what others have written, but for a kill; without it, only look. `told`: hears what is written
-    here."""
+    """One job's ledger and the state that it produces.
+
+    With `is_trusted`, an entry with another user's signature raises JobError, unless it is a kill. Without it, the ledger must
+    only be used for display. `on_entry` is called for each entry that this object appends.
+    """
 
     STATE: ClassVar[type[JobState]] = JobState
 
@@ -89,6 +100,7 @@ class Ledger:
         self.catch_up()
 
     def catch_up(self) -> None:
+        """Read and apply the entries that others have appended."""
         for data in self.backend.read(self.job, self.length):
             try:
                 entry = _DECODER.decode(data[frames.SIGNATURE_BYTES :])
@@ -100,7 +112,7 @@ class Ledger:
             self.length += 1
 
     def append(self, entry: LedgerEntry, check: Callable[[], None]) -> None:
-        """`check` sees the state just before it, and raises if it must not be written."""
+        """Append an entry durably. `check` runs on the state just before the entry, and raises to prevent the append."""
         data = frames.sign(self.secret, msgspec.msgpack.encode(entry))
         if len(data) > ENTRY_BYTES_MAX:
             raise JobError(f"an entry of {len(data):,} bytes is too large to keep: use fewer reducers, inputs or parameters")

@@ -1,4 +1,7 @@
-"""The book of jobs that need no cluster: one SQLite file in the user's folder. It also notes in which cluster the others are."""
+"""The ledger backend for jobs without a cluster: one SQLite file in the user's jobs directory.
+
+The file also records which cluster holds the ledger of each other job that was started on this machine.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,8 @@ from loggos.jobs.records import JobError
 
 
 class LocalBackend:
+    """A LedgerBackend on SQLite. A file lock marks a live coordinator."""
+
     cluster = ""
 
     def __init__(self) -> None:
@@ -57,9 +62,11 @@ class LocalBackend:
         (self._home / f"{job}.lock").unlink(missing_ok=True)
 
     def remember_cluster(self, job: str, cluster: str) -> None:
+        """Record which cluster holds a job's ledger."""
         self._execute("INSERT OR REPLACE INTO elsewhere VALUES (?, ?)", job, cluster)
 
     def cluster_jobs(self) -> dict[str, str]:
+        """Return the cluster address of each job that `remember_cluster` recorded."""
         return dict(self._execute("SELECT job, cluster FROM elsewhere ORDER BY rowid").fetchall())
 
     def close(self) -> None:

@@ -1,1 +1,1 @@
-"""The kinds of step: Python functions, commands as in Hadoop Streaming, a sort."""
+"""The kinds of step, which are Python functions, Hadoop Streaming commands and a sort, and the shuffles that they use."""

@@ -1,7 +1,8 @@
-"""Keys and values that a mapper gave as Arrow columns, combined while they are columns.
+"""Combines a mapper's Arrow tables of keys and values without converting them to Python objects.
 
-Only where that gives what Python would: keys whose equality and order are Python's, and numbers, whose sums do not overflow.
-Arrow's own `group_by` wraps around at 64 bits, and imports pandas, which costs a worker as much as combining a million keys.
+This applies only where the result equals Python's: the keys must compare as they do in Python, and sums must not overflow.
+Arrow's own `group_by` is not used, because it wraps around at 64 bits and imports pandas, which costs a worker as much time as
+combining a million keys.
 """
 
 from __future__ import annotations
@@ -12,12 +13,13 @@ from typing import Any, Final
 
 from loggos.jobs.inputs.formats import arrow
 
-FOLDS: Final[dict[Callable[..., Any], str]] = {sum: "add", min: "fmin", max: "fmax"}  # and what numpy calls each
+# the supported combiners and their numpy ufuncs
+FOLDS: Final[dict[Callable[..., Any], str]] = {sum: "add", min: "fmin", max: "fmax"}
 _KEYS: Final = ("string", "large_string", "binary", "large_binary", "integer", "date")
 
 
 def normalize(table: Any) -> Any:
-    """As "key" and "value", without dictionaries and without the rows whose value is null."""
+    """Return the table with the columns "key" and "value", without dictionary encoding and without rows whose value is null."""
     pa = arrow()
     columns = [each.cast(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in table.columns]
     table = pa.Table.from_arrays(columns, ["key", "value"])
@@ -25,20 +27,21 @@ def normalize(table: Any) -> Any:
 
 
 def can_be_folded(table: Any) -> bool:
+    """Return whether `fold` supports the table's column types, and numpy is installed."""
     types, (keys, values) = arrow().types, table.columns
     has_keys = not keys.null_count and any(getattr(types, f"is_{kind}")(keys.type) for kind in _KEYS)
     return has_keys and (types.is_integer(values.type) or types.is_floating(values.type)) and find_spec("numpy") is not None
 
 
 def _numbers(column: Any) -> Any:
-    """`to_numpy` would import pandas, too."""
+    """Return a column as a numpy array. `to_numpy` would import pandas."""
     import numpy as np
 
     return np.from_dlpack(column)
 
 
 def fold(tables: list[Any], combine: Callable[..., Any], step: int) -> Iterator[tuple[list[Any], list[Any]]]:
-    """Of tables with one schema and some rows: each key once, in order, so many at a time."""
+    """Combine non-empty tables of one schema. Yields the distinct keys in order with their results, `step` at a time."""
     import numpy as np
     import pyarrow.compute as pc
 

@@ -1,5 +1,8 @@
-"""A step of commands, as in Hadoop Streaming: lines in and out, counters on stderr, settings in the environment, side files in
-the working directory. Commands are split into words, and no shell sees them."""
+"""Runs a step whose mapper, combiner and reducer are commands, as in Hadoop Streaming.
+
+A command reads and writes lines, reports counters on stderr, gets settings from its environment, and finds side files in its
+working directory. Commands are split into words and run without a shell.
+"""
 
 from __future__ import annotations
 
@@ -33,15 +36,18 @@ from loggos.jobs.steps.line_shuffle import RecordOrder, concatenate_blocks
 
 _COUNTER: Final = re.compile(r"reporter:counter:([^,]*),([^,]*),\s*(-?\d+)\s*")
 _CONTAINER: Final = re.compile(rb"(?P<SequenceFile>SEQ[\x01-\x06])|(?P<Avro>Obj\x01)|(?P<Parquet>PAR1\x15)|(?P<LZO>\x89LZO)")
-_LAST_BLOCKS: Final = 3  # that a mapper was fed: more than a pipe and its own buffer hold
-_LAST_LINES: Final = 30  # of stderr, shown when it fails
+_LAST_BLOCKS: Final = 3  # input blocks kept to find a failing line; more than the pipe and the command's buffer hold
+_LAST_LINES: Final = 30  # lines of stderr that are shown when a command fails
 _SCRIPT_SUFFIXES: Final = (".py", ".sh", ".bash", ".awk", ".sed", ".pl", ".pm", ".rb", ".js", ".php", ".lua", ".R", ".r")
 COMPRESS: Final = "mapreduce.output.fileoutputformat.compress"
 
 
 @dataclass
 class CommandStep(Step):
-    """A command that is "" passes its lines on. `conf`: Hadoop's -D. `partitioning`, `comparing`: options by fields."""
+    """A Hadoop Streaming step. An empty command passes its lines through.
+
+    `conf` holds the -D options. `partitioning` and `comparing` hold the -k options of the partitioner and the comparator.
+    """
 
     name: str
     mapper: str
@@ -71,7 +77,7 @@ class CommandStep(Step):
         return lambda line: fields(key(line))
 
     def _order(self) -> RecordOrder:
-        """Lines of one key are in the order of their bytes, so that the output depends on nothing else."""
+        """Return the sort order. Lines with equal keys are ordered by their bytes, which makes the output deterministic."""
         by = self._by(self.comparing)
         return RecordOrder(key=(lambda line: (by(line), line)) if self.comparing else None)
 
@@ -159,15 +165,15 @@ def _install_side_file(path: Path, content: bytes, is_archive: bool) -> None:
 
 
 class _CommandFailed(JobError):
-    """A command, with a status that is not 0."""
+    """A command exited with a non-zero status."""
 
 
 class _CommandRunner:
-    """Where one task's commands run."""
+    """Runs one task's commands in its temporary directory."""
 
     def __init__(self, step: CommandStep, attempt: Attempt, directory: str) -> None:
         self._step, self._attempt, self._directory = step, attempt, directory
-        self._lines = 0  # of the task, that a careful attempt has read
+        self._lines = 0  # the input lines that a careful attempt has read so far
 
     def _environment(self) -> dict[str, str]:
         task, file = self._attempt.task, self._attempt.file
@@ -190,7 +196,11 @@ class _CommandRunner:
             raise JobError(f"`{command}` cannot be started: {error.strerror}; {advice}") from None
 
     def run_mapper(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
-        """A command reads ahead, so nobody sees where it ends. A careful attempt finds the line by halving what it fed last."""
+        """Pipe the blocks through the mapper.
+
+        A command reads ahead, so the line on which it failed is unknown. A careful attempt finds that line by bisecting the last
+        input.
+        """
         fed = deque[list[tuple[int, bytes]]](maxlen=_LAST_BLOCKS)
         try:
             yield from self.pipe(self._step.mapper, self._track_lines(blocks, fed) if self._attempt.task.is_careful else blocks)
@@ -205,7 +215,7 @@ class _CommandRunner:
             raise FatalRecordError(str(ended)) from None
 
     def _track_lines(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
-        """Without the lines that are to be skipped."""
+        """Yield the blocks without the lines that must be skipped, and keep their numbered lines in `fed`."""
         attempt, deadly = self._attempt, {failure.number: failure for failure in self._attempt.task.deadly}
         for block in blocks:
             lines = list(enumerate(block.split(b"\n")[:-1], self._lines + 1))
@@ -220,7 +230,7 @@ class _CommandRunner:
         return True
 
     def pipe(self, command: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
-        """What it makes of these, in blocks of whole lines."""
+        """Run a command on the blocks, and yield its output in blocks of whole lines."""
         if not command:
             yield from blocks
             return
@@ -246,7 +256,7 @@ class _CommandRunner:
             self._attempt.count(name, count)
 
     def _feed(self, pipe: IO[bytes], blocks: Iterable[bytes]) -> None:
-        """A command need not read all."""
+        """Write the blocks to a command's stdin. The command may exit without reading all of them."""
         try:
             for block in blocks:
                 try:

@@ -1,4 +1,4 @@
-"""A step that a user wrote as a class (model.py): calls its functions, and knows at each moment for which record."""
+"""Runs a step that a user wrote as a class (see model.py). It tracks the current record, so that a failure can identify it."""
 
 from __future__ import annotations
 
@@ -34,6 +34,8 @@ _WRITTEN_MAX: Final = 256  # items that are encoded at once
 
 
 class FunctionStep(Step):
+    """A step that is defined by a user's class. The constructor raises JobError if the class is invalid."""
+
     def __init__(self, kind: type) -> None:
         self.kind, self.name, self.format = kind, kind.__name__, getattr(kind, "format", "text")
         self.output = getattr(kind, "output", "text")
@@ -65,7 +67,7 @@ def _is_table(given: object) -> bool:
 
 
 def _items(given: Any) -> Any:
-    """What a function gave, as something to go through; a table stays one."""
+    """Convert a function's return value to an iterable of records. An Arrow table is returned unchanged."""
     if type(given) in (GeneratorType, list) or _is_table(given):
         return given
     if isinstance(given, Mapping):
@@ -83,11 +85,11 @@ def _read_back(file: IO[bytes], count: int) -> Iterator[Any]:
 
 
 class _FunctionTask:
-    """One task of it."""
+    """Runs one map or reduce task of a FunctionStep."""
 
     def __init__(self, step: FunctionStep, attempt: Attempt) -> None:
         self._step, self._attempt, self._job = step, attempt, step.kind()
-        self._written: list[tuple[str, Any]] = []  # to named outputs, and not yet in their files
+        self._written: list[tuple[str, Any]] = []  # records for named outputs that are not yet in their files
         self._seen = 0
         self._deadly = {failure.number: failure for failure in attempt.task.deadly}
         self._flush_at = 4  # the length of _written
@@ -128,7 +130,9 @@ class _FunctionTask:
                 yield from reader.records(input_range)
 
     def _separate_tables(self, given: Iterator[Any], tables: list[Any]) -> Iterator[Any]:
-        """Tables that are to be shuffled stay columns."""
+        """Yield the mapper's results, but divert the Arrow tables that will be shuffled into `tables`, where they
+        stay columnar.
+        """
         for each in given:
             if not _is_table(each):
                 yield each
@@ -163,7 +167,10 @@ class _FunctionTask:
             self._flush()
 
     def _call_on_each(self, function: Callable[[Any], Any], records: list[Any]) -> Iterator[Any]:
-        """What it gives for each. The iterator's own place says which record that is, which costs nothing until it is asked."""
+        """Return an iterator over the function's result for each record.
+
+        The current record is derived from the position of the list iterator, so tracking it costs nothing until it is needed.
+        """
         attempt, left, is_map = self._attempt, iter(records), self._attempt.task.kind == MAP
         self._seen += len(records)
 
@@ -176,7 +183,7 @@ class _FunctionTask:
             given: Iterator[Any] = (self._call_guarded(function, record, current()[0]) for record in left)
         elif isgeneratorfunction(function):
             given = map(function, left)
-        else:  # not by `map`, which takes a StopIteration of the function for the end
+        else:  # The built-in `map` would mistake a StopIteration from the function for the end of the input.
             given = (each if type(each := function(record)) is list else _items(each) for record in left)
         return chain(given, self._blame_none())
 
@@ -186,7 +193,7 @@ class _FunctionTask:
         yield from ()
 
     def _call_guarded(self, function: Callable[[Any], Any], record: Any, number: int) -> Any:
-        """All that it gives, counts and writes; or nothing of that, if it is skipped."""
+        """Process one record atomically. If it fails and may be skipped, its output, counters and named writes are discarded."""
         attempt = self._attempt
         if number in self._deadly and attempt.try_skip(self._deadly[number]):
             return ()
@@ -241,7 +248,7 @@ class _FunctionTask:
         return items
 
     def _emit(self, given: Iterable[Iterable[Any]]) -> None:
-        """To the main output."""
+        """Write records to the main output, which is intermediate data unless this is the last step."""
         attempt, items = self._attempt, chain.from_iterable(given)
         if not attempt.task.is_last:
             for some in batches(items, FRAME_VALUES):

@@ -1,4 +1,6 @@
-"""What the key of a line is in Hadoop Streaming, and how its partitioner and comparator by fields read their -k options."""
+"""Keys in Hadoop Streaming: the key fields of a line, and the -k options of KeyFieldBasedPartitioner and
+KeyFieldBasedComparator.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,11 @@ _BACKWARD: Final = bytes(range(255, -1, -1))
 
 
 def field_key_function(options: str, separator: bytes) -> Callable[[bytes], list[Any]]:
-    """As sort(1) has them: -kFIELD[.LETTER][nr][,FIELD[.LETTER][nr]], and -n, -r for all that do not say."""
+    """Return a function that maps a key to the parts that the options select, in comparable form. Raises JobError for a bad
+    option.
+
+    The syntax is that of sort(1): -kFIELD[.CHAR][nr][,FIELD[.CHAR][nr]]. -n and -r apply to every -k that has no flags.
+    """
     found = list(_SPEC.finditer(options))
     if strange := [match[8] for match in found if match[8]]:
         raise JobError(f"{strange[0]!r} in {options!r} is no key option: write them as in -k1,1 -k2,2nr")
@@ -39,14 +45,14 @@ def field_key_function(options: str, separator: bytes) -> Callable[[bytes], list
 
 
 class KeyFields:
-    """Lines of a command whose key is their first `count` fields."""
+    """Splits a command's output lines into a key, which is the first `count` fields, and a value."""
 
     def __init__(self, separator: bytes, count: int) -> None:
         self._separator, self._count = separator, count
         self._is_plain = (separator, count) == (b"\t", 1)
 
     def with_tab(self, block: bytes) -> bytes:
-        """A tab behind each key, even where no value follows."""
+        """Return the lines with a tab after each key, even if no value follows."""
         lines, count, join = block.split(b"\n")[:-1], self._count, self._separator.join
         if self._is_plain:
             return b"\n".join([*[line if b"\t" in line else line + b"\t" for line in lines], b""])
@@ -54,7 +60,7 @@ class KeyFields:
         return b"".join([b"%b\t%b\n" % (join(fields[:count]), join(fields[count:])) for fields in split])
 
     def key(self, line: bytes) -> bytes:
-        """Of a line that has its tab."""
+        """Return the key of a line that `with_tab` has normalized."""
         if self._is_plain or self._separator != b"\t":
             return line.partition(b"\t")[0]
         return b"\t".join(line.split(b"\t", self._count)[:-1])

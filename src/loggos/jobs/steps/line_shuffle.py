@@ -1,5 +1,7 @@
-"""The shuffle of lines, or of records of one size, which stay bytes from end to end: a run is cut where a search says, and a
-window of all runs is merged by sorting it."""
+"""The shuffle for lines and fixed-size records, which stay bytes throughout.
+
+Runs are cut by binary search, and are merged by sorting one window of all runs at a time.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +14,12 @@ from loggos.jobs.frames import Run
 from loggos.jobs.limits import BLOCK_BYTES, FRAME_BYTES
 from loggos.jobs.steps.merge_passes import reduce_run_count
 
-_COPIES: Final = 2  # of a frame during a merge: the one that was read, and its two parts
+_COPIES: Final = 2  # copies of a frame during a merge: the one that was read, and its two parts
 _WORD: Final = 8  # bytes of a record that are compared as one number
 
 
 def concatenate_blocks(blocks: Iterable[bytes], size: int) -> Iterator[bytes]:
-    """Joined until they have so many bytes."""
+    """Concatenate consecutive blocks until each result has at least `size` bytes. The last may have fewer."""
     held, count = list[bytes](), 0
     for block in blocks:
         held.append(block)
@@ -29,34 +31,39 @@ def concatenate_blocks(blocks: Iterable[bytes], size: int) -> Iterator[bytes]:
 
 
 class RecordOrder:
-    """By bytes, or by `key` of each. `width`: of records; 0 for lines, each with its end, which is not compared."""
+    """Sorts and merges records by their bytes, or by `key`. `width` is the record size, or 0 for lines, whose ends are not
+    compared.
+    """
 
     def __init__(self, width: int = 0, key: Callable[[bytes], Any] | None = None) -> None:
         self._width, self._key = width, key
         self._has_numpy = find_spec("numpy") is not None
 
     def records(self, data: bytes) -> list[bytes]:
+        """Split data into records, without line ends."""
         width = self._width
         return [data[at : at + width] for at in range(0, len(data), width)] if width else data.split(b"\n")[:-1]
 
     def joined(self, records: list[bytes]) -> bytes:
+        """Concatenate records, adding line ends to lines."""
         return b"".join(records) if self._width else b"\n".join([*records, b""])
 
     def sorted(self, data: bytes) -> bytes:
+        """Return the data with its records in order."""
         width = self._width or data.find(b"\n") + 1
         is_worth = self._has_numpy and self._key is None and len(data) > FRAME_BYTES and width > _WORD and not len(data) % width
         found = _sorted_rows(data, width, not self._width) if is_worth else None
         return found or self.joined(sorted(self.records(data), key=self._key))
 
     def _record_at(self, data: bytes, at: int) -> tuple[int, int, Any]:
-        """Start, end and key of the record that holds this byte."""
+        """Return the start, end and key of the record that contains the byte at `at`."""
         start = at - at % self._width if self._width else data.rfind(b"\n", 0, at) + 1
         end = start + self._width if self._width else data.index(b"\n", at) + 1
         record = data[start : end if self._width else end - 1]
         return start, end, record if self._key is None else self._key(record)
 
     def upper_bound(self, data: bytes, bound: Any) -> int:
-        """Where the sorted records begin that are greater."""
+        """Return the offset in sorted data of the first record whose key is greater than `bound`."""
         low, high = 0, len(data)
         while low < high:
             start, end, key = self._record_at(data, (low + high) // 2)
@@ -64,6 +71,7 @@ class RecordOrder:
         return low
 
     def frames(self, data: bytes, start: int, end: int, frame_bytes: int = FRAME_BYTES) -> Iterator[bytes]:
+        """Cut a range of the data into frames of about `frame_bytes`, at record boundaries."""
         while start < end:
             stop = self._record_at(data, min(start + frame_bytes, end) - 1)[1]
             yield data[start:stop]
@@ -117,7 +125,10 @@ class RecordOrder:
 
 
 def _sorted_rows(data: bytes, width: int, are_lines: bool) -> bytes | None:
-    """By their first bytes as numbers; those that tie, as wholes. None: they are lines of different lengths."""
+    """Sort equally long records with numpy, first by their leading 8 bytes and then in full where those tie.
+
+    Returns None if the records are lines of different lengths.
+    """
     import numpy as np
 
     count, flat = len(data) // width, np.frombuffer(data, np.uint8)

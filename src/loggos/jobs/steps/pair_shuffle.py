@@ -1,8 +1,8 @@
-"""The shuffle of keys and values: gathered in a dict, combined, spilled as runs in the order of keys, and merged a window at a
-time.
+"""The shuffle for key-value pairs. A mapper collects them in a dict, combines them, and spills them as sorted runs. A reducer
+merges the runs one window at a time.
 
-A frame is a list of keys and a list of what belongs to each: its values, or one value where there is a combiner. Values keep the
-order of split and record. When to spill depends on the values alone, so even sums of floats are the same on every engine.
+A frame holds a list of keys and a parallel list with each key's values, or with its single value if there is a combiner. Values
+keep the order of their splits and records. Spills depend only on the data, so even sums of floats are equal on every engine.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ _SAMPLED: Final = 200
 _SUMS_SAMPLED: Final = 64
 _CHUNK_MAX: Final = 8_192  # pairs between two checks of memory, while the values are integers or are summed
 _OBJECTS_MAX: Final = 128  # the same for other values, whose size may change suddenly
-_FEW: Final = 4  # partitions, for each of which a pass in C is quicker than one pass of the interpreter
+_FEW: Final = 4  # Up to this many partitions, one pass in C for each is faster than a single pass in Python.
 
 
 def stable_key_bytes(key: Any) -> bytes:
-    """Equal for equal keys, in every process."""
+    """Return bytes that are equal for equal keys in every process. Raises JobError for an unsupported key."""
     if isinstance(key, str):
         return key.encode(errors="surrogatepass")
     if isinstance(key, bytes):
@@ -48,7 +48,7 @@ def stable_key_bytes(key: Any) -> bytes:
     if isinstance(key, tuple):
         return b"\0".join(map(stable_key_bytes, key))
     if isinstance(key, numbers.Real | Decimal) and key == key:
-        return b"%d" % hash(key)  # Python defines that of numbers
+        return b"%d" % hash(key)  # The hash of a number is the same in every process.
     if isinstance(key, datetime.datetime):
         return (key.astimezone(datetime.UTC) if key.tzinfo else key).isoformat().encode()
     if key is None or isinstance(key, datetime.date | UUID | Enum):
@@ -57,13 +57,14 @@ def stable_key_bytes(key: Any) -> bytes:
 
 
 def require_pair(item: Any) -> Any:
+    """Return the item. Raises JobError unless it is a key-value pair."""
     if not isinstance(item, tuple | list) or len(item) != 2:
         raise JobError(f"the mapper gave {item!r:.80}: yield key, value")
     return item
 
 
 def _first_checked(given: Iterator[Iterable[Any]]) -> Iterable[Iterable[Any]]:
-    """Unpacking refuses all else that is no pair, but would take a country's "de" for "d", "e"."""
+    """Check that the first item is a pair. Unpacking rejects other items later, but would accept a string such as "de"."""
     for items in map(iter, given):
         for first in items:
             return chain(([require_pair(first)], items), given)
@@ -78,7 +79,7 @@ def _ordered(items: Iterable[Any], key: Callable[[Any], Any] | None = None) -> l
 
 
 def _merge_into(held: dict[Any, Any], keys: Collection[Any], values: Iterable[Any], combine: Combine | None) -> None:
-    """Keys that differ from each other, in one pass: what this costs is a miss of the cache for each."""
+    """Merge distinct keys and their values into `held` in one pass. The cost is about one cache miss per key."""
     if not held:
         held.update(zip(keys, values, strict=True))
     elif combine is sum:
@@ -108,7 +109,7 @@ def _split_by_partition(numbers: list[int], keys: list[Any], values: list[Any]) 
 
 
 def _in_order(held: dict[Any, Any], step: int) -> Iterator[Columns]:
-    """Empties it."""
+    """Empty the dict, and yield its keys and values in key order, `step` at a time."""
     keys, values = list(held), list(held.values())
     held.clear()
     order = _ordered(range(len(keys)), keys.__getitem__)
@@ -132,27 +133,30 @@ def _size_of_sums(block: dict[Any, Any], count: int) -> int:
 
 
 class MapOutputCollector:
-    """A mapper's side. In a large dict each key costs several misses of the processor's cache, and as many again to be sorted.
-    So what is combined is put away as a run in memory while its dict is small, and a spill merges those; unless a third of
-    one block's keys come again in the next, for then each would be sorted many times."""
+    """Collects, combines and spills a mapper's output.
+
+    In a large dict, each key costs several CPU cache misses, and as many again when it is sorted. Combined pairs are therefore
+    moved to a sorted run in memory while the dict is still small, and a spill merges those runs. This is not done if a third of
+    one block's keys recur in the next, because each key would then be sorted many times.
+    """
 
     def __init__(self, attempt: Attempt, combine: Combine | None, partition: Partition | None) -> None:
         self._attempt, self._combine, self._partition = attempt, combine, partition
         self._held: dict[Any, Any] = {}
-        self._sample: list[Any] = []  # of the keys of the last block
+        self._sample: list[Any] = []  # a sample of the previous block's keys
         self._runs: list[Run] = []
-        self._tables: dict[object, list[Any]] = {}  # by their types
-        self._bytes = 0  # of runs and tables
+        self._tables: dict[object, list[Any]] = {}  # grouped by their column types
+        self._bytes = 0  # the memory of the runs and tables
         self._held_bytes = 0
         self._chunk = 4  # pairs until the next check of memory
         self._is_exhausted = False
 
     def take(self, given: Iterable[Iterable[tuple[Any, Any]]]) -> None:
-        """What each record of a block gave."""
+        """Collect the pairs that the mapper produced for each record of a block."""
         self._gather(_first_checked(iter(given)), self._sum_up if self._combine is sum else self._group, dict)
 
     def take_keys(self, given: Iterable[Iterable[Any]]) -> None:
-        """Each counts 1."""
+        """Collect keys, each with the value 1."""
         self._gather(given, self._count, Counter)
 
     def _end(self) -> Iterator[Any]:
@@ -160,7 +164,7 @@ class MapOutputCollector:
         yield from ()
 
     def _gather(self, given: Iterable[Iterable[Any]], add: Callable[[Any, Iterator[Any]], int], kind: type) -> None:
-        """Consume it in chunks, so that a spill can happen in the middle of one record's output."""
+        """Consume the items in chunks, so that a spill can happen in the middle of one record's output."""
         items = chain.from_iterable(chain(given, self._end()))
         limit = max(self._attempt.settings.spill_bytes // 4, BLOCK_BYTES)
         is_sum = self._combine is sum
@@ -206,7 +210,7 @@ class MapOutputCollector:
         return size_of(objects) + SLOT_BYTES * (len(objects) if self._is_exhausted else self._chunk)
 
     def take_table(self, table: Any) -> None:
-        """Arrow's, of keys and values."""
+        """Collect an Arrow table of keys and values."""
         is_fold = self._combine in arrow_combiner.FOLDS
         if not is_fold or not arrow_combiner.can_be_folded(table := arrow_combiner.normalize(table)):
             self.take(zip(part[0].to_pylist(), part[1].to_pylist(), strict=True) for part in table_slices(table))
@@ -235,11 +239,12 @@ class MapOutputCollector:
             self.spill()
 
     def _flush_to_run(self) -> None:
-        self._bytes += max(self._held_bytes - 2 * SLOT_BYTES * len(self._held), 0)  # pickled, objects have no headers
+        self._bytes += max(self._held_bytes - 2 * SLOT_BYTES * len(self._held), 0)  # Pickled objects have no object headers.
         self._held_bytes = 0
         self._runs.append(iter([frames.dumps(b"", each) for each in _in_order(self._held, FRAME_VALUES // 16)]))
 
     def spill(self) -> None:
+        """Write everything that was collected as sorted runs, and free its memory."""
         for alike in self._tables.values():
             assert self._combine is not None
             self._write(arrow_combiner.fold(alike, self._combine, FRAME_VALUES // 2))
@@ -250,7 +255,7 @@ class MapOutputCollector:
         self._held_bytes = 0
 
     def _write(self, slices: Iterable[Columns]) -> None:
-        """All is done to a slice while the cache has it."""
+        """Partition and pickle sorted slices. Each slice is processed completely while it is in the CPU cache."""
         count, runs, waiting = self._attempt.task.plan.reducers, defaultdict[int, list[bytes]](list), dict[int, Columns]()
         for keys, values in slices:
             for number, (own, theirs) in _split_by_partition(self._partitions(keys), keys, values).items():
@@ -301,10 +306,11 @@ class HotKeys:
 
     def __init__(self, attempt: Attempt) -> None:
         self._attempt = attempt
-        self._bytes = Counter[Any]()  # of the largest key of each frame that is not yet reduced
+        self._bytes = Counter[Any]()  # the size of each frame's largest key, until that key is reduced
         self._most = BLOCK_BYTES
 
     def observe(self, keys: list[Any], values: list[list[Any]]) -> None:
+        """Account for the largest key of a frame that was just read."""
         counts = list(map(len, values))
         place = counts.index(max(counts))
         key = keys[place]
@@ -317,7 +323,7 @@ class HotKeys:
             self._attempt.heartbeat(None)
 
     def passed(self, last: Any) -> None:
-        """All keys up to this one are reduced."""
+        """Note that all keys up to `last` are reduced, and warn if the hot key was among them and exceeded the spill limit."""
         self._bytes = Counter({key: size for key, size in self._bytes.items() if key != last and key > last})
         if max(self._bytes.values(), default=0) < self._most:
             if self._attempt.hot_key and self._most > self._attempt.settings.spill_bytes:
@@ -325,17 +331,18 @@ class HotKeys:
             self.reset()
 
     def reset(self) -> None:
+        """Clear the current hot key."""
         self._attempt.hot_key = ""
         self._most = BLOCK_BYTES
 
     def forget(self) -> None:
-        """The same values are about to be read again."""
+        """Discard all sizes, because the same values are about to be read again."""
         self._bytes.clear()
         self.reset()
 
 
 def merge_in_passes(runs: list[Run], attempt: Attempt, combine: Combine | None, hot: HotKeys) -> Iterator[Columns]:
-    """Like `merged`, within the spill limit however many runs there are."""
+    """Like `merge_runs`, but stays within the spill limit however many runs there are."""
     secret = attempt.task.secret
     step = FRAME_VALUES // 4
 
@@ -354,7 +361,7 @@ def _unpickled_bytes(payload: bytes) -> int:
 
 
 class _RunCursor:
-    """What is read of a run and not yet merged."""
+    """The part of a run that has been read and not yet merged."""
 
     def __init__(self, run: Run, secret: bytes, hot: HotKeys | None) -> None:
         self._run, self._secret = run, secret
@@ -379,7 +386,7 @@ class _RunCursor:
 
 
 def merge_runs(runs: list[Run], secret: bytes, combine: Combine | None, hot: HotKeys | None = None) -> Iterator[Columns]:
-    """A reducer's side: each key once, in order, with all that belongs to it."""
+    """Merge sorted runs. Yields lists of keys and of their values, in key order and with each key once."""
     heads = [_RunCursor(run, secret, None if combine else hot) for run in runs]
     while heads := [head for head in heads if head.fill()]:
         bound, window = _ordered({head.keys[-1] for head in heads})[0], dict[Any, Any]()

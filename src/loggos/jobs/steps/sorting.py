@@ -1,5 +1,7 @@
-"""Sorts lines, or records of one size, by their bytes. Each reducer has a range of them, found by a sample, so the parts one
-after another are the whole in order (as in TeraSort)."""
+"""The built-in sort of lines or fixed-size records by their bytes.
+
+As in TeraSort, sampling assigns a key range to each reducer, so the concatenated part files are totally ordered.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +18,8 @@ from loggos.jobs.steps.line_shuffle import RecordOrder, concatenate_blocks
 
 
 class SortStep(Step):
+    """The step of the job `sort`."""
+
     name, format = "sort", "bytes"
 
     def bounds(self, reader: InputReader, all: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:

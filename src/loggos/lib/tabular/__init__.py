@@ -1,11 +1,11 @@
-"""Tables as people and spreadsheets save them, read alike by all that takes one: jobs, measurements, load tests, traces.
+"""Reads tabular text as people and spreadsheets save it. Jobs, measurements, load tests and traces all use this package.
 
-encoding.py   the encoding detector; pure
-text.py       a file's lines, whatever its encoding, line ends and compression                     (shell)
-delimited.py  the CSV reader: delimiter, quoting, titles
-records.py    its rows as dicts of text, for jobs
-sheet.py      its rows as columns of measurements, with units and decimal marks, for the planner and the fleet
-number_formats.py    how a column's numbers are written: decimal marks, thousands, per cent; pure
+    encoding.py         detects a file's encoding
+    text.py             reads a file's lines, with any encoding and line ends, and gzip
+    delimited.py        the CSV reader, which detects the delimiter, quoting and titles
+    records.py          rows as dicts of text, for jobs
+    sheet.py            rows as columns of measurements with units, for the planner and the fleet
+    number_formats.py   decimal marks, thousands separators and percent signs
 
-Whoever reads a table decides what its columns mean; here nothing is known of times, series or nodes.
+The caller decides what the columns mean. This package has no notion of times, series or nodes.
 """

@@ -23,8 +23,8 @@ from typing import Final, Literal, NamedTuple
 from loggos.base.errors import InputError
 from loggos.lib.tabular import number_formats
 
-DELIMITERS: Final = ("\t", ";", ",", "|")  # of two that fit equally well the first wins: a comma may be a decimal mark
-SAMPLE_ROWS: Final = 100  # that decide the delimiter and the header
+DELIMITERS: Final = ("\t", ";", ",", "|")  # On a tie the first wins, because a comma may be a decimal mark.
+SAMPLE_ROWS: Final = 100  # rows that decide the delimiter and the header
 CELL_CHARS_MAX: Final = 128 << 10  # the default of the csv module
 _DECLARATION: Final = re.compile(r'"?sep=(.)"?\1*\s*', re.IGNORECASE)
 _QUOTED: Final = r'"[^"]*+(?:""[^"]*+)*+'  # a quoted cell without its closing quotation mark
@@ -42,7 +42,11 @@ _LIMIT_LOCK: Final = threading.RLock()
 
 
 class Dialect(NamedTuple):
-    """`quoted`: None until the file shows it. `padded`: blanks after a delimiter are layout. `strict`: bad quoting raises."""
+    """How a file's cells are written.
+
+    `quoted` is None until the file shows whether it uses quoting. `padded` means that blanks after a delimiter are layout. With
+    `strict`, bad quoting raises an error.
+    """
 
     delimiter: str
     quoted: bool | None = True
@@ -52,7 +56,7 @@ class Dialect(NamedTuple):
 
 
 class Row(NamedTuple):
-    """`line`: the number of the line on which the row ends, from 1."""
+    """A row of cells. `line` is the number of the line on which the row ends, from 1."""
 
     line: int
     cells: list[str]

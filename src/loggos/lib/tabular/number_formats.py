@@ -1,10 +1,11 @@
-"""How the numbers of a table are written: 1234.5 or 1,234.5 or 1.234,5 or 1 234,5; per cent signs; and what stands for none.
+"""Detects and parses a table's number format: 1234.5, 1,234.5, 1.234,5 or 1 234,5, with percent signs and missing values.
 
-One table has one way, so all its columns are looked at together. Some cells settle it (0,5 or 1.234,5 or 1.234.567), some can
-be read in two ways (1.234). Where only such are there, a column with 797 and 1.235 and no longer figure without a mark parts
-thousands; otherwise a point is a decimal mark. `NumberFormat.doubt` says so.
+A table has one format, so all its columns are examined together. Some cells determine it (0,5 or 1.234,5 or 1.234.567), while
+others are ambiguous (1.234). If there are only ambiguous cells, a comma is a thousands separator. A point is one too if a column
+has numbers such as 797 and 1.235, but no longer number without a separator. Otherwise a point is a decimal mark.
+`NumberFormat.doubt` describes such a guess.
 
-Pure. Source: the separators of Unicode's CLDR number patterns.
+The separators are those of Unicode's CLDR number patterns.
 """
 
 from __future__ import annotations
@@ -17,10 +18,10 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 MISSING: Final = frozenset(("", "-", "--", "null", "none", "nan", "na", "n/a", "#n/a", "undefined", "undef", "\\n"))  # lower case
-_CELL_MAX: Final = 64  # no number is longer; keeps a hostile cell from the expressions below
+_CELL_MAX: Final = 64  # No number is longer. The limit protects the regular expressions below from hostile cells.
 _PLAIN: Final = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?", re.ASCII)
-_BLANKS: Final = str.maketrans("", "", " \t\u00a0\u2009\u202f'\u2019")  # that part thousands in some countries
-_ACCOUNTING_NEGATIVE: Final = re.compile(r"\(([\d.,]+)\)|([\d.,]+)-", re.ASCII)  # how accounts write what is below 0
+_BLANKS: Final = str.maketrans("", "", " \t\u00a0\u2009\u202f'\u2019")  # thousands separators in some countries
+_ACCOUNTING_NEGATIVE: Final = re.compile(r"\(([\d.,]+)\)|([\d.,]+)-", re.ASCII)  # negative numbers in accounting
 _UNIT: Final = re.compile(r"[+-]?[\d.,]*\d\s*([^\d\s.,:+-][^\d:]{0,15})")
 _UNITS: Final = re.compile(
     r"%|°[CF]|[kKMGTPmµun]?i?(?:B|b|bits?|bytes?|s|sec|seconds?|min|minutes?|h|hours?|Hz)(?:/s|ps)?|\w{0,12} ?/ ?\w{1,6}"
@@ -31,8 +32,11 @@ _LIKE: Final = re.compile(r"(?=.*\d)[+-]?[\d.,](?:[\d.,'\u2019 \t\u00a0\u2009\u2
 
 
 def _unambiguous(decimal: str, other: str) -> re.Pattern[str]:
-    """A line that can only have this decimal mark: other than three digits behind it, or a group that no thousands begin with, or
-    the other mark parts thousands, twice or before this one."""
+    """Return a pattern for numbers that can only have this decimal mark.
+
+    Either the mark is not followed by exactly three digits, or the digits before it cannot begin a grouped number, or the other
+    mark separates thousands, twice or before this one.
+    """
     d, o = re.escape(decimal), re.escape(other)
     alone = rf"\d*{d}(?:\d{{1,2}}|\d{{4,}})|0*{d}\d+|0\d*{d}\d+|\d{{4,}}{d}\d+"
     grouped = rf"\d{{1,3}}(?:{o}\d{{3}})+{d}\d+|\d{{1,3}}(?:{o}\d{{3}}){{2,}}"
@@ -51,13 +55,13 @@ _GROUPS: Final = {mark: re.compile(rf"[+-]?\d{{1,3}}(?:{re.escape(mark)}\d{{3}})
 
 
 class NumberFormat(NamedTuple):
-    """The decimal mark; what parts thousands is the other one. `doubt`: what can be read in two ways, in words; "": nothing."""
+    """A table's decimal mark; the other mark separates thousands. `doubt` describes an ambiguity, or is "" if there is none."""
 
     decimal: str = "."
     doubt: str = ""
 
     def number(self, cell: str) -> float | None:
-        """None: it is no number as this table writes them."""
+        """Parse a cell, or return None if it is not a number in this format."""
         if len(cell) > _CELL_MAX:
             return None
         text = _signed(normalize(cell).strip().translate(_BLANKS)).removesuffix("%")
@@ -75,27 +79,28 @@ PLAIN: Final = NumberFormat()
 
 
 def normalize(text: str) -> str:
-    """Without the wide digits and brackets that East Asian keyboards write, and with one kind of accent and of minus."""
+    """Normalize full-width digits and brackets, accents and the minus sign (Unicode NFKC)."""
     return text if text.isascii() else unicodedata.normalize("NFKC", text).replace("\u2212", "-")
 
 
 def _signed(text: str) -> str:
-    """With the minus in front: (5) and 5- are -5."""
+    """Rewrite the negative numbers (5) and 5- as -5."""
     found = _ACCOUNTING_NEGATIVE.fullmatch(text) if text[-1:] in ("-", ")") else None
     return f"-{found[1] or found[2]}" if found else text
 
 
 def looks_like_number(cell: str) -> bool:
-    """Is it a number, in whatever way it is written?"""
+    """Return whether the cell is a number in any supported format."""
     return len(cell) <= _CELL_MAX and _LIKE.fullmatch(_signed(normalize(cell))) is not None
 
 
 def is_unit(text: str) -> bool:
+    """Return whether the text looks like a unit, such as "ms" or "req/s"."""
     return _UNITS.fullmatch(normalize(text).strip()) is not None
 
 
 def common_unit(cells: Iterable[str]) -> str:
-    """The unit behind the number in every cell that has one ("12.5 req/s"); "": none, or not the same. "5xx" has none."""
+    """Return the unit that follows the number in every non-empty cell, as in "12.5 req/s", or "" if there is no common unit."""
     units = {
         found[1] if (found := _UNIT.fullmatch(normalize(cell).strip())) else ""
         for cell in cells
@@ -106,12 +111,12 @@ def common_unit(cells: Iterable[str]) -> str:
 
 
 def detect_number_format(columns: Iterable[Sequence[str]]) -> NumberFormat:
-    """Of a table with these columns."""
+    """Return the number format of a table with these columns."""
     texts = ["\n".join(column).translate(_BLANKS) for column in columns]
     texts = [text for text in texts if "." in text or "," in text]
     firm = [mark for mark in ".," if any(_UNAMBIGUOUS[mark].search(text) for text in texts)]
     if firm:
-        return NumberFormat(firm[0])  # a stray cell of the other kind is no number then, and is said
+        return NumberFormat(firm[0])  # A stray cell in the other format is then reported as not a number.
     for mark, other in ((".", ","), (",", ".")):
         doubtful = [text for text in texts if _AMBIGUOUS[mark].search(text)]
         if not doubtful:
@@ -126,14 +131,14 @@ def detect_number_format(columns: Iterable[Sequence[str]]) -> NumberFormat:
 
 
 class NumericColumn(NamedTuple):
-    """`values`: NaN where there is none. `bad`: the places of cells that are neither a number nor an empty one."""
+    """A parsed column. `values` has NaN for missing and invalid cells, and `bad` lists the indexes of the invalid ones."""
 
     values: array[float]
     bad: list[int]
 
 
 def parse_column(cells: Sequence[str], marks: NumberFormat) -> NumericColumn:
-    """All cells of a column, quickly where they are plain numbers."""
+    """Parse all cells of a column, with a fast path for plain numbers."""
     text = "\n".join(cells)
     plain = cells
     if marks.decimal == "," and "." not in text:
@@ -156,7 +161,7 @@ def parse_column(cells: Sequence[str], marks: NumberFormat) -> NumericColumn:
 
 
 def _special_value(cell: str) -> float | None:
-    """What is no plain number and may stand for one: nothing, or no bound. None: neither."""
+    """Return NaN for a missing value, an infinity for "inf", and None for anything else."""
     lowered = cell.strip().lower()
     if lowered in MISSING:
         return math.nan

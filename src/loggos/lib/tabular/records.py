@@ -28,7 +28,10 @@ class BadRecord:
 
 
 class CsvOptions(NamedTuple):
-    """`delimiter`: "" to detect it. `quoted`: False if quotation marks are ordinary characters."""
+    """Options for reading CSV.
+
+    An empty `delimiter` is detected. If `quoted` is false, quotation marks are ordinary characters.
+    """
 
     delimiter: str = ""
     quoted: bool = True

@@ -1,17 +1,16 @@
-"""Where in a text its table lies: what separates cells, which rows are a title, which is the heading, and how numbers are
-written.
+"""Finds the table in a text: its delimiter, title rows, header and number format.
 
-The beginning of the text decides, up to LOOK_BYTES of it: a small file is looked at whole. What was taken is said in words by
-`Sheet.taken`; what a caller knows (`Known`) is not guessed. The rows then come in blocks, each with its line, so that a table
-of ten million cells costs little per cell.
+The first SAMPLE_BYTES of the text decide, so a small file is examined completely. `Sheet.assumptions` describes what was guessed,
+and nothing that the caller gives in `CsvHints` is guessed. The rows are then returned in blocks with their line numbers, which
+keeps the cost per cell low in a table of ten million cells.
 
-- A first line "sep=;" names the separator, as spreadsheets write it.
-- The heading is the first row of words with a row of data below it; what is above it is a title. Lines that begin with "#"
-  are comments, but for one with as many words as the row below it has cells: that is a heading (`sadf -d`). So are the fences
-  of code that was copied out of a text.
-- Rows without any cell are left out, and so are repetitions of the heading (files that were joined).
+- A first line such as "sep=;" names the delimiter, as spreadsheets write it.
+- The header is the first row of words with a row of data below it. The rows above it are a title.
+- Lines that begin with "#" and Markdown code fences are comments. A "#" line with as many words as the next row has cells is a
+  header, as `sadf -d` writes it.
+- Empty rows are left out, and so are repetitions of the header, which occur in concatenated files.
 
-Lines are split into cells by delimited.py.
+delimited.py splits the lines into cells.
 """
 
 from __future__ import annotations
@@ -36,17 +35,17 @@ from loggos.lib.tabular.delimited import (
 )
 from loggos.lib.tabular.number_formats import NumberFormat
 
-SAMPLE_BYTES: Final = 8 << 20  # of the text that is looked at before anything is decided
+SAMPLE_BYTES: Final = 8 << 20  # text that is examined before anything is decided
 BLOCK_ROWS: Final = 4096
 _COMMENTS: Final = ("#", "```")
-_ANNOTATIONS: Final = ("#group", "#datatype", "#default")  # InfluxDB's, above each of its tables: never a heading
-_SAMPLE_ROWS: Final = 50  # that show the separator and the heading
-_ABOVE_MAX: Final = 20  # rows that look like data and are above a heading after all: more are data
+_ANNOTATIONS: Final = ("#group", "#datatype", "#default")  # InfluxDB writes these above each table. They are never a header.
+_SAMPLE_ROWS: Final = 50  # rows that decide the delimiter and the header
+_ABOVE_MAX: Final = 20  # data-like rows that may precede a header; with more, the table has no header
 
 
 @dataclass(frozen=True, slots=True)
 class CsvHints:
-    """What the caller knows of a table; None: to be found out."""
+    """What the caller knows about a table. A field that is None is detected."""
 
     delimiter: str | None = None
     header: bool | None = None
@@ -54,26 +53,31 @@ class CsvHints:
 
 
 class RowBlock(NamedTuple):
-    """Rows one after another, each with its line."""
+    """Consecutive rows, with the line number of each."""
 
     lines: list[int]
     rows: list[list[str]]
 
 
 class PlainRows(NamedTuple):
-    """The same as text: lines of plain cells, as many in each, none of them in quotes, and the first one never empty."""
+    """Consecutive rows as unparsed text. All have the same number of cells, no quotes, and a non-empty first cell."""
 
     lines: Sequence[int]
     text: str
 
     def columns(self, delimiter: str) -> list[list[str]]:
+        """Split the text into columns of cells."""
         cells = self.text.removesuffix("\n").replace("\n", delimiter).split(delimiter)
         width = len(cells) // len(self.lines)
         return [cells[place::width] for place in range(width)]
 
 
 class Sheet:
-    """One table. `names`: of its columns, "column 3" where there is none; `first`: the rows that were looked at, maybe none."""
+    """One table in a text. The constructor reads the sample, and raises InputError if it has no rows.
+
+    `names` holds the column names, such as "column 3" for an unnamed one. `first` holds the data rows of the sample, which may be
+    none.
+    """
 
     def __init__(self, lines: Iterator[str], source: str, known: CsvHints | None = None) -> None:
         self.source, self._hints = source, known or CsvHints()
@@ -106,26 +110,26 @@ class Sheet:
             self.assumptions.append(f"{heading} row(s) above the heading in line {self.line} are taken as a title")
 
     def without_unit(self, place: int, cells: Sequence[str]) -> Sequence[str]:
-        """The cells of a column without the unit that all of them repeat; its name has it then."""
+        """Return a column's cells without the unit that they all repeat. That unit is part of the column's name."""
         unit = self._units.get(place)
         return cells if unit is None else [number_formats.normalize(cell).strip().removesuffix(unit) for cell in cells]
 
     @property
     def is_plain(self) -> bool:
-        """Are its numbers written as programs read them: a decimal point, and no unit behind them?"""
+        """Whether the numbers have a decimal point and no unit, so that `float` can parse them."""
         return self.marks.decimal == "." and not self._units
 
-    # --- its rows ------------------------------------------------------------------------------------------------------------
+    # --- rows -------------------------------------------------------------------------------------------------------------------
 
     def blocks(self) -> Iterator[RowBlock]:
-        """All rows below the heading, once. Cells are as they stand, blanks around them included."""
+        """Yield all rows below the header. Cells keep their surrounding blanks. The rows can be iterated only once."""
         for part in self.parts():
             if isinstance(part, PlainRows):
                 part = RowBlock(list(part.lines), [list(row) for row in zip(*part.columns(self.delimiter), strict=True)])
             yield part
 
     def parts(self) -> Iterator[RowBlock | PlainRows]:
-        """The same, as text where that is quick."""
+        """Like `blocks`, but yields simple rows as unparsed text, which is faster."""
         lines, rows = self.first
         for at in range(0, len(rows), BLOCK_ROWS):
             yield self._without_headers(lines[at : at + BLOCK_ROWS], rows[at : at + BLOCK_ROWS])
@@ -138,7 +142,7 @@ class Sheet:
                 yield self._without_headers([line for line, _ in parsed], [row for _, row in parsed])
 
     def _as_plain_rows(self, group: Sequence[str]) -> PlainRows | None:
-        """None: some of these lines need a closer look."""
+        """Return the lines as PlainRows, or None if any of them needs the CSV reader."""
         mark, others = self.delimiter, len(self.names) - 1
         if {*map(str.count, group, repeat(mark))} != {others}:
             return None
@@ -157,7 +161,9 @@ class Sheet:
         return RowBlock(lines, rows)
 
     def _parse_rows(self, group: list[str]) -> Iterator[tuple[int, list[str]]]:
-        """(line, cells) of every row in these lines that is no comment and not empty; a row in quotes may go on behind them."""
+        """Yield the line number and cells of each row that is neither a comment nor empty. A quoted cell may continue after
+        `group`.
+        """
         first = self._reader.lines_read + 1
         lines = list(self._without_comments(group, first))
         for line, row in self._reader.rows(lines, self._without_comments(self._lines, first + len(group))):
@@ -168,7 +174,7 @@ class Sheet:
                 yield line, row
 
     def _without_comments(self, lines: Iterable[str], first: int) -> Iterator[str]:
-        """Blank lines in their place: line numbers stay true."""
+        """Replace comments by blank lines, which keeps the line numbers correct."""
         for number, line in enumerate(lines, first):
             if not line.startswith(_COMMENTS):
                 yield line
@@ -178,10 +184,10 @@ class Sheet:
                 raise InputError(f"{self.source}:{number}: {what}: save each in a file of its own (sadf -d FILE -- -u)")
             yield "\n"
 
-    # --- what is where -------------------------------------------------------------------------------------------------------
+    # --- layout detection -------------------------------------------------------------------------------------------------------
 
     def _heading(self, sample: Sequence[_Row]) -> int | None:
-        """The place of the heading among the rows; None: there is none."""
+        """Return the index of the header among the sample rows, or None if there is no header."""
         if self._hints.header is not None:
             return 0 if self._hints.header else None
         data_above = 0
@@ -198,15 +204,16 @@ class Sheet:
         return 0 if single and not sample[0].is_data else None
 
     def _is_above(self, sample: Sequence[_Row], place: int) -> bool:
-        """Are the rows above this one something else than the table's data? Then they have fewer cells than it, or than what is
-        below, or an empty line stands between."""
+        """Return whether the rows above this one are a title: they have fewer cells than it or the next row, or an empty line
+        follows them.
+        """
         if place + 1 >= len(sample):
             return False
         most = max(row.filled for row in sample[place : place + 2])
         return all(row.filled < most for row in sample[:place]) or sample[place].line > sample[place - 1].line + 1
 
     def _take_units(self) -> dict[int, str]:
-        """Of the columns whose every cell has a unit behind its number; it is brought into the column's name."""
+        """Return the unit of each column whose cells all have the same one, and add that unit to the column's name."""
         units = {}
         rows = [row for row in self.first.rows[:_SAMPLE_ROWS] if len(row) == len(self.names)]
         for place, cells in enumerate(zip(*rows, strict=True)):
@@ -245,7 +252,7 @@ class Sheet:
 
 
 class _Row:
-    """A row that is looked at. `filled`: its cells that are not empty; `is_data`: one of them is a number or a time."""
+    """A sample row. `filled` counts its non-empty cells, and `is_data` is true if any cell is a number or a time."""
 
     __slots__ = ("_is_data", "cells", "line")
 
@@ -264,7 +271,9 @@ class _Row:
         return self._is_data
 
     def names(self, below: _Row) -> bool:
-        """Has it a word where the row below has a number or a time? "50%" can be a column's name, too."""
+        """Return whether this row has a word above a number or a time in the next row. Other names, such as "50%", may be
+        numbers.
+        """
         return any(
             not is_number_or_date(cell) and cell.lower() not in number_formats.MISSING and is_number_or_date(datum)
             for cell, datum in zip(map(str.strip, self.cells), map(str.strip, below.cells), strict=False)
@@ -272,7 +281,7 @@ class _Row:
 
 
 def _join_units(sample: list[_Row]) -> None:
-    """A row of units below the heading is brought into it."""
+    """Merge a row of units below the header into the header."""
     for place in range(1, min(len(sample) - 1, _ABOVE_MAX)):
         above, row, below = sample[place - 1 : place + 2]
         if above.filled < 2 or not above.names(below):
@@ -289,7 +298,7 @@ def _with_unit(name: str, unit: str) -> str:
 
 
 def _uncommented(lines: list[str], delimiter: str) -> str:
-    """The first comment that is a heading becomes one: it has as many names as the row below has cells. "": there is none."""
+    """Uncomment the first comment that has as many names as the next row has cells. Returns that line, or "" if there is none."""
     for place, line in enumerate(lines[:_SAMPLE_ROWS]):
         if line.startswith("#") and _are_names(line, delimiter):
             below = next((row for row in lines[place + 1 : place + _SAMPLE_ROWS] if row.strip() and row[0] != "#"), "")

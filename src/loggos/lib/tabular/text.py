@@ -1,8 +1,8 @@
-"""The lines of a text file as people save it: UTF-8, UTF-16 or Windows' own encoding, any line ends, gzip by its first bytes.
+"""Reads text files in UTF-8, UTF-16 or Windows-1252, with any line ends. gzip is detected from the first bytes.
 
-Lines are of bounded length and come with "\\n" at their end. Bytes that are no UTF-8 are taken as Windows-1252, which every
-byte of Western Europe's older files is; `Lines.used_fallback_encoding` says that it was so. InputError: no file, no text, a line beyond the
-limit.
+Lines have a bounded length and end with a line feed. Bytes that are not valid UTF-8 are decoded as Windows-1252, the encoding of
+older Western European files, and `TextLines.used_fallback_encoding` reports that. A missing file, a binary file or an overlong
+line raises InputError.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _READ_ERRORS: Final = (OSError, EOFError, zlib.error)  # gzip.BadGzipFile is an 
 
 
 class TextLines(Iterator[str]):
-    """A file's lines. `line_bytes_max`: of the longest that is taken."""
+    """An iterator over a file's lines. A line longer than `line_bytes_max` raises InputError."""
 
     def __init__(self, path: Path, line_bytes_max: int) -> None:
         self.path, self.used_fallback_encoding = path, False
@@ -33,7 +33,7 @@ class TextLines(Iterator[str]):
 
     @property
     def size_bytes(self) -> int:
-        """Of the file as it lies there; of one that is zipped, less than its text."""
+        """The size of the file on disk, which for a compressed file is less than that of its text."""
         return self.path.stat().st_size if self.path.is_file() else 0
 
     def __iter__(self) -> Iterator[str]:
@@ -68,7 +68,7 @@ class TextLines(Iterator[str]):
             raise InputError(f"{self.path}:{self._count + 1}: cannot be read further: {describe_error(error)}") from error
 
     def _decoded(self, block: bytes, encoding: str) -> Iterator[str]:
-        """Whole lines."""
+        """Decode a block of whole lines, and yield them."""
         if not block:
             return
         try:
@@ -93,15 +93,17 @@ class TextLines(Iterator[str]):
 
 
 def _end_of(block: bytes, newline: bytes) -> int:
-    """Behind the last whole line."""
+    """Return the offset after the last complete line of the block."""
     at = block.rfind(newline)
-    while at >= 0 and at % len(newline):  # half of one UTF-16 letter and half of the next
+    while at >= 0 and at % len(newline):  # The match spans two UTF-16 characters.
         at = block.rfind(newline, 0, at + len(newline) - 1)
     return at + len(newline) if at >= 0 else 0
 
 
 def first_lines(path: Path, lines_max: int) -> list[str]:
-    """The first lines. The last one may be cut: a JSON document can be a single one. Nothing, if it is no text."""
+    """Return the first lines of a file, or none if it is binary. The last may be cut off, since a JSON document can be one long
+    line.
+    """
     with open_binary(path) as file:
         try:
             raw = file.read(BLOCK_BYTES)
@@ -113,9 +115,9 @@ def first_lines(path: Path, lines_max: int) -> list[str]:
 
 
 def open_binary(path: Path) -> IO[bytes]:
-    """The file, unzipped if it is gzip. InputError says why not."""
+    """Open a file for reading, decompressing it if it is gzip. Raises InputError."""
     try:
-        file = open(path, "rb")  # noqa: SIM115 -- the caller closes it
+        file = open(path, "rb")  # noqa: SIM115  # The caller closes it.
     except (OSError, ValueError) as error:
         raise InputError(f"{path} cannot be opened: {describe_error(error)}; check the path and its permissions") from error
     try:
@@ -128,7 +130,7 @@ def open_binary(path: Path) -> IO[bytes]:
 
 
 def read_bytes(path: Path, bytes_max: int) -> bytes:
-    """A whole file, unzipped. InputError: it cannot be read, or is larger than the limit."""
+    """Return a file's decompressed content. Raises InputError if it cannot be read or exceeds `bytes_max`."""
     with open_binary(path) as file:
         try:
             raw = file.read(bytes_max + 1)
@@ -140,12 +142,12 @@ def read_bytes(path: Path, bytes_max: int) -> bytes:
 
 
 def read_small_text(path: Path) -> str:
-    """A small file (settings, an intent) as text, whatever its encoding. InputError: it cannot be read."""
+    """Return the text of a small file, such as a settings file, in any supported encoding. Raises InputError."""
     return decode_text(read_bytes(path, SETTINGS_BYTES_MAX), str(path))
 
 
 def decode_text(raw: bytes, source: str) -> str:
-    """With "\\n" at the end of each line."""
+    """Decode bytes in any supported encoding, and convert all line ends to line feeds. Raises InputError if they are binary."""
     encoding, mark = encoding_of(raw)
     if not encoding:
         raise InputError(f"{source} is no text: save it as text in UTF-8")
@@ -157,4 +159,5 @@ def decode_text(raw: bytes, source: str) -> str:
 
 
 def describe_error(error: BaseException) -> str:
+    """Return a short description of an exception for an error message."""
     return (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__
