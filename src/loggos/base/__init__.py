@@ -1,1 +1,1 @@
-"""The vocabulary every layer shares: ids, errors, limits, ports. Imports nothing else of Loggos."""
+"""The vocabulary that every layer shares: ids, errors, limits and interfaces. This package imports no other part of Loggos."""

@@ -1,27 +1,27 @@
-"""The two families of error, and nothing in between.
+"""The exceptions that Loggos raises. They fall into two main families.
 
-Ours (`InternalError`): this node can no longer be trusted; it stops, loudly. Theirs (`ClientError`, `PeerError`): answered in
-the protocol's own code, or the connection is closed; others are unharmed. Every message says what happened, to what, and what
-to do about it.
+An `InternalError` means that this node can no longer be trusted, so the node stops. A `ClientError` or `PeerError` is the other
+side's fault: it is answered with the protocol's error code, or that connection is closed, and other connections are not affected.
+Every message states what failed, on what, and what to do about it.
 """
 
 from __future__ import annotations
 
 
 class LoggosError(Exception):
-    """The root of every error that Loggos raises on purpose."""
+    """The base class of every error that Loggos raises on purpose."""
 
 
 class InternalError(LoggosError):
-    """An invariant of this node is broken, or its disk cannot be trusted: the node stops."""
+    """An invariant of this node is broken, or its disk cannot be trusted. The node stops."""
 
 
 class StorageError(InternalError):
-    """A write or an fsync failed (rule: never retry an fsync). The node stops; what was acknowledged is on the other voters."""
+    """A write or an fsync failed. An fsync is never retried, so the node stops; the other voters hold the acknowledged data."""
 
 
 class DamageError(StorageError):
-    """Stored bytes fail their checksum somewhere a torn tail cannot explain. `path` and `offset` say where."""
+    """Stored data is corrupt in a way that a torn write cannot explain. `path` and `offset` locate the corruption."""
 
     def __init__(self, path: str, offset: int, why: str) -> None:
         super().__init__(f"{path} is damaged at byte {offset}: {why}")
@@ -29,33 +29,32 @@ class DamageError(StorageError):
 
 
 class OutOfSpaceError(LoggosError):
-    """The disk is full: writes are refused until space is freed; reads go on."""
+    """The disk is full. Writes are rejected until space is freed; reads continue."""
 
 
 class ConfigError(LoggosError):
-    """The configuration, the command line or the data directory cannot be used as it is. Nothing was overwritten."""
+    """The configuration, the command line or the data directory is not usable. Nothing was overwritten."""
 
 
 class InputError(LoggosError):
-    """A file, a series or a figure that was given to work on cannot be used: the message names the place, and what to do or to
-    measure next."""
+    """An input file, series or value is not usable. The message names the location, and what to fix or measure next."""
 
 
 class PeerError(LoggosError):
-    """Another node sent what the peer protocol does not allow: its connection is closed."""
+    """Another node violated the peer protocol. Its connection is closed."""
 
 
 class ClientError(LoggosError):
-    """A client sent what its protocol does not allow, or asked for what cannot be done."""
+    """A client violated its protocol, or made a request that cannot be carried out."""
 
 
 class FrameError(ClientError):
-    """Bytes that are no frame of the protocol (too long, negative, truncated inside): the connection is closed."""
+    """A client sent an invalid frame (too long, of negative length, or truncated). The connection is closed."""
 
 
 class OverloadedError(LoggosError):
-    """A bounded queue is full: the caller must wait or shed load."""
+    """A bounded queue is full. The caller must wait or shed load."""
 
 
 class NotReadyError(LoggosError):
-    """No leader is known, or this node has not caught up: try again, or another node."""
+    """No leader is known, or this node has not caught up. Retry later or on another node."""

@@ -1,11 +1,11 @@
-"""What one service hears of another: a few kinds of small records that cross the border between two machines on the log.
+"""Events: the small records that one state machine on the log passes to another.
 
-A machine never reads another one. What it must know of it, it hears: a machine says which kinds it makes and which it hears, and
-the registry hands each event over at the index of the command that made it, in a fixed order (rule 17). An event cannot be
-refused. Where nobody hears a kind, it is not made.
+A state machine never reads another one's state. Instead it declares the event types that it emits and those that it consumes. The
+registry delivers each event at the index of the command that emitted it, in a fixed order (safety rule 17). A consumer cannot
+reject an event. An event type without consumers is not emitted.
 
-Events also cross the socket to processes that keep a copy of a machine. Their codec follows from their fields, and so does
-`signature`, by which two releases find out that they do not mean the same. Knows no service.
+Events are also sent over the local socket to processes that mirror a state machine. Their encoding follows from their fields, and
+so does `signature`, which lets two releases detect that they define an event differently.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ EventType = type[Event]
 
 
 class LockBound(Event, frozen=True, tag="LockBound"):
-    """A lock was bound: what `holder` does from now on may be tied to the node `czxid` at `path`, until that is gone."""
+    """A lock was bound: from here on, the actions of `holder` may be tied to the znode `czxid` at `path`, until it is deleted."""
 
     path: bytes
-    czxid: int  # the lock's token
-    holder: bytes  # for whom, in the words of the service that asked
+    czxid: int  # the lock's fencing token
+    holder: bytes  # the holder's name, as given by the service that bound the lock
 
 
 class LockReleased(Event, frozen=True, tag="LockGone"):
-    """A node is gone, and with it the lock that it may have been."""
+    """A znode was deleted. If it represented a lock, that lock is released."""
 
     path: bytes
     czxid: int
@@ -45,7 +45,9 @@ class SessionEnded(Event, frozen=True, tag="SessionEnded"):
 
 
 class RegistrationLive(Event, frozen=True, tag="PartLive"):
-    """A part of a node serves from now on; `epoch`: what it was given when it registered. `directory`: of its data, a number."""
+    """A process of a node started serving. `part` is its kind, `epoch` the epoch of its registration, and `directory` the id of
+    its data directory.
+    """
 
     node: int
     part: str
@@ -54,7 +56,7 @@ class RegistrationLive(Event, frozen=True, tag="PartLive"):
 
 
 class RegistrationDraining(Event, frozen=True, tag="PartDraining"):
-    """A part is about to leave: give it nothing more, and take over what it has."""
+    """A registered process is about to leave. It gets no further work, and other processes take over what it has."""
 
     node: int
     part: str
@@ -62,7 +64,7 @@ class RegistrationDraining(Event, frozen=True, tag="PartDraining"):
 
 
 class RegistrationFenced(Event, frozen=True, tag="PartFenced"):
-    """A part is gone, or counts as gone: whatever it says under this epoch is refused."""
+    """A registered process exited or is presumed dead. Every later command that carries this epoch is rejected."""
 
     node: int
     part: str
@@ -70,21 +72,22 @@ class RegistrationFenced(Event, frozen=True, tag="PartFenced"):
 
 
 def signature(kind: EventType) -> str:
-    """Name and fields: equal where two releases mean the same by it."""
+    """Return the event type's tag and fields as text. It is equal in two releases if they define the event alike."""
     types = get_type_hints(kind)
     return f"{kind.__struct_config__.tag}({', '.join(f'{name}: {types[name].__name__}' for name in kind.__struct_fields__)})"
 
 
 def signatures(kinds: Iterable[EventType]) -> tuple[str, ...]:
-    """Of several kinds, in an order that does not depend on theirs."""
+    """Return the signatures of several event types, sorted."""
     return tuple(sorted(signature(kind) for kind in kinds))
 
 
 def encode(event: Event) -> bytes:
+    """Encode an event as MessagePack."""
     return msgspec.msgpack.encode(event)
 
 
 def decoder(kinds: Iterable[EventType]) -> Callable[[bytes], Event]:
-    """Of events of these kinds. msgspec.MsgspecError: it is none of them."""
-    union: Any = Union[tuple(kinds) or Event]  # noqa: UP007 - made of values
+    """Return a function that decodes events of these types. It raises msgspec.MsgspecError for anything else."""
+    union: Any = Union[tuple(kinds) or Event]  # noqa: UP007  # built from runtime values
     return msgspec.msgpack.Decoder(union).decode

@@ -1,7 +1,7 @@
-"""What lies in a folder of any file system of fsspec's: all of it, or an OSError.
+"""Glob matching on any fsspec file system that either finds every match or raises OSError.
 
-fsspec's own `find` and `glob` leave out a folder below the top that cannot be listed, even with on_error="raise", and a link to a
-folder. A job would then give a wrong result, and a mirror delete a backup.
+fsspec's own `find` and `glob` silently skip a subdirectory that cannot be listed, even with on_error="raise", and they skip links
+to directories. A job would then compute a wrong result, and a mirror would delete files from a backup.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ ANY_DEPTH: Final = "**"
 
 
 def name_of(info: FileInfo) -> str:
+    """Return the last path component of a listing entry."""
     return posixpath.basename(str(info["name"]))
 
 
@@ -29,8 +30,12 @@ def glob_entries(
     follow_links: bool = True,
     visited_links: tuple[str, ...] = (),
 ) -> Iterator[FileInfo]:
-    """`pattern`: one for each level. Names that are not `wanted` are not entered. A link counts as what it names, but for one to
-    a folder that is not to be followed. With several ANY_DEPTH an entry may come twice."""
+    """Yield the entries below `top` that match `pattern`, which has one glob per directory level.
+
+    Names that `accept_name` rejects are neither returned nor entered. A link is treated as its target, but links to directories
+    are entered only if `follow_links` is set. A pattern with several ANY_DEPTH levels may yield an entry twice. Raises OSError if
+    a directory cannot be listed or a link forms a cycle.
+    """
     if not pattern or pattern[0] == ANY_DEPTH:
         yield from glob_entries(fs, top, pattern[1:], accept_name, follow_links, visited_links) if pattern else (top,)
     if not pattern or top["type"] != "directory":

@@ -1,18 +1,18 @@
-"""Integers that must not mix, and the arithmetic of ballots.
+"""Integer types that must not be mixed up, and ballot arithmetic.
 
-A ballot is one integer, `round << NODE_BITS | node`, so that comparing ballots is comparing integers and no two nodes ever
-share one (Paxos Made Simple, section 2.4). Ballot 0 is "none": below every real ballot.
+A ballot is one integer, `round << NODE_BITS | node`. Ballots therefore compare as integers, and no two nodes share one (Paxos
+Made Simple, section 2.4). Ballot 0 means "none" and is lower than every real ballot.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple, NewType
 
-NodeId = NewType("NodeId", int)  # 1..255, given in the configuration
-Incarnation = NewType("Incarnation", int)  # names one life of a node's data directory; 1 for the initial voters
+NodeId = NewType("NodeId", int)  # 1..255, set in the configuration
+Incarnation = NewType("Incarnation", int)  # changes when a node loses its data; 1 for the initial voters
 Ballot = NewType("Ballot", int)
-Slot = NewType("Slot", int)  # a place in the log, from 1; a slot holds one batch
-Index = NewType("Index", int)  # counts operations over all machines, from 1; the zxid that clients see
+Slot = NewType("Slot", int)  # a position in the log, from 1; each slot holds one batch
+Index = NewType("Index", int)  # counts operations over all state machines, from 1; clients see it as the zxid
 Zxid = Index
 SessionId = NewType("SessionId", int)  # 1..2**63-1
 
@@ -23,24 +23,27 @@ NO_NODE = NodeId(0)
 
 
 def make_ballot(round_number: int, node: NodeId) -> Ballot:
-    """The ballot of `node` in `round_number` (from 1)."""
+    """Return the ballot of `node` in round `round_number`, which starts at 1."""
     assert 0 < node <= NODE_ID_MAX and round_number > 0, (round_number, node)
     return Ballot(round_number << NODE_BITS | node)
 
 
 def ballot_node(ballot: Ballot) -> NodeId:
-    """The node that owns a ballot; 0 for NO_BALLOT."""
+    """Return the node that owns a ballot, or 0 for NO_BALLOT."""
     return NodeId(ballot & NODE_ID_MAX)
 
 
 def ballot_round(ballot: Ballot) -> int:
-    """The round of a ballot; 0 for NO_BALLOT."""
+    """Return the round of a ballot, or 0 for NO_BALLOT."""
     return ballot >> NODE_BITS
 
 
 class Stamps(NamedTuple):
-    """What the leader stamps on a log entry: wall time for people, the cell's own clock for every deadline (rule 14), and the
-    feature level, which says by what rules it is applied (rule 15; node/feature_levels.py)."""
+    """The values that the leader stamps on every batch.
+
+    `wall_ms` is for display only. `cluster_ms` is the cluster time, which every deadline uses (safety rule 14). `level` is the
+    feature level, which selects the rules for applying the batch (safety rule 15, node/feature_levels.py).
+    """
 
     wall_ms: int
     cluster_ms: int

@@ -1,12 +1,14 @@
-"""The ports: what the code above needs of the world, as small protocols with two implementations, `host` and `sim`.
+"""The interfaces between Loggos and its environment, and between services and the log.
 
-Rules for every implementation (one conformance suite, tests/ports/, runs on both):
-- Disk: a write is durable only once its `write_sync` completed; a file's name only once `sync_dir` of its folder completed.
-  A failed write or sync raises StorageError for good: no later success on that file may be believed.
-- Network: connections are asyncio transports and protocols; delivery is in order or the connection breaks.
-- Clock: `monotonic` never goes back and is only for intervals; `wall_ms` may jump and is never used for safety.
+The environment has two implementations: `host` for real systems and `sim.environment` for simulation. One conformance suite,
+tests/ports/, checks that both keep these rules:
 
-The ports know nothing of Paxos, of files' contents or of any service.
+- Disk: a write is durable only after its `write_sync` has completed, and a file's name only after `sync_dir` of its directory.
+  After a failed write or sync, the file raises StorageError permanently, because a later success would prove nothing.
+- Network: connections are asyncio transports and protocols. Bytes arrive in order, or the connection breaks.
+- Clock: `monotonic` never goes back and is used only for intervals. `wall_ms` may jump and is never used for safety.
+
+These interfaces know nothing about Paxos, file contents or any particular service.
 """
 
 from __future__ import annotations
@@ -24,165 +26,190 @@ ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 
 
 class Clock(Protocol):
-    """Time. Seconds as float for intervals, milliseconds since 1970 as int for people."""
+    """A source of time."""
 
-    def monotonic(self) -> float: ...
+    def monotonic(self) -> float:
+        """Return monotonic time in seconds, for measuring intervals."""
 
-    def wall_ms(self) -> int: ...
+    def wall_ms(self) -> int:
+        """Return wall-clock time in milliseconds since 1970, for display."""
 
 
 class Entropy(Protocol):
-    """Randomness: unpredictable in production, drawn from the seed in simulation."""
+    """A source of randomness. It is unpredictable in production and derived from the seed in simulation."""
 
-    def token(self, size_bytes: int) -> bytes: ...
+    def token(self, size_bytes: int) -> bytes:
+        """Return `size_bytes` random bytes."""
 
     def below(self, bound: int) -> int:
-        """A uniform integer in [0, bound)."""
+        """Return a uniformly distributed integer in [0, bound)."""
         ...
 
 
 class File(Protocol):
-    """One open file. Offsets and sizes in bytes. Every method that is awaited runs off the event loop and raises StorageError
-    or OutOfSpaceError."""
+    """An open file. Offsets and sizes are in bytes.
+
+    Every awaitable method does its work off the event loop, and may raise StorageError or OutOfSpaceError.
+    """
 
     path: str
-    keep_cached: bool  # False: hardly anybody reads what is written, so memory need not keep it once it is durable
+    keep_cached: bool  # False: the data is rarely read, so the page cache need not keep it once it is durable
 
-    async def size(self) -> int: ...
+    async def size(self) -> int:
+        """Return the size of the file."""
 
     async def read(self, offset: int, size_bytes: int) -> bytes:
-        """Up to `size_bytes` from `offset`; shorter only at the end of the file."""
+        """Read up to `size_bytes` from `offset`. The result is shorter only at the end of the file."""
         ...
 
     async def read_uncached(self, offset: int, size_bytes: int) -> Buffer:
-        """As `read`, but from the disk itself where the system can, and memory need not keep it."""
+        """Read like `read`, but bypass the page cache where the system supports it."""
         ...
 
     def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
-        """Exactly these bytes at once, if memory has them; else None, and never an error."""
+        """Return exactly these bytes, without blocking, if they are in the page cache. Otherwise return None. Never raises."""
         ...
 
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
-        """Write the chunks one after another from `offset`, then fdatasync; done when all is durable. The hot path: one call
-        per journal batch. Starts at once, in call order per Disk (not when awaited). The chunks must not change until done."""
+        """Write the chunks consecutively from `offset` and fdatasync them. The result completes when they are durable.
+
+        This is the hot path, with one call per journal batch. The write starts at the call, not when it is awaited, and writes on
+        one `Disk` start in call order. The chunks must not change until the write completes.
+        """
         ...
 
     async def write(self, offset: int, chunks: Sequence[Buffer]) -> None:
-        """Write without syncing: durable only after a later `sync` (snapshots in the making)."""
+        """Write without syncing. The data is durable only after a later `sync`."""
         ...
 
-    async def sync(self) -> None: ...
+    async def sync(self) -> None:
+        """Make all earlier writes to this file durable."""
 
-    async def close(self) -> None: ...
+    async def close(self) -> None:
+        """Close the file."""
 
 
 class Disk(Protocol):
-    """One node's data directory. Paths are relative to it, with '/' between parts."""
+    """The data directory of one process. Paths are relative to it and use '/' as the separator."""
 
     async def open(self, path: str, *, create: bool = False) -> File:
-        """Open for reading and writing. `create`: make it, empty (StorageError if it exists). Else FileNotFoundError
-        if absent."""
+        """Open a file for reading and writing. Raises FileNotFoundError if it does not exist.
+
+        With `create`, create an empty file instead, and raise StorageError if it already exists.
+        """
         ...
 
     async def list(self, directory: str) -> list[str]:
-        """Names in a directory, sorted; empty if the directory does not exist."""
+        """Return the sorted names in a directory, or an empty list if the directory does not exist."""
         ...
 
     async def make_directory(self, path: str) -> None:
-        """Create it and its parents, if absent. The name is durable after `sync_dir` of its parent."""
+        """Create a directory and any missing parents. Its name is durable after `sync_dir` of its parent."""
         ...
 
     async def rename(self, old: str, new: str) -> None:
-        """Atomically, replacing `new`. Durable after `sync_dir`."""
+        """Rename atomically, replacing `new`. The change is durable after `sync_dir`."""
         ...
 
-    async def remove(self, path: str) -> None: ...
+    async def remove(self, path: str) -> None:
+        """Remove a file or an empty directory. Raises FileNotFoundError if it does not exist."""
 
     async def sync_dir(self, directory: str) -> None:
-        """Make the entries of a directory durable. '' is the data directory itself."""
+        """Make the entries of a directory durable. The empty string names the data directory itself."""
         ...
 
-    async def free_bytes(self) -> int: ...
+    async def free_bytes(self) -> int:
+        """Return the free space on the volume that holds the data directory."""
 
     async def volume_bytes(self) -> int:
-        """Of the volume that the directory lies on, free or not."""
+        """Return the total size of the volume that holds the data directory."""
         ...
 
     def allocate_buffer(self, size_bytes: int) -> memoryview:
-        """Memory of the caller's own, with anything in it. Whole pages at its end are written without a copy."""
+        """Return an uninitialised buffer that the caller owns. Whole pages at its end can be written without being copied."""
         ...
 
 
 class Server(Protocol):
-    """A listening end point."""
+    """A listening socket."""
 
     port: int
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Stop accepting connections."""
 
 
 class Network(Protocol):
-    """TCP, where addresses are (host, port); and local sockets between processes of one machine and one user, where an
-    address is a path."""
+    """TCP connections, and local sockets between processes of one user on one host. A local socket's address is a path."""
 
     async def listen(self, host: str, port: int, factory: ProtocolFactory) -> Server:
-        """Serve `factory` protocols; port 0 picks a free one. OSError when the port is taken."""
+        """Listen on a TCP port, with a protocol from `factory` per connection. Port 0 picks a free port.
+
+        Raises OSError if the port is in use.
+        """
         ...
 
     async def resolve(self, host: str) -> Sequence[str]:
-        """The addresses behind a name, in the order to try them; an address is its own. OSError when nobody knows the name. It
-        may take long where it has to be asked for."""
+        """Return the IP addresses of `host` in the order to try them. An IP address resolves to itself.
+
+        A DNS lookup may take long. Raises OSError if the name is unknown.
+        """
         ...
 
     async def connect(self, host: str, port: int, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        """OSError (or asyncio.TimeoutError) when it cannot."""
+        """Open a TCP connection. Raises OSError or asyncio.TimeoutError on failure."""
         ...
 
     async def listen_local(self, path: str, factory: ProtocolFactory) -> Server:
-        """Serve `factory` protocols to processes of this machine and user; the server's port means nothing. What a dead
-        process left at `path` is replaced. OSError when a living one serves there, or the path is too long for a socket
-        (about 100 bytes)."""
+        """Listen on a local socket that only this user can open. The returned server's port has no meaning.
+
+        A socket file left by a dead process is replaced. Raises OSError if a live process listens at `path`, or if the path is
+        too long for a socket (about 100 bytes).
+        """
         ...
 
     async def connect_local(self, path: str, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        """OSError when nobody serves at `path`."""
+        """Connect to a local socket. Raises OSError if no process listens at `path`."""
         ...
 
 
 class Spawner(Protocol):
-    """Starts supervised tasks: one that dies of an error is reported and stops the node, so nothing dies in silence."""
+    """Starts supervised tasks. A task that raises is reported and stops the node, so no task fails silently."""
 
-    def spawn(self, coroutine: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]: ...
+    def spawn(self, coroutine: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Run `coroutine` as a supervised task."""
 
 
 class ChildProcess(Protocol):
-    """A process of this node that its own process has started."""
+    """A child process of this node."""
 
     async def wait(self) -> str:
-        """Waits for its end. Gives how it ended, in words."""
+        """Wait for the process to exit, and return a description of how it exited."""
         ...
 
     def stop(self) -> None:
-        """Ask it to end: its program is cancelled, and may put its things in order."""
+        """Ask the process to exit. Its program is cancelled and may clean up."""
         ...
 
     def kill(self) -> None:
-        """End it at once."""
+        """Kill the process immediately."""
         ...
 
 
 class ProcessLauncher(Protocol):
-    """Processes of this node beside its own, each with a data directory under this one's."""
+    """Starts the child processes of a node. Each has its own data directory inside the node's."""
 
     async def start(self, program: Program, arguments: bytes, directory: str) -> ChildProcess:
-        """Run `program(world, given)`, a function at the top of a module, in a process of its own. It ends when the program ends,
-        and when this process does, however that ends. What an earlier life left running on `directory` is ended first.
-        OSError: there can be no further process."""
+        """Run `program(env, arguments)` in a child process. `program` must be a module-level function.
+
+        The child exits when the program returns, and when this process exits for any reason. A process that an earlier run left
+        on `directory` is killed first. Raises OSError if the process cannot be started.
+        """
         ...
 
 
 class Environment(Protocol):
-    """All ports of one process of a node, as the composition root hands them over."""
+    """Everything that one process of a node needs from the outside. The composition root creates it."""
 
     clock: Clock
     entropy: Entropy
@@ -192,10 +219,11 @@ class Environment(Protocol):
     children: ProcessLauncher
 
     @property
-    def loop(self) -> asyncio.AbstractEventLoop: ...
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop of this process."""
 
     def descriptors(self) -> tuple[int, int] | None:
-        """File descriptors that this process has open, and how many it may have; None where it has none of its own."""
+        """Return the number of open file descriptors and their limit, or None if that is not available."""
         ...
 
 
@@ -203,100 +231,119 @@ Program = Callable[[Environment, bytes], Coroutine[Any, Any, None]]
 
 
 class LogListener(Protocol):
-    """What a service is told by the log. All calls come from the loop, in log order, and must return quickly."""
+    """The callbacks through which the log notifies a service.
+
+    All calls are made on the event loop, in log order, and must return quickly.
+    """
 
     def wants_reply(self, command: bytes) -> bool:
-        """Does a client of this node wait for the command's replies? Then the machine is asked to encode them."""
+        """Return whether a client of this node waits for the command's replies. If so, the state machine encodes them."""
         ...
 
     def has_waiters(self) -> bool:
-        """Does anybody at this node wait for what the log says: a client, a watch? Asked now and then; if not, this node may hear
-        a little later of what is chosen."""
+        """Return whether a client or a watch on this node is waiting for the log.
+
+        This is polled periodically. A node without waiters may learn of chosen entries slightly later.
+        """
         ...
 
     def needs_every_command(self) -> bool:
-        """Must it be told of every command, by `applied`? If not, it is not told of other nodes' commands of the plainest kind
-        that succeeded, and of its own by `applied_fast`. Asked anew whenever it was told something."""
+        """Return whether `applied` must be called for every command. This is checked again after each callback.
+
+        If not, the state machine's fast path may be used: successful fast-path commands of other nodes are not reported, and
+        those of this node are reported through `applied_fast`.
+        """
         ...
 
     def applied_fast(self, index: Index, result: Any) -> None:
-        """A command of this node was of the plainest kind and succeeded; `plain` is what the machine says of it."""
+        """Called when a command of this node succeeded on the fast path. `result` is what the state machine returned."""
         ...
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
-        """A command of this service's machine was applied; its operations took the indices up to `index`. `outcome` is
-        what the machine returned."""
+        """Called when a command of this state machine was applied.
+
+        `index` is the index of its last operation, and `outcome` is what the state machine returned.
+        """
         ...
 
     def batch_done(self, index: Index) -> None:
-        """The log's batch is applied as a whole: flush what `applied` gathered."""
+        """Called when a whole batch has been applied. This is the time to flush what `applied` has buffered."""
         ...
 
     def interrupted(self) -> None:
-        """The fate of every proposal handed over before now and not yet seen in `applied` is unknown (rule 12). It may still
-        be applied later; it is never sent again."""
+        """Called when the outcome of every pending proposal becomes unknown (safety rule 12).
+
+        Such a proposal may still be applied later, but it is never sent again.
+        """
         ...
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        """`leader` (0: none) now leads, as far as this node knows."""
+        """Called when this node learns of another leader. `leader` is 0 if there is none."""
         ...
 
     def restored(self) -> None:
-        """The machine's state was replaced by a snapshot: indices were skipped, and events with them."""
+        """Called when a snapshot has replaced the state. The skipped indices produced no callbacks and no events."""
         ...
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
-        """A note that this service's twin on another node sent with `Log.tell` (at most once, unordered with the log).
-        Another process of this node gets it only if it keeps a copy of the machine."""
+        """Called with a message that the same service on another node sent with `Log.send_to_peer`.
+
+        Messages arrive at most once and are not ordered with the log. A child process receives them only if it mirrors the state
+        machine.
+        """
         ...
 
 
 @runtime_checkable
 class EventListener(Protocol):
-    """What a follower may have besides, if its machine hears others."""
+    """An optional extension of `LogListener`, for a service whose state machine consumes events."""
 
     def on_event(self, index: Index, event: Event) -> None:
-        """The machine heard this, and it changed something there."""
+        """Called when the state machine consumed an event that changed its state."""
         ...
 
 
 @runtime_checkable
 class ExpiryListener(Protocol):
-    """What a follower may have besides, if its service proposes commands with an end (`until_ms`)."""
+    """An optional extension of `LogListener`, for a service that proposes commands with a deadline (`until_ms`)."""
 
     def on_expired(self, command: bytes) -> None:
-        """A command of this node's came after its end, and has done nothing."""
+        """Called when a command of this node reached the log after its deadline, and so had no effect."""
         ...
 
 
 class Priority(IntEnum):
-    """Where commands wait for the log, the more urgent go first; and there is room for them when others are refused."""
+    """The priority of a proposal. Higher priorities (lower values) go first, and are still accepted when others are rejected."""
 
-    MEMBERS = 0  # who is there and who leads what: by this an overloaded cell helps itself
+    MEMBERS = 0  # membership and leadership changes, which an overloaded cluster needs in order to recover
     METADATA = 1
-    OFFSETS = 2  # many, small, and soon replaced by the next
+    OFFSETS = 2  # numerous, small, and soon superseded
 
 
 class Log(Protocol):
-    """The replicated log as a service sees it; the same in one process and across a local socket."""
+    """The replicated log as a service sees it, whether in the control process or over the local socket."""
 
     def propose(self, machine: int, command: bytes, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> None:
-        """Hand a command to the log, in order with this node's earlier ones of the same urgency. Nothing is returned: the outcome
-        is seen in `applied`, or the follower is `interrupted`. `until_ms`: once the cell's clock has passed this the command does
-        nothing, and followers that hear lapses are told so. OverloadedError: nothing was taken (`when_writable`). NotReadyError: nor
-        was it, for the cell has not come to the feature level that this needs."""
+        """Propose a command. Commands of one node and one priority keep their order.
+
+        The outcome arrives through `LogListener.applied`, unless `interrupted` is called first. If `until_ms` is set and the
+        cluster time has passed it, the command has no effect and an `ExpiryListener` is notified.
+
+        Raises OverloadedError if the queue is full (see `when_writable`), and NotReadyError if the feature level that the command
+        needs is not active yet. In both cases nothing was queued.
+        """
         ...
 
     def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
-        """Call `then` once, when the log takes more of this urgency: soon, unless there was an OverloadedError."""
+        """Call `callback` once, when the log accepts more commands of this priority. That is soon, unless it is overloaded."""
         ...
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
-        """Tell `follower` of this machine. There may be several."""
+        """Add a listener for a state machine. A state machine may have several listeners."""
         ...
 
     def send_to_peer(self, node: NodeId, machine: int, message: bytes) -> None:
-        """Send a note to this service's twin on another node (or this one), outside the log; it may be lost."""
+        """Send a message to the same service on `node`, which may be this node. It bypasses the log and may be lost."""
         ...
 
     @property
@@ -306,22 +353,24 @@ class Log(Protocol):
 
     @property
     def level(self) -> int:
-        """The feature level in force (rule 15); it never falls. A command that came with a newer one must not be proposed yet."""
+        """The active feature level (safety rule 15). It never decreases. Commands of a later level must not be proposed."""
         ...
 
     @property
     def leader(self) -> NodeId:
-        """Who leads, as far as this node knows; 0 for none."""
+        """The leader as far as this node knows, or 0 if there is none."""
         ...
 
     @property
     def cluster_ms(self) -> int:
-        """The log's own clock now (rule 14): on the leader, what the next batch would be stamped with; elsewhere the
-        last applied."""
+        """The cluster time (safety rule 14): on the leader, the stamp of the next batch; elsewhere, that of the last applied one.
+        """
         ...
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:
-        """Calls `done(index)` once this node has applied everything that was acknowledged anywhere before the call
-        (linearizable reads, `sync`); `done(None)` when that could not be learned in time. One quorum round serves all
-        barriers of a loop turn (rule 8)."""
+        """Call `done(index)` once this node has applied every write that was acknowledged anywhere before this call.
+
+        This makes reads linearizable and implements `sync`. On a timeout, `done(None)` is called. All barriers of one event loop
+        iteration share one quorum round (safety rule 8).
+        """
         ...

@@ -1,12 +1,11 @@
-"""Leases: who must be heard from again by when, in cell time (rule 14). Sessions have them, and parts of the cell.
+"""Lease tracking in cluster time (safety rule 14), used for client sessions and for registered processes.
 
-Rules for whoever judges by them:
-- Only the leader does: it hears of all touches. A node that becomes leader gives everybody a full fresh lease.
-- A lease ends in cell time less the time in which the judge's own process stood still and could hear nobody (`LeaseClock`), so
-  that neither a wall clock's jump nor a pause of the leader ends one.
-- Deadlines lie in buckets: a touch moves a holder to another bucket, a tick looks at due buckets only.
+- Only the leader expires leases, because it receives all heartbeats. A new leader grants every holder a full lease.
+- Leases run on cluster time minus the time for which the leader's process was stalled (`LeaseClock`). So neither a jump of the
+  wall clock nor a pause of the leader expires a lease.
+- Deadlines are grouped in buckets. A heartbeat moves its holder to a later bucket, and a tick examines only the due buckets.
 
-Pure: knows neither sessions nor parts.
+This module does no I/O and does not know what the holders are.
 """
 
 from __future__ import annotations
@@ -20,21 +19,23 @@ Holder = TypeVar("Holder")
 
 
 class HasTimeout(Protocol):
-    """Who has a lease."""
+    """A lease holder, which states the length of its lease."""
 
     @property
-    def timeout_ms(self) -> int: ...
+    def timeout_ms(self) -> int:
+        """The length of the lease in milliseconds."""
 
 
 class ClusterClock(Protocol):
-    """Where the cell's clock is read: the Log port."""
+    """A source of cluster time, such as the `Log` interface."""
 
     @property
-    def cluster_ms(self) -> int: ...
+    def cluster_ms(self) -> int:
+        """The cluster time in milliseconds."""
 
 
 class LeaseClock:
-    """Cell time as far as it may count against somebody. `tick` every HEARTBEAT_MS with the monotonic clock."""
+    """Cluster time, excluding the stalls of this process. Call `tick` every HEARTBEAT_MS."""
 
     def __init__(self, log: ClusterClock) -> None:
         self._log = log
@@ -43,10 +44,11 @@ class LeaseClock:
         self.stalls = 0
 
     def now_ms(self) -> int:
+        """Return the lease time in milliseconds."""
         return self._log.cluster_ms - self._stalled_ms
 
     def tick(self, monotonic_ms: int) -> None:
-        """One that comes much too late means that this process stood still."""
+        """Record a tick. If it is more than LOOP_STALL_MS after the previous one, the delay counts as a stall."""
         if self._last_tick_ms is not None and monotonic_ms - self._last_tick_ms > LOOP_STALL_MS:
             self._stalled_ms += monotonic_ms - self._last_tick_ms - HEARTBEAT_MS
             self.stalls += 1
@@ -54,7 +56,7 @@ class LeaseClock:
 
 
 class Leases(Generic[Holder]):
-    """Deadlines in buckets of `bucket_ms`, rounded up: never early."""
+    """Lease deadlines, rounded up to buckets of `bucket_ms` so that no lease expires early."""
 
     def __init__(self, bucket_ms: int = SESSION_BUCKET_MS) -> None:
         self._bucket_ms = bucket_ms
@@ -65,7 +67,7 @@ class Leases(Generic[Holder]):
         return len(self._bucket_of)
 
     def grant(self, holder: Holder, timeout_ms: int, now_ms: int) -> None:
-        """It lives for `timeout_ms` from now, at least."""
+        """Grant or renew a lease that lasts at least `timeout_ms` from `now_ms`."""
         bucket = (now_ms + timeout_ms) // self._bucket_ms + 1
         old = self._bucket_of.get(holder)
         if old == bucket:
@@ -80,7 +82,7 @@ class Leases(Generic[Holder]):
             holders[holder] = None
 
     def grant_all(self, holders: Mapping[Holder, HasTimeout], now_ms: int) -> None:
-        """A full lease for each of these, and for no other."""
+        """Replace all leases with a full lease for each of `holders`."""
         buckets: dict[int, dict[Holder, None]] = {}
         bucket_of: dict[Holder, int] = {}
         for holder, state in holders.items():
@@ -92,6 +94,7 @@ class Leases(Generic[Holder]):
         self._buckets, self._bucket_of = buckets, bucket_of
 
     def drop(self, holder: Holder) -> None:
+        """Remove the holder's lease, if it has one."""
         bucket = self._bucket_of.pop(holder, None)
         if bucket is not None:
             self._remove_from_bucket(holder, bucket)
@@ -103,7 +106,7 @@ class Leases(Generic[Holder]):
             del self._buckets[bucket]
 
     def pop_expired(self, now_ms: int, count_max: int) -> list[Holder]:
-        """Up to `count_max` whose lease ended, the oldest first; they are no longer held here."""
+        """Remove and return up to `count_max` holders whose leases have expired, oldest first."""
         current = now_ms // self._bucket_ms
         found: list[Holder] = []
         while self._buckets and len(found) < count_max:
@@ -116,6 +119,6 @@ class Leases(Generic[Holder]):
         return found
 
     def deadline_ms(self, holder: Holder) -> int | None:
-        """When its lease ends, for people."""
+        """Return the time at which the holder's lease expires, for display, or None if it has no lease."""
         bucket = self._bucket_of.get(holder)
         return None if bucket is None else bucket * self._bucket_ms

@@ -1,4 +1,5 @@
-"""The old import paths of public modules that have moved (docs/reference/compatibility.md). An old path imports the module at its present path.
+"""The old import paths of public modules that have moved (docs/reference/compatibility.md). An old path imports the module at its
+present path.
 
 `import loggos` loads this module, so it imports nothing that the interpreter has not loaded already.
 """
@@ -41,12 +42,14 @@ class MovedModuleFinder:
     """A finder and loader for `sys.meta_path`. It comes first, so that a submodule of a moved package is not loaded twice."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        """Return a spec if `name` is the old path of a moved module, otherwise None."""
         return ModuleSpec(name, self) if name in MOVED_MODULES else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
         """Let the import system create the placeholder that `exec_module` replaces."""
 
     def exec_module(self, module: ModuleType) -> None:
+        """Replace the placeholder with the module at its present path."""
         sys.modules[module.__name__] = import_module(MOVED_MODULES[module.__name__])
 
 

@@ -21,7 +21,10 @@ EPOCH_GAP: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class RecoveryFloor:
-    """A counter that is ahead of the clock, which means that a clock was wrong, is raised by a fixed gap instead."""
+    """The values at which counters continue after a recovery at `wall_ms`.
+
+    A counter that is already ahead of the clock, which means that a clock was wrong, is raised by a fixed gap instead.
+    """
 
     wall_ms: int
 

@@ -1,30 +1,34 @@
-"""A machine on the log whose whole state is tables: its author writes commands and rules, the rest is here.
+"""A base class for state machines whose whole state is tables. It provides snapshots, restores and digests.
+
+A subclass defines only its commands and their handlers:
 
     class Stop(Command, tag=1):
         node: int
 
-    class Fleet(TableMachine):
+    class Fleet(TableStateMachine):
         ID = 9
 
         def __init__(self) -> None:
-            self.parts = Table(Part, lambda part: part.node)
-            super().__init__((self.parts,), {Stop: self._stop})
+            self.workers = Table(Worker, lambda worker: worker.node)
+            super().__init__((self.workers,), {Stop: self._stop})
 
         def _stop(self, command: Stop, index: Index, stamps: Stamps) -> int:
-            if command.node not in self.parts:
-                raise Refused(f"there is no node {command.node}")
-            self.parts.drop(command.node)
+            if command.node not in self.workers:
+                raise CommandRejectedError(f"there is no node {command.node}")
+            self.workers.drop(command.node)
             return 0
 
-Rules:
-- A command takes one index. It is checked first, then done: a rule that raises `Refused` has changed nothing. What it gives is
-  compared between the nodes, and told to whoever waits.
-- What other machines may hear of it (`MAKES`), a rule says by `tell`, once it has changed the tables.
-- A table has its place for good: new ones come at the end. One without rows is neither in a snapshot nor in the digest, so that
-  releases with and without it agree until it is used.
-- tests/base/machine_suite.py has the tests that every such machine must pass.
+Rules for subclasses:
 
-Snapshot: chunks of one table's rows each, table u8 and a msgpack array; the last one has the counts of all tables.
+- A command takes one index. A handler validates before it changes anything, so one that raises `CommandRejectedError` has had no
+  effect. Its return value is compared between the nodes and returned to the proposer.
+- A handler emits events for other state machines with `emit`, after it has changed the tables. `EMITS` lists their types.
+- The order of the tables never changes; further tables are appended. An empty table is in neither the snapshot nor the digest, so
+  releases with and without it agree until it is used.
+- Every subclass must pass the tests in tests/base/machine_suite.py.
+
+Snapshot format: each chunk holds rows of one table, as a table number (u8) and a MessagePack array. The last chunk holds the row
+counts of all tables.
 """
 
 from __future__ import annotations
@@ -46,26 +50,33 @@ from loggos.base.table import Record, Table
 DONE: Final = 0
 REJECTED: Final = -1
 MALFORMED: Final = -2
-EXPIRED: Final = -3  # it came after its end
-_CHUNK: Final = struct.Struct(">BBI")  # table, msgpack's array 32, rows
+EXPIRED: Final = -3  # the command's deadline had passed
+_CHUNK: Final = struct.Struct(">BBI")  # table number, MessagePack's array32 marker, row count
 _ARRAY_32: Final = 0xDD
-_COUNTS: Final = 0xFF  # in the place of the table: the end
+_COUNTS: Final = 0xFF  # replaces the table number in the last chunk
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 class Command(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
-    """One command. `tag`: its number, for good. A new field has a default and comes at the end, with a new feature level."""
+    """The base class of commands. `tag` is the command's permanent number.
+
+    A field may be added only at the end, with a default, and together with a feature level.
+    """
 
     def encoded(self) -> bytes:
+        """Return the command as MessagePack."""
         return _ENCODER.encode(self)
 
 
 class CommandRejectedError(Exception):
-    """A rule does not allow the command, and says why."""
+    """A handler rejected a command. The message gives the reason."""
 
 
 class Outcome(msgspec.Struct, array_like=True):
-    """What one command did. `codes`: DONE, or why not. `marks`: what the rule gave. `why`: for people."""
+    """The result of one command.
+
+    `codes` holds DONE or an error code, `marks` the handler's return value, and `reason` the error message, if there is one.
+    """
 
     codes: list[int]
     marks: list[int]
@@ -73,19 +84,22 @@ class Outcome(msgspec.Struct, array_like=True):
 
     @property
     def is_done(self) -> bool:
+        """Whether the command succeeded."""
         return self.codes[0] == DONE
 
 
 class TableOutcomeCodec:
-    """How outcomes cross to other processes (node/remote/codec.py)."""
+    """The `OutcomeCodec` (node/remote/codec.py) that sends an `Outcome` to other processes."""
 
     def __init__(self) -> None:
         self._decoder = msgspec.msgpack.Decoder(Outcome)
 
     def encode(self, outcome: Outcome, replies: bool) -> bytes:
+        """Encode an outcome. It has no separate replies, so `replies` is ignored."""
         return _ENCODER.encode(outcome)
 
     def decode(self, data: bytes) -> Outcome:
+        """Decode an outcome that `encode` produced."""
         return self._decoder.decode(data)
 
 
@@ -93,20 +107,24 @@ CommandHandler = Callable[[Any, Index, Stamps], int]
 
 
 class TableStateMachine:
-    """See the module. `tables`: in their places. `rules`: by kind of command. Make it whole in `__init__`, without arguments."""
+    """A state machine made of `tables`, in their permanent order, and one handler per command type.
+
+    A subclass's constructor must take no arguments and must create all tables.
+    """
 
     ID = 0
     MAKES: Collection[EventType] = ()
-    slice_items = SNAPSHOT_SLICE_ITEMS  # the most rows in a chunk
+    slice_items = SNAPSHOT_SLICE_ITEMS  # the maximum number of rows in a chunk
 
     def __init__(self, tables: Sequence[Table[Any, Any]], handlers: Mapping[type[Command], CommandHandler]) -> None:
         self.tables = tuple(tables)
         self._handlers = dict(handlers)
-        union: Any = Union[tuple(handlers)]  # noqa: UP007 (made of values)
+        union: Any = Union[tuple(handlers)]  # noqa: UP007  # built from runtime values
         self._decoder = msgspec.msgpack.Decoder(union)
         self._emitted: list[Event] = []  # by the last command
 
     def apply(self, first_index: Index, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
+        """Decode a command and run its handler. A malformed or rejected command yields an error outcome and changes nothing."""
         self._emitted.clear()
         try:
             decoded: Any = self._decoder.decode(command)
@@ -118,17 +136,17 @@ class TableStateMachine:
         return Outcome([DONE], [mark])
 
     def emit(self, event: Event) -> None:
-        """Other machines that hear its kind hear of it at this command's index."""
+        """Emit an event. State machines that consume its type receive it at the index of the current command."""
         self._emitted.append(event)
 
     def events(self, outcome: Outcome, kinds: Collection[EventType]) -> list[Event]:
-        """Of the command that was applied last."""
+        """Return the events of the given types that the last applied command emitted."""
         return [event for event in self._emitted if type(event) in kinds]
 
-    # --- the state as bytes --------------------------------------------------------------------------------------------------
+    # --- snapshots and digests --------------------------------------------------------------------------------------------------
 
     def snapshot(self) -> Iterator[bytes]:
-        """The state as it is when the first chunk is taken, in bounded chunks; none if there are no rows."""
+        """Yield the state, as of the first chunk, in chunks of bounded size. An empty state yields no chunks."""
         walks = [table.walk() for table in self.tables]
         counts = [len(table) for table in self.tables]
         for number, walk in enumerate(walks):
@@ -140,8 +158,10 @@ class TableStateMachine:
             yield bytes((_COUNTS,)) + _ENCODER.encode(counts)
 
     def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
-        """Make a snapshot's state, of chunks as `snapshot` gave them, beside the present one. InternalError: it is not whole, or
-        of another release."""
+        """Build the state from the chunks of `snapshot`, in steps, and return a function that makes it the current state.
+
+        Raises InternalError if the snapshot is incomplete or was written by an incompatible release.
+        """
         tables = [table.empty_copy() for table in self.tables]
         try:
             yield from _load_chunks(tables, iter(chunks))
@@ -156,19 +176,21 @@ class TableStateMachine:
         return replace
 
     def digest(self) -> int:
+        """Return a 64-bit digest of the whole state."""
         return run_steps(self._hash_rows([iter(table) for table in self.tables]))
 
     def digest_steps(self) -> DigestSteps:
-        """The same in bounded steps, the first of which does nothing but fix the state."""
+        """Compute `digest` in bounded steps. The first step only fixes the state that is hashed."""
         walks = [table.walk() for table in self.tables]
         yield
         return (yield from self._hash_rows(walks))
 
     def item_count(self) -> int:
+        """Return the number of rows in all tables."""
         return sum(map(len, self.tables))
 
     def _hash_rows(self, walks: list[Iterator[Any]]) -> Generator[None, None, int]:
-        """The rows of all tables in their order: rules may go by it."""
+        """Hash the rows of all tables in order. The order is part of the state, because handlers may depend on it."""
         total = hashlib.blake2b(digest_size=8)
         for number, walk in enumerate(walks):
             has_rows = False
@@ -182,7 +204,7 @@ class TableStateMachine:
 
 
 def _encode_chunk(walk: Iterator[Record], items_max: int, table: int) -> bytearray:
-    """The next rows as a chunk, as many as a bounded piece of work; empty at the end."""
+    """Encode a bounded number of the next rows as one chunk. Return an empty chunk when no rows are left."""
     chunk, count = bytearray(_CHUNK.size), 0
     encode_into = _ENCODER.encode_into
     for row in walk:

@@ -1,7 +1,7 @@
-"""Long work in steps: a generator that pauses where a loop may turn, and at last gives what puts its result in place.
+"""Long-running work as a generator that yields wherever the event loop may run other tasks.
 
-Whoever needs the result at once takes all steps; the loop's own tasks take a turn between them. What the work is made of may come
-bit by bit, through a `ChunkFeed`. Knows nothing of the work.
+A caller that needs the result at once runs all steps with `run_steps`. A task on the event loop pauses between steps. Input that
+arrives gradually is passed through a `ChunkFeed`. A `Steps` generator returns a function that installs its result.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from loggos.base.errors import InternalError
 
 Result = TypeVar("Result")
 Steps = Generator[None, None, Callable[[], None]]
-DigestSteps = Generator[None, None, int | None]  # a digest, unless it had to give way to other work
+DigestSteps = Generator[None, None, int | None]  # returns a digest, or None if other work preempted it
 
 
 def run_steps(steps: Generator[None, None, Result]) -> Result:
-    """Take every step now."""
+    """Run all steps without pausing, and return the result."""
     while True:
         try:
             next(steps)
@@ -27,8 +27,10 @@ def run_steps(steps: Generator[None, None, Result]) -> Result:
 
 
 class ChunkFeed(Iterator[bytes]):
-    """Chunks for steps that take at most one between two pauses: whoever drives them puts the next one in before it is needed, so
-    that no more than two are ever held."""
+    """An iterator that passes chunks to steps which consume at most one chunk each.
+
+    The driver supplies each chunk just before it is needed, so at most two chunks are in memory.
+    """
 
     def __init__(self) -> None:
         self._chunk: bytes | None = None
@@ -36,13 +38,16 @@ class ChunkFeed(Iterator[bytes]):
 
     @property
     def is_full(self) -> bool:
+        """Whether a chunk is waiting to be consumed."""
         return self._chunk is not None
 
     def put(self, chunk: bytes) -> None:
+        """Supply the next chunk. The previous one must have been consumed."""
         assert self._chunk is None
         self._chunk = chunk
 
     def end(self) -> None:
+        """Signal that no more chunks follow."""
         self._has_ended = True
 
     def __next__(self) -> bytes:
@@ -59,7 +64,7 @@ async def run_steps_on_chunks(
     chunks: AsyncIterator[bytes],
     pause: Callable[[], Awaitable[None]],
 ) -> Result:
-    """Take the steps of `make(feed)` while its chunks arrive, with a pause after each."""
+    """Run the steps of `make(feed)` as `chunks` arrive, awaiting `pause` after each step, and return the result."""
     feed = ChunkFeed()
     steps = make(feed)
     try:

@@ -1,23 +1,20 @@
-"""Tables of records: what the state of a machine is made of, so that its snapshot, its restore and its digest come with them.
+"""Tables of immutable records. A state machine that is built from them gets snapshots, restores and digests for free.
 
-    class Part(Record):
+    class Worker(Record):
         node: int
         state: str = ""
 
-    parts = Table(Part, lambda part: part.node)
-    parts.put(Part(1, "live"))
+    workers = Table(Worker, lambda worker: worker.node)
+    workers.put(Worker(1, "live"))
 
-Rules:
-- A record never changes: another one takes its place. So to keep the state as it is now is to keep references to it.
-- Rows lie in pages, in the order in which they came; one that is replaced keeps its place. That order is the same on every
-  node, whatever was restored or walked over there, so a machine may go by it.
-- Whoever changes a page that a walk has seen changes a copy of it (`walk`). A walk begins at once, however large the table is;
-  there may be several, and one that is given up costs nothing.
-- The index of all keys is one dict: that of a million rows takes about 30 ms when it grows.
-- A field that holds its default is not stored, and not in the digest: a newer release may add one, and agrees with the older
-  ones until it is used. An older release refuses a snapshot with a field that it does not know.
-
-Must not know what the records mean.
+- A record is never modified, only replaced. So holding references to the records preserves the state at that moment.
+- Rows are stored in pages, in insertion order, and a replaced row keeps its position. That order is the same on every node,
+  regardless of restores and walks, so a state machine may depend on it.
+- Pages are copy-on-write: a page that a `walk` has seen is copied before it changes. So a walk starts quickly on a table of any
+  size, several walks may run at once, and an abandoned walk costs nothing.
+- The key index is a single dict. At a million rows, resizing it takes about 30 ms.
+- A field with its default value is in neither the snapshot nor the digest. So a newer release may add a field, and agrees with
+  older releases until the field is used. An older release rejects a snapshot with a field that it does not know.
 """
 
 from __future__ import annotations
@@ -34,8 +31,11 @@ from loggos.base.limits import TABLE_PAGE_ROWS
 
 
 class Record(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, forbid_unknown_fields=True):
-    """One row. Its fields hold numbers, text, bytes, enumerations, other records and tuples of these; a default is 0, "", b"",
-    (), None or False. `msgspec.structs.replace` makes a changed one."""
+    """The base class of table rows. Use `msgspec.structs.replace` to make a modified copy.
+
+    Fields may hold integers, strings, bytes, enums, other records and tuples of these. A default must be 0, "", b"", (), None,
+    False or an enum member.
+    """
 
 
 Key = TypeVar("Key")
@@ -46,7 +46,10 @@ _VALUES: Final = (inspect.IntType, inspect.BoolType, inspect.StrType, inspect.By
 
 
 class _Page(Generic[Key, Row]):
-    """`walks`: how many walks of the table had begun when `rows` was made; a later one has seen it, and it must not change."""
+    """One page of rows. `walks` is the number of walks that had started when `rows` was created.
+
+    If more have started since, one of them holds `rows`, which must then be copied before it changes.
+    """
 
     __slots__ = ("rows", "walks")
 
@@ -55,21 +58,22 @@ class _Page(Generic[Key, Row]):
 
 
 class SecondaryIndex(Generic[Group, Key]):
-    """The keys of a table's rows by something that the rows say (Table.group)."""
+    """A secondary index: the keys of a table's rows, grouped by a function of the row. `Table.group` creates it."""
 
     def __init__(self, by: Callable[[Any], Group]) -> None:
         self.by = by
         self._keys: dict[Group, dict[Key, None]] = {}
 
     def of(self, group: Group) -> list[Key]:
-        """Sorted: so they come in the same order on every node."""
+        """Return the keys in a group, sorted so that their order is the same on every node."""
         return sorted(self._keys.get(group, ()))  # type: ignore[type-var]
 
     def count(self, group: Group) -> int:
+        """Return the number of rows in a group."""
         return len(self._keys.get(group, ()))
 
     def row_changed(self, key: Key, old: Record | None, new: Record | None) -> None:
-        """The table has `new` in the place of `old`."""
+        """Update the index after the table has replaced `old` with `new`. None stands for no row."""
         if old is not None and new is not None and self.by(old) == self.by(new):
             return
         if old is not None:
@@ -82,11 +86,12 @@ class SecondaryIndex(Generic[Group, Key]):
             self._keys.setdefault(self.by(new), {})[key] = None
 
     def adopt(self, other: SecondaryIndex[Group, Key]) -> None:
+        """Take over the contents of `other`, which must not be used afterwards."""
         self._keys = other._keys
 
 
 class Table(Generic[Key, Row]):
-    """Records of one kind by key. `key`: what a row is found by, which no other row has; keys can be compared with each other."""
+    """Records of one type, by primary key. `key` extracts a row's key; keys must be unique and sortable."""
 
     def __init__(self, kind: type[Row], key: Callable[[Row], Key], page_rows: int = TABLE_PAGE_ROWS) -> None:
         check_immutable(kind)
@@ -100,6 +105,7 @@ class Table(Generic[Key, Row]):
     # --- reading -------------------------------------------------------------------------------------------------------------
 
     def get(self, key: Key) -> Row | None:
+        """Return the row with this key, or None."""
         page = self._page_of.get(key)
         return None if page is None else page.rows[key]
 
@@ -113,28 +119,30 @@ class Table(Generic[Key, Row]):
         return len(self._page_of)
 
     def __iter__(self) -> Iterator[Row]:
-        """The rows in the order in which they came. The table must not change meanwhile."""
+        """Iterate over the rows in insertion order. The table must not change during the iteration."""
         return chain.from_iterable([page.rows.values() for page in self._pages])
 
     def keys(self) -> Collection[Key]:
-        """Of all rows, in no order to go by."""
+        """Return the keys of all rows. Their order is unspecified."""
         return self._page_of.keys()
 
     def walk(self) -> Iterator[Row]:
-        """The same rows, as they are now, however the table changes while they are taken."""
+        """Iterate over the rows as they are at this call. The table may change during the iteration."""
         self._walks += 1
         return iter(self)
 
     def group(self, by: Callable[[Row], Group]) -> SecondaryIndex[Group, Key]:
-        """Keep the keys of all rows by what `by` gives for them. Asked for when the table is made."""
+        """Add a secondary index on the value of `by`. The table must still be empty."""
         assert not self._page_of, "a table is grouped before it has rows"
         groups: SecondaryIndex[Group, Key] = SecondaryIndex(by)
         self._groups.append(groups)
         return groups
 
     def watch(self) -> dict[Key, None]:
-        """What gathers the keys of all rows that are put or dropped from now on; whoever asked for it takes them out. What a
-        restore replaced is not in it."""
+        """Return a dict that collects the key of every row that is put or dropped from here on.
+
+        The caller removes the keys that it has handled. Rows that a restore replaces are not reported.
+        """
         changed: dict[Key, None] = {}
         self._change_sets.append(changed)
         return changed
@@ -142,7 +150,7 @@ class Table(Generic[Key, Row]):
     # --- changing ------------------------------------------------------------------------------------------------------------
 
     def put(self, row: Row) -> None:
-        """Add it, or put it in the place of the one with its key."""
+        """Insert a row, or replace the row that has the same key."""
         key = self._key(row)
         page = self._page_of.get(key)
         if page is None:
@@ -156,7 +164,7 @@ class Table(Generic[Key, Row]):
             changed[key] = None
 
     def drop(self, key: Key) -> Row:
-        """Take the row away. KeyError: there is none."""
+        """Remove and return the row with this key. Raises KeyError if there is none."""
         page = self._page_of.pop(key)
         if page.walks != self._walks:
             self._copy(page)
@@ -178,7 +186,7 @@ class Table(Generic[Key, Row]):
         return self._pages[-1]
 
     def _merge(self, number: int) -> None:
-        """A page has few rows left: join it with its neighbours if they have few, so that pages do not outlive their rows."""
+        """Merge a nearly empty page with its neighbours if they are small too, so that the page count follows the row count."""
         if not self._pages[number].rows:
             del self._pages[number]
             return
@@ -198,14 +206,14 @@ class Table(Generic[Key, Row]):
     # --- restoring -----------------------------------------------------------------------------------------------------------
 
     def empty_copy(self) -> Table[Key, Row]:
-        """An empty one of the same kind, with the same groups."""
+        """Return an empty table with the same record type and the same secondary indexes."""
         other = Table(self.kind, self._key, self._page_rows)
         for groups in self._groups:
             other.group(groups.by)
         return other
 
     def replace_contents(self, other: Table[Key, Row]) -> None:
-        """Have the rows of `other`, which is given up. Groups and watches go on."""
+        """Take over the rows of `other`, which must not be used afterwards. Existing indexes and watches stay valid."""
         self._page_of, self._pages, self._walks = other._page_of, other._pages, other._walks
         for groups, others in zip(self._groups, other._groups, strict=True):
             groups.adopt(others)
@@ -213,10 +221,12 @@ class Table(Generic[Key, Row]):
             changed.clear()
 
 
-@cache  # a machine is made anew for each restore, and its tables with it
+@cache  # tables are created again for every restore
 def check_immutable(kind: type[Record]) -> None:
-    """TypeError: a field may hold what can be changed in place, or has a default that is not always the same object, so that it
-    would be stored by one node and not by another."""
+    """Raise TypeError if a field of the record type can hold a mutable value, or has an unsuitable default.
+
+    A default must always be the same object. Otherwise one node would store the field and another would omit it.
+    """
     seen: list[type] = []
 
     def check(what: inspect.Type, where: str) -> None:

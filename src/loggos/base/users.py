@@ -1,4 +1,7 @@
-"""Whose process this is. A node and its clients must agree on that, whatever `sudo` or `su` left in their environments."""
+"""The name of the user that runs this process.
+
+A node and its clients must agree on it, whatever `sudo` or `su` left in their environment variables.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ import pwd
 
 
 def process_user() -> str:
+    """Return the name of the process's real user, or "uid<N>" if that user has no name."""
     try:
         return pwd.getpwuid(os.getuid()).pw_name
     except KeyError:  # a container's user may have no name
@@ -14,5 +18,5 @@ def process_user() -> str:
 
 
 def hadoop_user() -> str:
-    """The name that a client of files gives, as Hadoop's does."""
+    """Return the user name that a file system client presents. As in Hadoop, HADOOP_USER_NAME overrides it."""
     return os.environ.get("HADOOP_USER_NAME") or process_user()

@@ -1,50 +1,53 @@
-"""The replicated log: Multi-Paxos, sans-IO. Events in, effects out; no clock, no socket, no meaning of bytes.
+"""The replicated log: Multi-Paxos without I/O. Events go in and effects come out; there is no clock or socket, and payloads are
+opaque.
 
-The engine (one object per log) is driven through this seam, and a second engine behind it must pass the same suite:
+A driver runs one engine per log through the interface below. Any other engine must pass the same test suite.
 
-    step(sender, incarnation, message)   a peer's message, with the life of the sender that sent it
-    tick(now_ms)                         time passes (monotonic milliseconds)
-    peer_lost(node)                      the connection to a peer broke: if it was the leader's, an election starts at once
-    propose(payload, kind=DATA) -> bool  append one batch; False: not the leader, not settled, or the window is full
-    can_propose() -> bool                would it be taken?
-    in_flight() -> int                   slots proposed and not chosen yet
-    read_barrier(context)                ask for a linearizable read point; answered in Ready.reads
-    admit(node, incarnation)             this voter came back empty under a new incarnation (rule 6): whoever leads
-                                         proposes its Rejoin once it has caught up. For every hello, on every node
-    ready() -> Ready | None              what to do now
-    has_news() -> bool                   would `ready` give something?
-    persisted(number)                    everything of Ready `number` is durable (and of all before it)
-    applied(slot)                        the state machine has applied up to slot
-    compact(slot)                        entries up to slot may be forgotten: a durable snapshot covers them
-    snapshot_arriving()                  a part of one came: no entries are asked for meanwhile
-    hold(on)                             the state machine is about to be replaced: deliver nothing, do not lead; or go on
-    snapshot_installed(slot, membership, origin_applied, sender)   the state machine was replaced by a snapshot; `sender` is
-                                         asked for what follows, for it keeps it
-    snapshot_sent(node, slot, ok)        the transfer to a peer ended
-    snapshot_wanted(slot) -> bool        would one at `slot` bring this node further?
-    applied_state() -> Mark              (slot, membership, origin_applied) as of the applied slot: part of a snapshot
-    peer_chosen(node) -> Slot            how far a peer is, as far as this node has heard
-    attend(on)                           somebody at this node waits for what is chosen, and should hear of it at once
-    peer_attended(node)                  somebody at a peer has begun to: what it asks for came (its heartbeats say the rest)
-    pressure(on)                         as much waits for the disk as may: take no entries, propose none; or no longer
-    disk_late_ms() -> int                for how long the cell has gone on without this leader's disk
-    prefer_others(on)                    this node has a reason to let others lead: it stands after them; or no longer
-    step_down(why)                       give up leadership (hung disk, shutdown)
-    status() -> Status
+    step(sender, incarnation, message)   handle a message from that incarnation of a peer
+    tick(now_ms)                         advance the monotonic time
+    peer_lost(node)                      a peer's connection broke; if it was the leader's, an election starts at once
+    propose(payload, kind=DATA) -> bool  append one batch; False if not the leader, not settled, or the window is full
+    can_propose() -> bool                whether `propose` would accept a batch
+    in_flight() -> int                   the number of slots that are proposed and not yet chosen
+    read_barrier(context)                request a linearizable read point; the answer comes in Ready.reads
+    admit(node, incarnation)             a voter came back empty with another incarnation (safety rule 6); the leader proposes
+                                         its Rejoin once it has caught up. Call this on every node for every hello
+    ready() -> Ready | None              return the work that the driver must do next
+    has_ready() -> bool                  whether `ready` may return work
+    idle_ms() -> int                     how long the engine needs no tick
+    persisted(number)                    Ready `number` and all earlier ones are durable
+    applied(slot)                        the state machine has applied everything up to `slot`
+    compact(slot)                        entries up to `slot` may be dropped from memory
+    snapshot_arriving()                  a snapshot chunk arrived, so no entries are fetched for a while
+    pause_apply(on)                      while the state machine is being replaced, deliver nothing and do not lead
+    snapshot_installed(slot, membership, origin_applied, sender)
+                                         a snapshot has replaced the state machine; later entries are fetched from `sender`
+    snapshot_sent(node, slot, ok)        a snapshot transfer to a peer has ended
+    snapshot_wanted(slot) -> bool        whether a snapshot at `slot` would advance this node
+    applied_state() -> AppliedState      the consensus state that a snapshot at the applied slot must store
+    peer_chosen(node) -> Slot            a peer's chosen prefix, as far as this node knows
+    set_has_waiters(on)                  clients on this node are waiting, so it needs commit notifications at once
+    peer_has_waiters(node)               a peer forwarded a proposal, so it has waiters; its heartbeat replies update this
+    set_backpressure(on)                 while the disk's backlog is at its limit, accept and propose no entries
+    disk_late_ms() -> int                how long this leader's disk has lagged behind the quorum
+    prefer_others(on)                    campaign after the other voters, so that one of them leads if it can
+    step_down(reason)                    give up leadership, for a hung disk or a shutdown
+    status() -> Status                   the role, the leader and the log positions
 
-The driver's duties, in order, for every Ready:
-1. Send `messages` at any time from now on; they may be lost, duplicated or reordered.
-2. Persist `hard_state` and `entries`, one Ready after another; overlap with sending. Several Readys may share a write. Of what
-   was not yet reported any part may survive a crash (the journal's torn tail rule), entries in their order.
-3. When durable, call `persisted(number)`; send `messages_after` only then. A Ready with nothing to persist is persisted at once,
-   but never before those ahead of it.
-4. Apply `committed` in order, each once; then call `applied`. Applying does not wait for persistence.
-5. For `send_snapshot`: stream one with slot >= the engine's first held slot - 1; report by `snapshot_sent`. Pin the log meanwhile
-   (no `compact` beyond that slot). What a snapshot keeps of consensus is `applied_state()`.
-6. After a received snapshot is durable and installed: `snapshot_installed`.
-7. Call `ready` again until it gives None; call `tick` at least every 10 ms.
-8. If anything fails to persist: stop the node. There is no retry.
-9. A message from an older life of a peer may arrive: the incarnation given to `step` decides, so pass the one of the connection's
-   hello. After a PeerError from `step` close that connection; the engine is unharmed.
-10. Contexts of `read_barrier` are never used twice in one life of a node.
+The driver's duties for every Ready, in order:
+
+1. Send `messages` at any time. They may be lost, duplicated or reordered.
+2. Persist `hard_state` and `entries`, Ready by Ready, in parallel with sending. Several Readys may share one write. Any part of a
+   write that was not yet reported may survive a crash, with entries in their order (the journal's torn tail rule).
+3. When the write is durable, call `persisted(number)`, and only then send `messages_after`. A Ready with nothing to write is
+   durable at once, but never before the Readys ahead of it.
+4. Apply `committed` in order, each entry once, then call `applied`. Applying does not wait for persistence.
+5. For each node in `send_snapshot`, stream a snapshot whose slot is at least the engine's first held slot minus 1, and report the
+   result with `snapshot_sent`. Do not `compact` beyond that slot meanwhile. A snapshot must store `applied_state()`.
+6. After a received snapshot is durable and installed, call `snapshot_installed`.
+7. Call `ready` again until it returns None. Call `tick` every 10 ms, or after `idle_ms` if that is longer.
+8. If persisting fails, stop the node. Never retry.
+9. Messages from an earlier incarnation of a peer may still arrive, so pass `step` the incarnation from the connection's hello. If
+   `step` raises PeerError, close that connection; the engine remains usable.
+10. Never use a `read_barrier` context twice in one run of a node.
 """

@@ -1,8 +1,11 @@
-"""The acceptor: promises and acceptances, and when they may be told.
+"""The Paxos acceptor: it makes promises (phase 1b) and accepts entries (phase 2b).
 
-Rules: a promise and an acceptance leave only after they are durable (`send_after`); nothing below the promise is
-accepted; a ballot belongs to its node; only slots within the window above the own chosen prefix are accepted, so that
-memory and promises stay bounded. Source: Lamport, Paxos Made Simple, section 2.2; safety rules 1-4, 6.
+- A promise or an acceptance is sent only after it is durable (`send_after`).
+- Nothing is accepted at a ballot below the promise.
+- A node may use only its own ballots.
+- Only slots within the window above the chosen prefix are accepted, which bounds memory and the size of promises.
+
+Sources: Lamport, Paxos Made Simple, section 2.2; safety rules 1 to 4 and 6.
 """
 
 from __future__ import annotations
@@ -18,11 +21,16 @@ NO_SLOT = Slot(0)
 
 
 class Acceptor(Core):
-    """Phase 1b and 2b."""
+    """The engine layer that handles Prepare and Accept."""
 
     # --- phase 1b ------------------------------------------------------------------------------------------------------------
 
     def on_prepare(self, sender: NodeId, incarnation: Incarnation, message: Prepare) -> None:
+        """Promise the ballot, or reject it with a Nack.
+
+        If the candidate repeats its Prepare while the promise is still being written, reply with a PreVoteReply. That shows the
+        candidate that this voter is alive, so it keeps waiting and does not start another ballot.
+        """
         check_owner(sender, message.ballot)
         if not self.may_vote():
             return
@@ -43,25 +51,26 @@ class Acceptor(Core):
         self.sent_promise = self.waiting_promise = message.ballot
 
     def wait_for_candidate(self, candidate: NodeId) -> None:
-        """It has this node's promise, or asks again while the disk is at it. This node stays out of its way for a while."""
+        """Postpone this node's own campaign, because it has promised the candidate's ballot."""
         self.favor_candidate(candidate)
         self.election_due_ms = self.now + self.election_timeout_ms
 
     def favor_candidate(self, candidate: NodeId) -> None:
-        """It has spent a ballot above all others that this node knows: nobody else is granted a pre-vote for a while."""
+        """Grant no other node a pre-vote for a grace period, because the candidate holds the highest known ballot."""
         self.favored_candidate, self.granted_until_ms = candidate, self.now + self.grace_ms()
 
     def may_promise(self, ballot: Ballot) -> bool:
+        """Return whether `ballot` is at least the current promise."""
         return ballot >= self.promised
 
     def promise(self, ballot: Ballot) -> None:
-        """Nothing below `ballot` will be accepted from now on."""
+        """Promise to accept nothing below `ballot`, and schedule the promise to be persisted."""
         assert ballot > self.promised, (ballot, self.promised)
         self.promised = ballot
         self.save_promise()
 
     def send_promise(self, to: NodeId, ballot: Ballot, first: Slot) -> None:
-        """All that was accepted from `first` on, in as many parts as its bytes need, after all of it is durable."""
+        """Send a Promise with every entry accepted from `first` on, once they are durable. A large one is split into parts."""
         log = self.log
         start = first
         while True:
@@ -75,12 +84,13 @@ class Acceptor(Core):
             start = Slot(upto + 1)
 
     def accepted_since(self, first: Slot) -> tuple[Entry, ...]:
-        """What a promise reports: everything accepted from `first` on, as far as one message holds."""
+        """Return the accepted entries from `first` on, as many as fit in one message."""
         return self.log.since(first, self.log.last, self.bounds.entries_bytes)
 
     # --- phase 2b ------------------------------------------------------------------------------------------------------------
 
     def on_accept(self, sender: NodeId, incarnation: Incarnation, message: Accept) -> None:
+        """Accept the leader's entries and advance to its chosen prefix, or reject an outdated ballot with a Nack."""
         check_owner(sender, message.ballot)
         if not self.may_accept(message.ballot):
             self.nack(sender, message.ballot)
@@ -91,10 +101,11 @@ class Acceptor(Core):
         self.learn_upto(sender, message.ballot, message.chosen)
 
     def may_accept(self, ballot: Ballot) -> bool:
+        """Return whether `ballot` is at least the current promise."""
         return ballot >= self.promised
 
     def accept_run(self, sender: NodeId, ballot: Ballot, entries: tuple[Entry, ...]) -> None:
-        """Accept consecutive slots and acknowledge them once durable."""
+        """Accept entries for consecutive slots, and acknowledge them once they are durable."""
         log = self.log
         window_end = log.chosen + self.bounds.window_slots
         last = 0
@@ -112,17 +123,17 @@ class Acceptor(Core):
             self.send_after(sender, Accepted(ballot, entries[0].slot, Slot(last), log.chosen))
 
     def is_new_entry(self, held: Entry | None, entry: Entry) -> bool:
-        """False for a repeat of what was accepted at this very ballot."""
+        """Return False if `entry` is a retransmission of what was already accepted at the same ballot."""
         return held is None or held.ballot < entry.ballot
 
     def nack(self, to: NodeId, ballot: Ballot) -> None:
-        """Tell a proposer that its ballot is over, so that it gives up or raises its round."""
+        """Notify a proposer that its ballot is superseded, so that it gives up or picks a higher round."""
         self.send(to, Nack(ballot, self.promised))
 
-    # --- whom to follow ------------------------------------------------------------------------------------------------------
+    # --- following a leader -----------------------------------------------------------------------------------------------------
 
     def follow(self, leader: NodeId, ballot: Ballot) -> None:
-        """A leader of a ballot not below the promise was heard."""
+        """Record a message from the leader of `ballot`, which is at least the promise, and reset the election timer."""
         assert ballot >= self.promised, (ballot, self.promised)
         if ballot != self.leader_ballot or leader != self.leader:
             self.abandon_ballot()
@@ -130,9 +141,9 @@ class Acceptor(Core):
             self.leader, self.leader_ballot = leader, ballot
             self.role = Role.FOLLOWER if self.may_vote() else Role.LEARNER
             self.election_timeout_ms = self.bounds.election_timeout_ms + self.random(self.bounds.election_jitter_ms)
-            self.granted_until_ms = self.now  # the candidate has won, or is of no account any more
+            self.granted_until_ms = self.now  # the favored candidate has won or no longer matters
             self.reset_for_new_leader()
-        # In memory only: no later message claims it before `save_promise` has it persisted.
+        # This promise is in memory only. No message relies on it before `save_promise` has had it persisted.
         self.promised = ballot
         self.leader_heard_ms = self.now
         self.election_due_ms = self.now + self.election_timeout_ms
@@ -141,14 +152,16 @@ class Acceptor(Core):
 
     @abstractmethod
     def learn_upto(self, sender: NodeId, ballot: Ballot, upto: Slot) -> None:
+        """Learn that all slots up to `upto` are chosen. `Learner` implements this."""
         raise NotImplementedError
 
     @abstractmethod
     def reset_for_new_leader(self) -> None:
+        """Reset the state that refers to the previous leader. `Learner` implements this."""
         raise NotImplementedError
 
 
 def check_owner(sender: NodeId, ballot: Ballot) -> None:
-    """A node speaks only for its own ballots."""
+    """Raise PeerError if `ballot` does not belong to `sender`."""
     if ballot_node(ballot) != sender:
         raise PeerError(f"node {sender} speaks for ballot {ballot}, which belongs to node {ballot_node(ballot)}")

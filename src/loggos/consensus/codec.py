@@ -1,10 +1,11 @@
-"""Bytes for every message, entry and membership of consensus: what peers send and what the journal and snapshots keep.
+"""The binary encoding of consensus messages, entries and memberships.
 
-All integers are big-endian. A message is its kind (u8) and then the fields of its struct in the order of types.py;
-messages with entries end with a count (u32) and the entries: slot, ballot, origin (i64 each), kind (u8), payload length
-(u32), payload. Every length is checked against the bytes that are there before anything is allocated; whatever is not
-exactly one well-formed message raises PeerError, in linear time. A payload is copied once each way. Knows nothing of what
-the messages mean.
+All integers are big-endian. A message is its kind (u8), followed by its fields in the order of types.py. A message with entries
+ends with their count (u32) and the entries. An entry is its slot, ballot and origin (i64 each), kind (u8), payload length (u32)
+and payload.
+
+Every length is checked against the available bytes before anything is allocated. Input that is not exactly one well-formed
+message raises PeerError, in linear time. A payload is copied at most once in each direction.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _VOTER: Final = struct.Struct(">BQq")
 _LEARNER: Final = struct.Struct(">BQ")
 _MEMBERSHIP_VERSION: Final = 1
 
-# kind on the wire -> (type, struct of its plain fields, position of `entries` or None, are slots consecutive)
+# wire kind -> (message type, struct of its scalar fields, position of `entries` or None, whether slots are consecutive)
 _LAYOUT: Final[dict[int, tuple[Any, struct.Struct, int | None, bool]]] = {
     1: (PreVote, struct.Struct(">qq"), None, False),
     2: (PreVoteReply, struct.Struct(">q?qBq"), None, False),
@@ -70,21 +71,21 @@ _LAYOUT: Final[dict[int, tuple[Any, struct.Struct, int | None, bool]]] = {
     15: (Resign, struct.Struct(">q"), None, False),
 }
 _WIRE_KIND: Final[dict[type, int]] = {layout[0]: kind for kind, layout in _LAYOUT.items()}
-# where the boolean of a PreVoteReply, a Heartbeat and its reply stands: only 0 and 1 are one
+# the offset of the boolean in PreVoteReply, Heartbeat and HeartbeatReply; only 0 and 1 are valid there
 _BOOLEAN_AT: Final = {2: 9, 8: 25, 9: 33}
-_READ_INDEX_REPLY: Final = 13  # the one message with a field that may be negative: slot -1
+_READ_INDEX_REPLY: Final = 13  # the only message with a field that may be negative: slot -1
 
 
 # --- entries -------------------------------------------------------------------------------------------------------------
 
 
 def encode_entry_header(entry: Entry) -> bytes:
-    """What stands before an entry's payload."""
+    """Return the header that precedes an entry's payload."""
     return ENTRY_HEADER.pack(entry.slot, entry.ballot, entry.origin, entry.kind, len(entry.payload))
 
 
 def decode_entry(view: memoryview, offset: int) -> tuple[Entry, int]:
-    """The entry at `offset` and the offset after it. PeerError if it is not all there or not an entry."""
+    """Return the entry at `offset` and the offset after it. Raises PeerError if it is truncated or invalid."""
     body = offset + ENTRY_HEADER.size
     if body > len(view):
         raise PeerError("an entry's header is cut off")
@@ -120,7 +121,7 @@ def _decode_entries(view: memoryview, offset: int, consecutive: bool) -> tuple[E
 
 
 def encode_parts(message: Message) -> Buffers:
-    """The message as buffers to be written one after another; payloads are not copied."""
+    """Encode a message as buffers to be written in order. Payloads are not copied."""
     kind = _WIRE_KIND[type(message)]
     _, layout, position, _ = _LAYOUT[kind]
     if position is None:
@@ -135,13 +136,13 @@ def encode_parts(message: Message) -> Buffers:
 
 
 def encode_message(message: Message) -> bytes:
-    """The message as one buffer."""
+    """Encode a message as one buffer."""
     parts = encode_parts(message)
     return parts[0] if len(parts) == 1 else b"".join(parts)
 
 
 def decode_message(buffer: bytes | bytearray | memoryview) -> Message:
-    """The message that is exactly these bytes, or PeerError."""
+    """Decode a buffer that holds exactly one message. Raises PeerError otherwise."""
     view = memoryview(buffer)
     layout = _LAYOUT.get(view[0]) if len(view) else None
     if layout is None:
@@ -187,12 +188,12 @@ _CHECKS: Final[dict[type, Callable[[Any], bool]]] = {
 
 
 def encode_rejoin(rejoin: Rejoin) -> bytes:
-    """The payload of a CONFIG entry."""
+    """Encode the payload of a CONFIG entry."""
     return _REJOIN.pack(rejoin.node, rejoin.incarnation)
 
 
 def decode_rejoin(payload: bytes) -> Rejoin:
-    """PeerError if the payload is no Rejoin."""
+    """Decode the payload of a CONFIG entry. Raises PeerError if it has the wrong size."""
     if len(payload) != _REJOIN.size:
         raise PeerError(f"a configuration entry of {len(payload)} bytes")
     node, incarnation = _REJOIN.unpack(payload)
@@ -200,7 +201,7 @@ def decode_rejoin(payload: bytes) -> Rejoin:
 
 
 def encode_membership(membership: Membership) -> bytes:
-    """Part of every snapshot. Nodes in ascending order, so equal memberships have equal bytes."""
+    """Encode a membership for a snapshot. Nodes are sorted, so equal memberships have equal encodings."""
     parts = [_MEMBERSHIP.pack(_MEMBERSHIP_VERSION, len(membership.voters), len(membership.learners))]
     parts += [_VOTER.pack(node, *membership.voters[node]) for node in sorted(membership.voters)]
     parts += [_LEARNER.pack(node, membership.learners[node]) for node in sorted(membership.learners)]
@@ -208,7 +209,7 @@ def encode_membership(membership: Membership) -> bytes:
 
 
 def decode_membership(buffer: bytes | bytearray | memoryview) -> Membership:
-    """PeerError if the bytes are no membership of this version."""
+    """Decode a membership. Raises PeerError if it is malformed or has another version."""
     view = memoryview(buffer)
     if len(view) < _MEMBERSHIP.size:
         raise PeerError("a membership is cut off")

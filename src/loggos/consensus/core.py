@@ -1,13 +1,11 @@
-"""What the parts of the engine share: the state of one acceptor, the outbox that becomes the next Ready, and who counts as a
-voter.
+"""The state that all layers of the engine share: the acceptor's log, the effects for the next Ready, and the membership.
 
-The engine is one object in layers, each a file, each only calling downwards or through the hooks declared here:
+The engine is one object, built from one class per file. Each layer calls only the layers below it, or abstract hooks:
 
-    engine.Paxos → reads.Reads → leader.Leader → following.Following → election.Election → learner.Learner
-        → acceptor.Acceptor → core.Core
+    Paxos → ReadBarriers → Leader → Follower → Election → Learner → Acceptor → Core
 
-Every decision that safety hangs on is a small method of its own. Knows no bytes' meaning, no clock (time is an argument)
-and no entropy (`random` is).
+Every decision that safety depends on is a small method of its own, so that a test can override it with a bug. Time and randomness
+are passed in, and payloads are opaque.
 """
 
 from __future__ import annotations
@@ -22,14 +20,14 @@ from loggos.base.ids import NO_BALLOT, NO_NODE, Ballot, Incarnation, NodeId, Slo
 from loggos.consensus.log import SlotLog
 from loggos.consensus.types import Entry, HardState, HeartbeatReply, Membership, Message, Outgoing, RestoredState, Role, Voter
 
-Random = Callable[[int], int]  # below(n): a uniform integer in [0, n)
+Random = Callable[[int], int]  # random(n) returns a uniform integer in [0, n)
 
 
-StatusKey = tuple[Role, NodeId, bool, Ballot, bool]  # role, leader, settled, promised, heard
+StatusKey = tuple[Role, NodeId, bool, Ballot, bool]  # role, leader, settled, promised, is_reachable
 
 
 class EngineLimits(NamedTuple):
-    """The engine's bounds; the defaults are those of base/limits.py, tests pass smaller ones."""
+    """The engine's limits. The defaults come from base/limits.py; tests pass smaller values."""
 
     heartbeat_ms: int = limits.HEARTBEAT_MS
     election_timeout_ms: int = limits.ELECTION_TIMEOUT_MS
@@ -55,24 +53,25 @@ class EngineLimits(NamedTuple):
 
 
 class PendingWrite(NamedTuple):
-    """What a Ready's durability will mean for this node itself (rule 2: known by the Ready's number, never by a slot)."""
+    """What this node may count once a Ready is durable. It is identified by the Ready's number, not by a slot (safety rule 2)."""
 
     number: int
-    promise: Ballot  # this node's own promise as a candidate; NO_BALLOT: none
-    sent_promise: Ballot  # the promise that a candidate is told of then; NO_BALLOT: none
-    ballot: Ballot  # of the votes: its own as a leader, or its leader's
-    votes: tuple[Slot, Slot] | None  # as a leader: the first and the last slot proposed since the Ready before; None: none was
-    held: Slot  # as a follower: all slots after the chosen prefix up to this one are held at `ballot`
-    chosen: Slot  # the chosen prefix at that time: from now on its entries are durable
-    since_ms: int  # when the disk was given it
+    promise: Ballot  # this node's own promise as a candidate, or NO_BALLOT
+    sent_promise: Ballot  # the promise that is then sent to a candidate, or NO_BALLOT
+    ballot: Ballot  # the ballot of the votes: this node's as leader, otherwise its leader's
+    votes: tuple[Slot, Slot] | None  # as leader: the first and last slot proposed since the previous Ready, or None
+    held: Slot  # as follower: all slots from the chosen prefix up to this one are held at `ballot`
+    chosen: Slot  # the chosen prefix at that time, whose entries are then durable
+    since_ms: int  # when the write was handed to the driver
 
 
 def with_waiters(message: Message) -> Message:
+    """Return the message with `has_waiters` set if it is a HeartbeatReply, and any other message unchanged."""
     return message._replace(has_waiters=True) if isinstance(message, HeartbeatReply) else message
 
 
 class AppliedState(NamedTuple):
-    """What consensus knew once `slot` was delivered; part of a snapshot at `slot`."""
+    """The consensus state after `slot` was delivered. A snapshot at `slot` stores it."""
 
     slot: Slot
     membership: Membership
@@ -80,7 +79,7 @@ class AppliedState(NamedTuple):
 
 
 class Core:
-    """State, outbox, membership."""
+    """The lowest layer of the engine: shared state, pending effects and membership."""
 
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
@@ -97,45 +96,45 @@ class Core:
                 self.log.put(entry)
         while self.log.chosen < restored.hard_state.chosen and self.log.get(self.log.chosen + 1) is not None:
             self.log.choose_next()
-        # Having accepted at a ballot is having promised it, whatever became of the hard state.
+        # Accepting at a ballot implies promising it, even if the hard state was not saved.
         self.promised = Ballot(max([restored.hard_state.promised, *(entry.ballot for entry in restored.entries)]))
-        self.saved = HardState(self.promised, self.log.chosen)  # the newest handed out to be persisted
-        self.durable_chosen = self.log.chosen  # the chosen prefix whose entries are durable here
-        self.ballot_seen = self.promised  # the highest heard of; the promise may have gone above it since
+        self.saved = HardState(self.promised, self.log.chosen)  # the last hard state handed to the driver
+        self.durable_chosen = self.log.chosen  # the chosen prefix whose entries are durable on this node
+        self.ballot_seen = self.promised  # the highest ballot seen; the promise may have passed it since
         self.delivered = restored.snapshot_slot
         self.applied_slot = restored.snapshot_slot
         self.origin_applied = restored.origin_applied
-        self.config_slot = restored.snapshot_slot  # of the newest change of the membership
+        self.config_slot = restored.snapshot_slot  # the slot of the latest membership change
         self.applied_states: deque[AppliedState] = deque()
         self.last_applied_state = AppliedState(restored.snapshot_slot, restored.membership, restored.origin_applied)
 
         self.role = Role.FOLLOWER if self.may_vote() else Role.LEARNER
         self.leader = NO_NODE
-        self.leader_ballot = NO_BALLOT  # of `leader`; means nothing while that is nobody
+        self.leader_ballot = NO_BALLOT  # meaningful only while `leader` is set
         self.leader_heard_ms = now_ms
-        self.is_reachable = True  # False: the leader keeps saying that it does not hear this node
-        self.unreachable_since_ms: int | None = None  # when it said so first
-        self.election_due_ms = now_ms + random(bounds.pre_vote_retry_ms)  # at once: pre-vote protects a leader there may be
+        self.is_reachable = True  # False while the leader keeps reporting that it receives nothing from this node
+        self.unreachable_since_ms: int | None = None  # when the leader first reported that
+        self.election_due_ms = now_ms + random(bounds.pre_vote_retry_ms)  # at once: pre-vote protects an existing leader
         self.election_timeout_ms = bounds.election_timeout_ms + random(bounds.election_jitter_ms)
-        self.favored_candidate = NO_NODE  # the candidate that is given time
-        self.granted_until_ms = now_ms  # nobody else is granted a pre-vote until then
+        self.favored_candidate = NO_NODE  # the candidate that is in its grace period
+        self.granted_until_ms = now_ms  # no other node is granted a pre-vote until then
 
         self.number = 0
         self.persists: deque[PendingWrite] = deque()
-        self.disk_ms = 0  # how long this node's disk took lately: the longest, fading
+        self.disk_ms = 0  # a decaying maximum of this node's recent write times
         self.messages: list[Outgoing] = []
         self.messages_after: list[Outgoing] = []
         self.unsaved: list[Entry] = []
         self.must_save = False  # the promise must be persisted with the next Ready
         self.must_sync = False
-        self.has_waiters = True  # somebody at this node waits for what is chosen
-        self.has_backpressure = False  # as much waits for the disk as may
-        self.is_apply_paused = False  # the state machine takes no entries
+        self.has_waiters = True  # clients on this node are waiting for chosen entries
+        self.has_backpressure = False  # the disk's backlog is at its limit
+        self.is_apply_paused = False  # the state machine accepts no entries
         self.prefers_others = False
         self.own_promise = NO_BALLOT
-        self.sent_promise = NO_BALLOT  # to a candidate, with what is sent after this Ready
-        self.waiting_promise = NO_BALLOT  # the same, while it waits for the disk
-        self.own_votes: tuple[Slot, Slot] | None = None  # the first and the last slot proposed here since the last Ready
+        self.sent_promise = NO_BALLOT  # sent to a candidate once the next Ready is durable
+        self.waiting_promise = NO_BALLOT  # the same ballot, until its write has completed
+        self.own_votes: tuple[Slot, Slot] | None = None  # the first and last slot proposed since the last Ready
         self.snapshots_wanted: list[NodeId] = []
         self.reads_done: list[tuple[int, Slot]] = []
         self.reported_status: StatusKey | None = None
@@ -151,31 +150,35 @@ class Core:
         self.followers = [node for node in sorted({*voters, *self.membership.learners}) if node != self.node]
 
     def is_member(self, node: NodeId) -> bool:
+        """Return whether `node` is a voter or a learner."""
         return node in self.voter_bit or node in self.membership.learners
 
     def is_current_voter(self, sender: NodeId, incarnation: Incarnation) -> bool:
-        """Is this a voter in its current life? Only then is anything it says a vote or testimony (rule 6)."""
+        """Return whether the sender is a voter in its current incarnation. Only then do its votes count (safety rule 6)."""
         member = self.membership.voters.get(sender)
         return member is not None and member.incarnation == incarnation
 
     def two_are_a_quorum(self) -> bool:
-        """Does it take one more voter than the leader to choose?"""
+        """Return whether the leader and one other voter form a quorum."""
         return self.quorum == 2
 
     def may_vote(self) -> bool:
-        """Does this node know itself as a voter in its current life? If not it follows and keeps silent in elections."""
+        """Return whether this node's incarnation is a voter. If not, it follows the log but takes no part in elections."""
         return self.is_current_voter(self.node, self.incarnation)
 
     def own_vouches_from(self) -> Slot:
-        """The first slot of which this life of the node can say that nothing was accepted here (rule 6)."""
+        """Return the first slot for which this incarnation can vouch that it accepted nothing (safety rule 6)."""
         return self.membership.voters[self.node].vouches_from
 
     def vouches_from(self, sender: NodeId, claimed: Slot) -> Slot:
-        """From which slot on a voter's silence means "nothing accepted": what it says, never less than what the log says."""
+        """Return the first slot from which a voter's silence means "nothing accepted".
+
+        This is the voter's own claim, but never less than what the membership records.
+        """
         return max(claimed, self.membership.voters[sender].vouches_from)
 
     def change_member(self, node: NodeId, incarnation: Incarnation, slot: Slot) -> None:
-        """A Rejoin chosen at `slot` takes effect: the new life's votes count, for later slots only."""
+        """Apply a Rejoin that was chosen at `slot`. The votes of the given incarnation count for later slots only."""
         old = self.membership.voters.get(node)
         if old is None or old.incarnation == incarnation:
             return
@@ -186,88 +189,96 @@ class Core:
         if node == self.node:
             self.own_vote_changed()
 
-    # --- outbox --------------------------------------------------------------------------------------------------------------
+    # --- effects ----------------------------------------------------------------------------------------------------------------
 
     def send(self, to: NodeId, message: Message) -> None:
+        """Queue a message that may be sent at once."""
         self.messages.append(Outgoing(to, message))
 
     def send_after(self, to: NodeId, message: Message) -> None:
-        """Send only once everything handed out to be persisted so far, and with this Ready, is durable."""
+        """Queue a message that may be sent only when the next Ready and all earlier ones are durable."""
         self.messages_after.append(Outgoing(to, message))
 
     def broadcast(self, to: Iterable[NodeId], message: Message) -> None:
+        """Queue the same message for several nodes."""
         for node in to:
             self.messages.append(Outgoing(node, message))
 
     def set_backpressure(self, on: bool) -> None:
-        """The driver says: as much waits for the disk as memory may hold; or no longer."""
+        """Set whether the disk's backlog is at its limit. While it is, this node stores and proposes no entries."""
         self.has_backpressure = on
 
     def prefer_others(self, on: bool) -> None:
-        """The driver says: this node should not lead if another can; or no longer."""
+        """Set whether this node should lead only if no other voter can."""
         self.prefers_others = on
 
     def set_has_waiters(self, on: bool) -> None:
-        """The driver says: somebody at this node waits for what is chosen; or nobody does. What this node is about to answer a
-        heartbeat leaves behind what the driver sends of itself, so it must not say otherwise."""
+        """Set whether clients on this node are waiting for chosen entries.
+
+        Queued heartbeat replies are updated too. They are sent after the driver's forwarded proposals, so they must not report to
+        the leader that there are no waiters.
+        """
         if on and not self.has_waiters:
             self.messages = [Outgoing(to, with_waiters(message)) for to, message in self.messages]
         self.has_waiters = on
 
     def may_store(self) -> bool:
-        """May this node take entries that it does not hold? What it does not take is sent again, or fetched, later."""
+        """Return whether this node may store further entries. Skipped entries are retransmitted or fetched later."""
         return not self.has_backpressure
 
     def store(self, entry: Entry) -> None:
-        """Into the log, and to the disk with the next Ready."""
+        """Add an entry to the log in memory, and schedule it to be persisted with the next Ready."""
         self.log.put(entry)
         self.unsaved.append(entry)
         self.see_ballot(entry.ballot)
 
     def save_promise(self) -> None:
-        """The current promise must be durable before what is sent after this Ready."""
+        """Make the next Ready persist the current promise, if it has changed."""
         if self.promised != self.saved.promised:
             self.must_save = self.must_sync = True
 
-    # --- the disk's pace -----------------------------------------------------------------------------------------------------
+    # --- disk speed -------------------------------------------------------------------------------------------------------------
 
     def disk_allowance_ms(self) -> int:
-        """What a candidate waits for disks: for its own, then for those of others, and for what is on its way there already. They
-        will be about as slow as this node's."""
+        """Return the time that a candidate needs for disk writes: first its own, then those of the other voters.
+
+        Their disks are assumed to be about as slow as this node's.
+        """
         return min(2 * self.disk_ms, self.bounds.candidate_disk_ms)
 
     def grace_ms(self) -> int:
-        """What a candidate is given to get on."""
+        """Return how long a candidate is left undisturbed to complete phase 1."""
         return self.bounds.candidate_grace_ms + self.disk_allowance_ms()
 
     # --- ballots -------------------------------------------------------------------------------------------------------------
 
     def see_ballot(self, ballot: Ballot) -> None:
+        """Record a ballot, so that this node's next ballot is higher."""
         if ballot > self.ballot_seen:
             self.ballot_seen = ballot
 
     def next_ballot(self) -> Ballot:
-        """Above every ballot heard of, and this node's own."""
+        """Return a ballot of this node that is higher than every ballot it has seen or promised."""
         return make_ballot(ballot_round(max(self.ballot_seen, self.promised)) + 1, self.node)
 
-    # --- hooks of the layers above --------------------------------------------------------------------------------------------
+    # --- hooks that higher layers implement -------------------------------------------------------------------------------------
 
     @abstractmethod
     def voter_changed(self, node: NodeId) -> None:
-        """A voter began a new life: forget what its old one testified or voted."""
+        """Discard the promises and votes of a voter's previous incarnation."""
         raise NotImplementedError
 
     @abstractmethod
     def own_vote_changed(self) -> None:
-        """This node gained or lost its vote."""
+        """React to this node gaining or losing its vote."""
         raise NotImplementedError
 
     @abstractmethod
     def abandon_ballot(self) -> None:
-        """Stop leading or standing for election, if this node does; follow nobody until heard from."""
+        """Stop leading or campaigning, if this node does either."""
         raise NotImplementedError
 
     @abstractmethod
     def lose_leader(self) -> None:
-        """Nobody leads any more, as far as this node knows."""
+        """Forget the current leader."""
         raise NotImplementedError

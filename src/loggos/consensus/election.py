@@ -1,12 +1,15 @@
-"""Elections: who may stand, pre-votes, phase 1 as the proposer sees it.
+"""Leader election: pre-vote, and the proposer's side of Paxos phase 1.
 
     FOLLOWER ─ leader lost or silent ─► CANDIDATE (pre-vote) ─ quorum grants ─► CANDIDATE (prepare)
         ─ quorum promises, own promise durable ─► LEADER
 
-Rules: a pre-vote spends no ballot and is refused by whoever hears a leader; a voter that knows its life is not current
-keeps silent; a candidate sends Prepare only when its own promise is durable; a proposer behind another's compaction gives
-up and catches up (rule 3); a Promise testifies for a slot only from `vouches_from` on (rule 6). Source: Lamport, Paxos
-Made Simple, section 2.5; Ongaro, dissertation, section 9.6 (pre-vote).
+- A pre-vote uses up no ballot, and a voter that has a live leader rejects it.
+- A voter that knows that its incarnation is not the current one takes no part.
+- A candidate sends Prepare only after its own promise is durable.
+- A candidate that is behind another voter's compaction point gives up and catches up first (safety rule 3).
+- A Promise counts only for slots from its `vouches_from` on (safety rule 6).
+
+Sources: Lamport, Paxos Made Simple, section 2.5; Ongaro, dissertation, section 9.6 (pre-vote).
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from loggos.consensus.acceptor import check_owner
 from loggos.consensus.learner import Learner
 from loggos.consensus.types import Entry, Nack, Prepare, PreVote, PreVoteReply, Promise, Resign, Role
 
-ALL_SLOTS = Slot(1 << 62)  # a testimony without an upper bound
+ALL_SLOTS = Slot(1 << 62)  # `covered` of a promise that has no upper bound
 
 
 class VoterPromise:
@@ -28,42 +31,44 @@ class VoterPromise:
 
     def __init__(self, incarnation: Incarnation, first: Slot, vouches_from: Slot) -> None:
         self.incarnation = incarnation
-        self.covered = Slot(first - 1)  # all slots up to it are testified
+        self.covered = Slot(first - 1)  # the promise covers all slots up to this one
         self.vouches_from = vouches_from
 
     @property
     def is_complete(self) -> bool:
+        """Whether all parts of the promise have arrived."""
         return self.covered == ALL_SLOTS
 
 
 class Campaign:
-    """One attempt to lead, from the pre-vote to the last open slot closed."""
+    """One attempt to become leader, from the pre-vote until the last open slot is closed."""
 
     __slots__ = ("ballot", "best", "first", "grants", "heard_ms", "prepared_ms", "promises")
 
     def __init__(self, ballot: Ballot) -> None:
         self.ballot = ballot
-        self.prepared_ms: int | None = None  # when phase 1 began; None: others are still asked whether they would promise
-        self.heard_ms: dict[NodeId, int] = {}  # when each voter last said that it has the Prepare
-        self.grants = 0  # bits of voters
-        self.first = Slot(0)  # of the Prepare
+        self.prepared_ms: int | None = None  # when phase 1 began; None during the pre-vote
+        self.heard_ms: dict[NodeId, int] = {}  # when each voter last confirmed that it has the Prepare
+        self.grants = 0  # bit set of the voters that granted the pre-vote
+        self.first = Slot(0)  # the first slot that the Prepare covers
         self.promises: dict[NodeId, VoterPromise] = {}
-        self.best: dict[Slot, Entry] = {}  # the value accepted at the highest ballot, by open slot
+        self.best: dict[Slot, Entry] = {}  # for each open slot, the value accepted at the highest ballot
 
     @property
     def preparing(self) -> bool:
-        """Is the ballot spent?"""
+        """Whether phase 1 has begun, which uses up the ballot."""
         return self.prepared_ms is not None
 
 
 class Election(Learner):
-    """Pre-vote and phase 1."""
+    """The engine layer that runs pre-vote and phase 1."""
 
     campaign: Campaign | None = None
 
-    # --- when to stand -------------------------------------------------------------------------------------------------------
+    # --- when to campaign -------------------------------------------------------------------------------------------------------
 
     def tick_election(self) -> None:
+        """When the election timer expires, start a pre-vote, or repeat the Prepare of a campaign that may still win."""
         if not self.may_campaign() or self.now < self.election_due_ms:
             return
         campaign = self.campaign
@@ -73,8 +78,11 @@ class Election(Learner):
             self.send_prepares(campaign)
 
     def may_still_win(self, campaign: Campaign) -> bool:
-        """Can phase 1 still come to its end? Disks may take their time, this node's own first, as long as a quorum of voters is
-        heard: another ballot would only be one more write for each of them."""
+        """Return whether phase 1 can still complete.
+
+        Slow disks, including this node's own, are tolerated as long as a quorum of voters responds. Another ballot would only add
+        one more write for each of them.
+        """
         late_ms = self.now - self.bounds.election_timeout_ms
         if self.node not in campaign.promises or (campaign.prepared_ms or 0) > late_ms:
             return True
@@ -82,20 +90,20 @@ class Election(Learner):
         return len(heard | {self.node} | campaign.promises.keys()) >= self.quorum
 
     def is_campaigning(self) -> bool:
-        """Has this node spent a ballot that may still win?"""
+        """Return whether this node is in phase 1 with a ballot that may still win."""
         campaign = self.campaign
         return campaign is not None and campaign.preparing and self.may_still_win(campaign)
 
     def may_campaign(self) -> bool:
-        """A learner has no vote, and without a state machine nobody could lead."""
+        """Return whether this node may campaign. A learner may not, nor may a node whose state machine is being replaced."""
         return self.role is not Role.LEARNER and not self.is_apply_paused
 
     def has_live_leader(self) -> bool:
-        """Is a leader known, not lost and not silent?"""
+        """Return whether a leader is known and has sent a message within the election timeout."""
         return self.leader != NO_NODE and self.now - self.leader_heard_ms < self.bounds.election_timeout_ms
 
     def on_leader_lost(self) -> None:
-        """The leader's connection broke, or it resigned: stand at once, voters one after another (rule 10)."""
+        """Start an election, because the leader disconnected or resigned (safety rule 10). Voters start one after another."""
         old = self.leader
         self.lose_leader()
         if not self.may_campaign():
@@ -108,16 +116,17 @@ class Election(Learner):
             self.start_pre_vote()
 
     def peer_lost(self, node: NodeId) -> None:
-        """The connection to a peer broke."""
+        """Handle a broken connection to a peer."""
         if node == self.leader:
             self.on_leader_lost()
         elif self.granted_until_ms > self.now:
-            self.granted_until_ms = self.now  # it may have been the candidate: let the next one try
+            self.granted_until_ms = self.now  # the peer may have been the favored candidate, so let the next one try
         if node == self.fetch_from:
             self.fetch_from = NO_NODE
             self.reset_for_new_leader()
 
     def on_resign(self, sender: NodeId, incarnation: Incarnation, message: Resign) -> None:
+        """Start an election if the current leader has resigned."""
         check_owner(sender, message.ballot)
         if sender == self.leader and message.ballot == self.leader_ballot:
             self.on_leader_lost()
@@ -125,6 +134,7 @@ class Election(Learner):
     # --- pre-vote ------------------------------------------------------------------------------------------------------------
 
     def start_pre_vote(self) -> None:
+        """Become a candidate, and ask the other voters whether they would promise this node's next ballot."""
         assert not self.is_leading()
         self.lose_leader()
         self.role = Role.CANDIDATE
@@ -134,6 +144,7 @@ class Election(Learner):
         self.count_grant(campaign, self.node)
 
     def on_pre_vote(self, sender: NodeId, incarnation: Incarnation, message: PreVote) -> None:
+        """Reply to a pre-vote. Granting it postpones this node's own campaign."""
         check_owner(sender, message.ballot)
         self.fetch_if_behind(sender, message.chosen)
         granted = self.may_vote() and self.grants_pre_vote(sender, incarnation, message)
@@ -142,16 +153,17 @@ class Election(Learner):
         self.send(sender, PreVoteReply(message.ballot, granted, self.promised, self.leader, self.log.chosen))
 
     def grants_pre_vote(self, sender: NodeId, incarnation: Incarnation, message: PreVote) -> bool:
-        """Would a Prepare by this candidate be of use? A leader with a quorum, or still heard here, is not disturbed."""
+        """Return whether to grant a pre-vote. It is denied if it would disturb a working leader or another candidate."""
         if not self.is_current_voter(sender, incarnation) or message.ballot <= self.promised:
             return False
         if message.chosen + self.bounds.window_slots < self.log.chosen or message.chosen < self.log.compacted:
-            return False  # it must catch up first, and this node may stand itself
+            return False  # the candidate must catch up first, and this node may campaign instead
         if self.is_leading() or self.is_campaigning() or (self.has_live_leader() and self.leader != sender):
             return False
         return self.now >= self.granted_until_ms or self.favored_candidate == sender
 
     def on_pre_vote_reply(self, sender: NodeId, incarnation: Incarnation, message: PreVoteReply) -> None:
+        """Count a granted pre-vote. During phase 1 the reply means that the voter is still writing its promise."""
         self.see_ballot(message.promised)
         self.fetch_if_behind(sender, message.chosen)
         campaign = self.campaign
@@ -163,9 +175,10 @@ class Election(Learner):
         elif message.granted:
             self.count_grant(campaign, sender)
         elif message.promised >= campaign.ballot:
-            self.start_pre_vote()  # again at once, above that promise
+            self.start_pre_vote()  # retry at once with a ballot above that promise
 
     def count_grant(self, campaign: Campaign, voter: NodeId) -> None:
+        """Count a pre-vote, and start phase 1 when a quorum has granted it."""
         campaign.grants |= self.voter_bit[voter]
         if campaign.grants.bit_count() >= self.quorum:
             self.start_prepare(campaign)
@@ -173,7 +186,7 @@ class Election(Learner):
     # --- phase 1 -------------------------------------------------------------------------------------------------------------
 
     def start_prepare(self, campaign: Campaign) -> None:
-        """Spend the ballot: this node's own promise first, and the others' only when that is durable."""
+        """Start phase 1. This node promises the ballot first, and asks the others only when that promise is durable."""
         campaign.prepared_ms = self.now
         campaign.first = Slot(self.log.chosen + 1)
         self.promise(campaign.ballot)
@@ -182,7 +195,7 @@ class Election(Learner):
         self.send_prepares(campaign)
 
     def send_prepares(self, campaign: Campaign) -> None:
-        """Prepare to every voter whose promise is not whole yet."""
+        """Send Prepare to every voter whose promise is not complete yet."""
         self.election_due_ms = self.now + self.bounds.retransmit_ms
         prepare = Prepare(campaign.ballot, campaign.first)
         for node in self.other_voters:
@@ -191,11 +204,11 @@ class Election(Learner):
                 self.send_prepare(node, prepare)
 
     def send_prepare(self, to: NodeId, prepare: Prepare) -> None:
-        """A restarted candidate must not use a ballot twice: its own promise is durable before anyone hears of the ballot."""
+        """Send a Prepare once this node's own promise is durable, so that it never reuses the ballot after a restart."""
         self.send_after(to, prepare)
 
     def own_promise_durable(self, ballot: Ballot) -> None:
-        """A Ready with this node's own promise is on the disk: it counts now."""
+        """Count this node's own promise, which has just become durable."""
         campaign = self.campaign
         if campaign is not None and campaign.preparing and campaign.ballot == ballot:
             campaign.prepared_ms, self.election_due_ms = self.now, self.now + self.bounds.retransmit_ms
@@ -203,13 +216,14 @@ class Election(Learner):
             self.promises_changed(campaign)
 
     def count_own_promise(self, campaign: Campaign) -> None:
-        """Everything accepted here is testimony too; nothing below the ballot was accepted since the promise."""
+        """Add this node's own accepted entries to the campaign. It has accepted nothing below the ballot since its promise."""
         own = VoterPromise(self.incarnation, campaign.first, self.own_vouches_from())
         own.covered = ALL_SLOTS
         campaign.promises[self.node] = own
         self.collect_accepted(campaign, self.log.since(campaign.first, self.log.last, 1 << 62))
 
     def on_promise(self, sender: NodeId, incarnation: Incarnation, message: Promise) -> None:
+        """Record one part of a voter's promise."""
         campaign = self.campaign
         if campaign is None or not campaign.preparing or message.ballot != campaign.ballot:
             return
@@ -223,7 +237,7 @@ class Election(Learner):
             vouches_from = self.vouches_from(sender, message.vouches_from)
             promise = campaign.promises[sender] = VoterPromise(incarnation, campaign.first, vouches_from)
         if message.first > promise.covered + 1:
-            return  # a part before this one is missing: the Prepare will be sent again
+            return  # an earlier part is missing; the Prepare will be repeated
         self.collect_accepted(campaign, message.entries)
         if not self.is_leading():
             self.learn_chosen(message.entries, message.chosen)
@@ -231,17 +245,20 @@ class Election(Learner):
         self.promises_changed(campaign)
 
     def must_catch_up(self, message: Promise) -> bool:
-        """Rule 3: what the replier has forgotten is chosen, and this node cannot learn it by phase 1."""
+        """Return whether the voter has compacted chosen entries that this node lacks. Phase 1 cannot recover them (safety rule
+        3).
+        """
         return message.compacted > self.log.chosen
 
     def abandon_and_catch_up(self, ahead: NodeId) -> None:
+        """Abandon the campaign, and fetch the missing entries from the node that is `ahead`."""
         self.abandon_ballot()
         self.lose_leader()
         self.election_due_ms = self.now + self.election_timeout_ms
         self.fetch(ahead)
 
     def collect_accepted(self, campaign: Campaign, entries: tuple[Entry, ...]) -> None:
-        """Remember, per slot, the value accepted at the highest ballot."""
+        """Keep, for each slot, the value that was accepted at the highest ballot."""
         best = campaign.best
         for entry in entries:
             known = best.get(entry.slot)
@@ -249,27 +266,30 @@ class Election(Learner):
                 best[entry.slot] = entry
 
     def promise_count(self, campaign: Campaign, slot: int) -> int:
-        """How many voters have said, of this slot, what they accepted there or that they accepted nothing (rule 6)."""
+        """Return how many voters have reported what they accepted in this slot, or that they accepted nothing (safety rule 6)."""
         if self.may_void_promises(slot):
             return 0
         return sum(1 for promise in campaign.promises.values() if promise.is_complete and self.covers_slot(promise, slot))
 
     def may_void_promises(self, slot: int) -> bool:
-        """A change of the membership that lies below the slot and is not delivered yet may begin a voter's new life, for which
-        the promise of the old one says nothing: its accepts up there are not in that promise."""
+        """Return whether an undelivered membership change below `slot` may invalidate the promises for it.
+
+        The change may admit another incarnation of a voter. The old incarnation's promise does not report what that one accepted.
+        """
         return self.log.has_config_between(self.delivered, slot)
 
     def covers_slot(self, promise: VoterPromise, slot: int) -> bool:
+        """Return whether the voter's incarnation can vouch for `slot`."""
         return slot >= promise.vouches_from
 
     def has_promise_quorum(self, campaign: Campaign) -> bool:
-        """A quorum of whole promises, this node's own durable one among them."""
+        """Return whether a quorum of complete promises has arrived, including this node's own durable promise."""
         if self.node not in campaign.promises:
             return False
         return sum(1 for promise in campaign.promises.values() if promise.is_complete) >= self.quorum
 
     def on_nack(self, sender: NodeId, incarnation: Incarnation, message: Nack) -> None:
-        """Someone has promised a higher ballot: this one is over."""
+        """Give up leading or campaigning if a voter has promised a higher ballot."""
         self.see_ballot(message.promised)
         if not self.is_current_voter(sender, incarnation) or message.promised <= message.ballot:
             return
@@ -278,7 +298,7 @@ class Election(Learner):
         if is_preparing or self.own_ballot() == message.ballot:
             self.abandon_ballot()
             self.lose_leader()
-            # whoever has outbid this node may be waiting for its disk: if it were outbid in turn, that would go on for ever
+            # The owner of the higher ballot may be waiting for its disk. Outbidding it in turn could continue forever.
             self.favor_candidate(ballot_node(message.promised))
             self.election_due_ms = self.now + self.disk_allowance_ms() + self.random(self.bounds.pre_vote_retry_ms)
 
@@ -292,7 +312,7 @@ class Election(Learner):
 
     def own_vote_changed(self) -> None:
         if self.may_vote() and self.role is Role.LEARNER:
-            self.role = Role.FOLLOWER  # of the leader it follows already
+            self.role = Role.FOLLOWER  # it keeps following the same leader
         elif not self.may_vote():
             self.abandon_ballot()
             self.lose_leader()
@@ -300,9 +320,10 @@ class Election(Learner):
         self.election_due_ms = self.now + self.election_timeout_ms
 
     def own_ballot(self) -> Ballot:
+        """Return the ballot with which this node leads, or NO_BALLOT. `Leader` overrides this."""
         return NO_BALLOT
 
     @abstractmethod
     def promises_changed(self, campaign: Campaign) -> None:
-        """Perhaps there is a quorum now, or enough testimony for a slot that waited."""
+        """React to a further promise, which may complete a quorum for the campaign or for an open slot."""
         raise NotImplementedError

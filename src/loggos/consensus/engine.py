@@ -1,8 +1,7 @@
-"""The engine: the seam of the package on top of its layers. Messages find their handler in a table; effects leave through
-`ready`.
+"""The top layer of the engine. It dispatches messages to their handlers and returns the resulting effects from `ready`.
 
-The driver's duties are in the package docstring. Sans-IO: no clock, no socket, no entropy of its own; the same calls give
-the same effects.
+The package docstring lists the driver's duties. The engine has no clock, socket or randomness of its own, so the same calls
+always produce the same effects.
 """
 
 from __future__ import annotations
@@ -56,17 +55,17 @@ HANDLERS: Final[dict[type, str]] = {
 
 
 class Paxos(ReadBarriers):
-    """One node's part in one replicated log: `Paxos(node, restored, now_ms=…, random=below)`."""
+    """One node's Multi-Paxos engine for one replicated log: `Paxos(node, restored, now_ms=…, random=below)`."""
 
     # --- events --------------------------------------------------------------------------------------------------------------
 
     def step(self, sender: NodeId, incarnation: Incarnation, message: Message) -> None:
-        """A peer's message, with the life of the sender that sent it. PeerError: close that connection."""
+        """Handle a message from this incarnation of a peer. If it raises PeerError, close that peer's connection."""
         if self.is_member(sender) and sender != self.node:
             getattr(self, HANDLERS[type(message)])(sender, incarnation, message)
 
     def tick(self, now_ms: int) -> None:
-        """Time passes. `now_ms` is monotonic."""
+        """Advance to the monotonic time `now_ms`, and run the timers that are due."""
         self.now = max(self.now, now_ms)
         if self.lead is not None:
             self.tick_leader(self.lead)
@@ -92,7 +91,7 @@ class Paxos(ReadBarriers):
         return max(0, min(due_ms - self.now, self.bounds.heartbeat_ms))
 
     def persisted(self, number: int) -> None:
-        """Everything of the Readys up to `number` is durable: only now does this node count on itself."""
+        """Record that all Readys up to `number` are durable. Only then does this node count its own promises and votes."""
         while self.persists and self.persists[0].number <= number:
             persist = self.persists.popleft()
             self.disk_ms = max(self.now - persist.since_ms, self.disk_ms * 3 // 4)
@@ -106,12 +105,12 @@ class Paxos(ReadBarriers):
             if persist.held:
                 self.own_held_durable(persist.ballot, persist.held)
         if not self.persists and not self.unsaved:
-            self.durable_chosen = self.log.chosen  # no write with entries is under way; perhaps that is to be saved now
+            self.durable_chosen = self.log.chosen  # no entries are being written, so the chosen prefix may be saved
 
     # --- effects -------------------------------------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Would `ready` give something? If not, and nobody proposes or asks, nothing is left to do before the next event."""
+        """Return whether `ready` may have work. If not, there is nothing to do until the next event, proposal or barrier."""
         lead = self.lead
         return bool(
             self.messages
@@ -128,7 +127,7 @@ class Paxos(ReadBarriers):
         )
 
     def ready(self) -> Ready | None:
-        """What the driver must do now, or None."""
+        """Return the work that the driver must do next, or None if there is none."""
         if not self.has_ready():
             return None
         committed = self.deliver()
@@ -160,12 +159,15 @@ class Paxos(ReadBarriers):
         return ready
 
     def take_unsaved(self) -> tuple[HardState | None, tuple[Entry, ...]]:
-        """Entries and hard state to persist. The chosen prefix is a hint, which waits for company and covers only entries known
-        to be durable: a crash may keep the hard state of a write and lose the entries beside it."""
+        """Return the hard state (None if unchanged) and the entries to persist.
+
+        The chosen prefix is only a hint, so it waits for another write. It covers only entries that are known to be durable,
+        because a crash may keep a write's hard state and lose its entries.
+        """
         entries = tuple(self.unsaved)
         hard_state = None
         if not self.persists and not entries:
-            self.durable_chosen = self.log.chosen  # no write with entries is under way
+            self.durable_chosen = self.log.chosen  # no entries are being written
         if self.must_save_config():
             self.must_save = self.must_sync = True
         if entries or self.must_save:
@@ -179,12 +181,14 @@ class Paxos(ReadBarriers):
         return hard_state, entries
 
     def must_save_config(self) -> bool:
-        """That a change of the membership is chosen is no mere hint: after a crash of all, a voter that rejoined could not vote
-        without it, and another's loss would then leave no quorum."""
+        """Return whether the chosen prefix must be saved because it includes a membership change.
+
+        After a crash of all nodes, a rejoined voter could not vote without it, and losing one more voter would leave no quorum.
+        """
         return self.saved.chosen < self.config_slot <= self.durable_chosen
 
     def record_pending_write(self, has_entries: bool) -> None:
-        """Remember what the durability of this Ready will mean here (rule 2)."""
+        """Record what this node may count once the current Ready is durable (safety rule 2)."""
         if has_entries or self.own_promise != NO_BALLOT or self.sent_promise != NO_BALLOT:
             lead, log = self.lead, self.log
             if lead is not None:
@@ -197,15 +201,15 @@ class Paxos(ReadBarriers):
             self.own_votes = None
 
     def status_key(self) -> StatusKey:
-        """The parts of the status that others wait for."""
+        """Return the parts of the status whose changes are reported to the driver."""
         return self.role, self.leader, self.lead is not None and self.lead.settled, self.promised, self.is_leader_usable()
 
     def is_leader_usable(self) -> bool:
-        """May services here count on the leader? It hears this node, and what it has chosen is applied here."""
+        """Return whether services on this node can use the leader: it receives their proposals, and entries are applied here."""
         return self.is_reachable and not self.is_apply_paused
 
     def changed_status(self) -> Status | None:
-        """The status, if its standing changed."""
+        """Return the status if it has changed since it was last reported, otherwise None."""
         status_key = self.status_key()
         if status_key == self.reported_status:
             return None
@@ -213,14 +217,14 @@ class Paxos(ReadBarriers):
         return self.status()
 
     def peer_chosen(self, node: NodeId) -> Slot:
-        """How far a peer is, as far as this node has heard: by its answers to the leader, or by what it asked for."""
+        """Return a peer's chosen prefix, as known from its replies to this leader or from its last Fetch."""
         peer = self.lead.peers.get(node) if self.lead is not None else None
         if peer is not None and peer.incarnation:
             return peer.chosen
         return Slot(max(0, self.asked_from.get(node, Slot(0)) - 1))
 
     def status(self) -> Status:
-        """For people, metrics and doors."""
+        """Return this node's role, its leader and its log positions."""
         log = self.log
         settled = self.lead is not None and self.lead.settled
         return Status(

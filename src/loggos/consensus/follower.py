@@ -1,7 +1,7 @@
-"""The follower: it answers its leader's heartbeats, and knows whether the leader hears it.
+"""The follower: it replies to the leader's heartbeats and tracks whether its own messages reach the leader.
 
-What is accepted and learned from a leader, the layers below know. A follower that is not heard can do nothing for its clients, so
-its services count it as leaderless.
+Accepting and learning entries are in acceptor.py and learner.py. A follower that cannot reach the leader cannot serve its
+clients, so its services treat it as having no leader.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from loggos.consensus.types import Accepted, Heartbeat, HeartbeatReply, Restored
 
 
 class Follower(Election):
-    """Heartbeats as they arrive."""
+    """The engine layer that handles the leader's heartbeats."""
 
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
@@ -25,6 +25,7 @@ class Follower(Election):
         self.voted_again_ms = now_ms  # when votes were last repeated
 
     def on_heartbeat(self, sender: NodeId, incarnation: Incarnation, message: Heartbeat) -> None:
+        """Follow the sender, advance to its chosen prefix, and reply with this node's progress."""
         check_owner(sender, message.ballot)
         if not self.may_accept(message.ballot):
             self.nack(sender, message.ballot)
@@ -36,14 +37,18 @@ class Follower(Election):
         last = log.held_at(message.ballot)
         self.send(sender, HeartbeatReply(message.ballot, log.chosen, last, message.read_round, self.has_waiters))
         if last > message.chosen and self.now - self.voted_again_ms >= self.bounds.heartbeat_ms:
-            # The leader does not know these as chosen: perhaps votes were lost, which are cheaper to repeat than entries. What is
-            # chosen here is what the leader proposes there, so that vote is true as well.
+            # The leader does not know that these slots are chosen. Votes may have been lost, and are cheaper to repeat than
+            # entries. The vote also holds for slots that are already chosen here, because the leader proposes the same values for
+            # them.
             self.voted_again_ms = self.now
             self.send_after(sender, Accepted(message.ballot, Slot(message.chosen + 1), last, log.chosen))
 
     def record_reachability(self, heard: bool) -> None:
-        """Whether the leader hears this node. If not, it can do nothing for its clients, but it does not disturb the cell: it
-        hears the leader, so it does not stand, and its votes count if they arrive."""
+        """Record whether the leader reports that it receives this node's messages.
+
+        An unreachable node cannot serve its clients, but it does not disturb the cluster. It still receives heartbeats, so it
+        does not campaign, and its votes count if they arrive.
+        """
         if heard:
             self.is_reachable, self.unreachable_since_ms = True, None
         elif self.unreachable_since_ms is None:
@@ -60,4 +65,5 @@ class Follower(Election):
 
     @abstractmethod
     def fail_read_requests(self) -> None:
+        """Fail the read barriers that this node has sent to the leader. `ReadBarriers` implements this."""
         raise NotImplementedError

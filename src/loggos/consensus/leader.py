@@ -1,11 +1,14 @@
-"""The leader: closing open slots, proposing, counting votes, keeping followers supplied, and knowing when to stop.
+"""The leader: it closes open slots, proposes entries, counts votes, replicates to followers, and steps down when it must.
 
-Rules: every open slot is closed before anything new, an adopted value keeps its origin, a gap gets a no-op of this ballot
-(rule 1); then comes a no-op of its own, and only when that is chosen is the leader settled. It works only on slots up to
-its chosen prefix plus the window (rule 4). Votes are bits per slot, at this ballot, of voters in their current life; its
-own bit is set only when its own disk has the entry (rule 2). Without answers from a quorum for an election timeout it
-steps down (rule 10). Source: van Renesse and Altinbuken, Paxos Made Moderately Complex; Chandra et al., Paxos Made Live;
-safety rules 1-6, 10.
+- A new leader closes every open slot before it proposes anything else. An adopted value keeps its origin, and a gap gets a no-op
+  of the leader's ballot (safety rule 1).
+- It then proposes a no-op of its own. When that is chosen, the leader is *settled* and accepts proposals and reads.
+- It works only on slots up to its chosen prefix plus the window (safety rule 4).
+- Votes are counted per slot, at this ballot, from voters in their current incarnation. The leader's own vote counts only when the
+  entry is on its own disk (safety rule 2).
+- It steps down if a quorum has not replied within an election timeout (safety rule 10).
+
+Sources: van Renesse and Altinbuken, Paxos Made Moderately Complex; Chandra et al., Paxos Made Live.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ from loggos.consensus.types import (
 
 
 class Leadership:
-    """The state of one term."""
+    """The leader's state for one term."""
 
     __slots__ = (
         "announced", "ballot", "campaign", "fresh", "heartbeat_due_ms", "max_seen", "next", "own_slot", "peers", "race",
@@ -46,21 +49,21 @@ class Leadership:
         self.ballot = campaign.ballot
         self.campaign: Campaign | None = campaign  # None once every open slot is closed
         self.next = first  # the slot to be proposed next
-        self.max_seen = max_seen  # the highest slot that anyone had accepted
-        self.own_slot = NO_SLOT  # of this leader's opening no-op
+        self.max_seen = max_seen  # the highest slot that any voter had accepted
+        self.own_slot = NO_SLOT  # the slot of this leader's opening no-op
         self.settled = False
-        self.votes: dict[Slot, int] = {}  # bits of voters, by slot proposed and not yet chosen
+        self.votes: dict[Slot, int] = {}  # bit set of voters for each slot that is proposed and not yet chosen
         self.voted = NO_SLOT  # this leader's disk has everything up to this slot
         self.race = DiskLag(now_ms)
         self.peers = peers
         self.fresh: list[Entry] = []  # proposed since the last Ready
-        self.announced = NO_SLOT  # the chosen prefix that followers were last told
+        self.announced = NO_SLOT  # the chosen prefix that was last sent to the followers
         self.heartbeat_due_ms = now_ms
         self.rejoining: dict[NodeId, Incarnation] = {}  # Rejoins proposed in this term
 
 
 class Leader(Follower):
-    """Phase 2 as the proposer sees it."""
+    """The engine layer that runs the proposer's side of phase 2."""
 
     lead: Leadership | None = None
 
@@ -68,15 +71,16 @@ class Leader(Follower):
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
     ) -> None:
         super().__init__(node, restored, now_ms=now_ms, random=random, bounds=bounds)
-        self.admissions: dict[NodeId, Incarnation] = {}  # voters that came back empty, by the word of the driver
+        self.admissions: dict[NodeId, Incarnation] = {}  # voters that came back empty, as reported by the driver
 
     def is_leading(self) -> bool:
+        """Return whether this node is the leader, settled or not."""
         return self.lead is not None
 
     def own_ballot(self) -> Ballot:
         return self.lead.ballot if self.lead is not None else NO_BALLOT
 
-    # --- the term's beginning ------------------------------------------------------------------------------------------------
+    # --- start of a term --------------------------------------------------------------------------------------------------------
 
     def promises_changed(self, campaign: Campaign) -> None:
         if self.lead is None:
@@ -87,6 +91,7 @@ class Leader(Follower):
             self.close_open_slots(self.lead)
 
     def begin_term(self, campaign: Campaign) -> None:
+        """Become the leader after winning phase 1, and start closing the open slots."""
         first = Slot(self.log.chosen + 1)
         peers = {node: PeerProgress(self.now) for node in self.followers}
         max_seen = max([self.log.chosen, *campaign.best])
@@ -97,7 +102,7 @@ class Leader(Follower):
         self.close_open_slots(lead)
 
     def close_open_slots(self, lead: Leadership) -> None:
-        """Adopt or fill every open slot that has testimony enough, in order; then open the term with a no-op of its own."""
+        """Adopt or fill each open slot, in order, as far as a quorum has reported on it. Then propose the opening no-op."""
         campaign = lead.campaign
         while campaign is not None and lead.next <= self.window_end():
             if self.promise_count(campaign, lead.next) < self.quorum:
@@ -111,40 +116,41 @@ class Leader(Follower):
                 self.propose_entry(lead, self.gap_entry(lead) if adopted is None else self.adopted_entry(lead, adopted))
 
     def adopted_entry(self, lead: Leadership, accepted: Entry) -> Entry:
-        """The value that may be chosen already, at this ballot; its origin is kept (rule 1)."""
+        """Return a value that may already be chosen, at this leader's ballot. It keeps its origin (safety rule 1)."""
         return accepted._replace(ballot=lead.ballot)
 
     def gap_entry(self, lead: Leadership) -> Entry:
-        """A quorum accepted nothing here: a no-op of this leader's (rule 1: its origin is this ballot)."""
+        """Return the no-op for a slot in which a quorum accepted nothing. Its origin is this ballot (safety rule 1)."""
         return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
 
     def opening_entry(self, lead: Leadership) -> Entry:
+        """Return the no-op that opens this leader's term."""
         return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
 
     def window_end(self) -> int:
-        """Rule 4: the last slot that may be proposed."""
+        """Return the last slot that may be proposed (safety rule 4)."""
         return self.log.chosen + self.bounds.window_slots
 
     # --- proposing -----------------------------------------------------------------------------------------------------------
 
     def can_propose(self) -> bool:
-        """Would `propose` take a batch now?"""
+        """Return whether `propose` would accept a batch."""
         lead = self.lead
         if lead is None or not lead.settled or not self.may_store():
             return False
         return lead.next <= min(self.log.chosen + self.bounds.in_flight_slots, self.window_end())
 
     def in_flight(self) -> int:
-        """How many slots this leader has proposed that are not chosen yet."""
+        """Return the number of slots that this leader has proposed and that are not chosen yet."""
         lead = self.lead
         return lead.next - 1 - self.log.chosen if lead is not None else 0
 
     def can_propose_config(self, lead: Leadership) -> bool:
-        """A change of the membership need not compete with the load for a place in flight."""
+        """Return whether a membership change may be proposed. It ignores the in-flight limit, so that load cannot starve it."""
         return lead.settled and self.may_store() and lead.next <= self.window_end()
 
     def propose(self, payload: bytes, kind: EntryKind = EntryKind.DATA) -> bool:
-        """Append one batch. False: not the leader, not settled, or as many slots are in flight as may be."""
+        """Append one batch. Return False if this node is not a settled leader, or has too many slots in flight."""
         lead = self.lead
         if lead is None or not (self.can_propose() or (kind is EntryKind.CONFIG and self.can_propose_config(lead))):
             return False
@@ -153,7 +159,7 @@ class Leader(Follower):
         return True
 
     def propose_entry(self, lead: Leadership, entry: Entry) -> None:
-        """Accepts leave at once, overlapping this node's own disk; its own vote waits for that disk."""
+        """Propose an entry. Accepts are sent in parallel with the leader's own write, but its own vote waits for that write."""
         assert entry.slot == lead.next, (entry.slot, lead.next)
         assert entry.ballot == lead.ballot == self.promised, (entry.ballot, lead.ballot, self.promised)
         self.store(entry)
@@ -164,19 +170,20 @@ class Leader(Follower):
         self.record_own_vote(entry.slot)
 
     def record_own_vote(self, slot: Slot) -> None:
-        """This node's own vote for `slot` comes with the durability of the next Ready."""
+        """Record that this node's own vote for `slot` counts once the next Ready is durable."""
         first = slot if self.own_votes is None else self.own_votes[0]
         self.own_votes = (first, slot)
 
     def own_votes_durable(self, ballot: Ballot, first: Slot, last: Slot) -> None:
-        """A Ready with this leader's own entries is on the disk."""
+        """Count the leader's own votes for the slots from `first` to `last`, which have just become durable."""
         if self.lead is not None and self.lead.ballot == ballot:
             self.lead.voted = last
             self.count_votes(self.lead, self.voter_bit[self.node], first, last)
 
-    # --- counting ------------------------------------------------------------------------------------------------------------
+    # --- counting votes ---------------------------------------------------------------------------------------------------------
 
     def on_accepted(self, sender: NodeId, incarnation: Incarnation, message: Accepted) -> None:
+        """On the leader, record a follower's progress and count its votes. On a follower, handle the leader's own vote."""
         lead = self.lead
         if lead is None:
             super().on_accepted(sender, incarnation, message)
@@ -196,13 +203,14 @@ class Leader(Follower):
             self.count_votes(lead, self.voter_bit[sender], message.first, message.last)
 
     def count_votes(self, lead: Leadership, bit: int, first: Slot, last: Slot) -> None:
+        """Add one voter's votes for the slots from `first` to `last`, and advance the chosen prefix."""
         votes = lead.votes
         for slot in range(max(first, self.log.chosen + 1), min(last, lead.next - 1) + 1):
             votes[Slot(slot)] |= bit
         self.advance(lead)
 
     def advance(self, lead: Leadership) -> None:
-        """The chosen prefix grows over slots with a quorum of votes."""
+        """Extend the chosen prefix over the slots that have a quorum of votes."""
         log = self.log
         while self.is_chosen(lead, Slot(log.chosen + 1)):
             log.choose_next()
@@ -213,10 +221,11 @@ class Leader(Follower):
             self.close_open_slots(lead)
 
     def is_chosen(self, lead: Leadership, slot: Slot) -> bool:
+        """Return whether a quorum has voted for `slot`."""
         return lead.votes.get(slot, 0).bit_count() >= self.quorum
 
     def record_contact(self, lead: Leadership, sender: NodeId, incarnation: Incarnation) -> PeerProgress | None:
-        """A follower answered at this ballot. A new life of it starts from nothing."""
+        """Record a follower's reply at this ballot, and return its progress. Another incarnation starts from nothing."""
         peer = lead.peers.get(sender)
         if peer is None:
             return None
@@ -230,6 +239,7 @@ class Leader(Follower):
         return peer
 
     def on_heartbeat_reply(self, sender: NodeId, incarnation: Incarnation, message: HeartbeatReply) -> None:
+        """Update a follower's progress, and count its confirmation of a read round."""
         lead = self.lead
         if lead is None or message.ballot != lead.ballot:
             return
@@ -244,12 +254,12 @@ class Leader(Follower):
             peer.read_round = message.read_round
             self.complete_confirmed_reads(lead)
 
-    # --- supplying -----------------------------------------------------------------------------------------------------------
+    # --- replication ------------------------------------------------------------------------------------------------------------
 
     def flush_leader(self, lead: Leadership) -> None:
-        """What was proposed since the last Ready goes out with the news of what is chosen, or that news alone."""
+        """Send the entries proposed since the last Ready together with the chosen prefix, or else the chosen prefix alone."""
         if lead.campaign is not None:
-            self.close_open_slots(lead)  # a change of the membership that slots waited for may be delivered now, and be void
+            self.close_open_slots(lead)  # a membership change that slots were waiting for may have been delivered as a no-op
         chosen = self.log.chosen
         fresh = lead.fresh
         if fresh:
@@ -266,13 +276,15 @@ class Leader(Follower):
             self.announce(lead)
 
     def is_in_window(self, peer: PeerProgress, slot: int) -> bool:
-        """Is the slot within the follower's window? One that lags further fetches what is chosen first."""
+        """Return whether the slot is within the follower's window. A follower that lags further must fetch first."""
         return slot <= peer.chosen + self.bounds.window_slots or not peer.incarnation
 
     def send_own_vote(self, lead: Leadership) -> None:
-        """Where a follower and its leader are a quorum, a follower at which somebody waits hears of its leader's votes as the
-        leader hears of its: both know at the same time that a slot is chosen. Each vote is for all slots that are open, so
-        that one that was lost, or not told, leaves no gap."""
+        """If two voters are a quorum, send the leader's own vote to the followers that have waiters.
+
+        Such a follower then learns that a slot is chosen at the same time as the leader does. Each vote covers all open slots, so
+        a lost or skipped vote leaves no gap.
+        """
         if self.two_are_a_quorum():
             vote = Accepted(lead.ballot, Slot(self.log.chosen + 1), Slot(lead.next - 1), self.log.chosen)
             for node in self.other_voters:
@@ -282,7 +294,7 @@ class Leader(Follower):
                     self.send_after(node, vote)
 
     def announce(self, lead: Leadership) -> None:
-        """Followers hear at once what is chosen, if anybody there waits for it and they do not find out by themselves."""
+        """Send the chosen prefix to each follower that has waiters and cannot derive it from the votes."""
         chosen = lead.announced = self.log.chosen
         news = Accept(lead.ballot, (), chosen)
         for node, peer in lead.peers.items():
@@ -290,13 +302,13 @@ class Leader(Follower):
                 self.send(node, news)
 
     def peer_has_waiters(self, node: NodeId) -> None:
-        """Somebody at a peer has begun to wait."""
+        """Record that a peer has clients waiting for chosen entries."""
         peer = self.lead.peers.get(node) if self.lead is not None else None
         if peer is not None:
             peer.has_waiters = True
 
     def split_into_messages(self, entries: list[Entry]) -> list[tuple[Entry, ...]]:
-        """Consecutive entries in messages of bounded size."""
+        """Split consecutive entries into runs that each fit in one message."""
         found: list[tuple[Entry, ...]] = []
         run: list[Entry] = []
         size = 0
@@ -309,6 +321,7 @@ class Leader(Follower):
         return [*found, tuple(run)]
 
     def heartbeat(self, lead: Leadership) -> None:
+        """Send a heartbeat to every follower. It reports whether the follower has replied recently."""
         lead.heartbeat_due_ms = self.now + self.bounds.heartbeat_ms
         lead.announced = self.log.chosen
         heard, unreachable = (Heartbeat(lead.ballot, self.log.chosen, self.read_round(), told) for told in (True, False))
@@ -316,7 +329,7 @@ class Leader(Follower):
             self.send(node, heard if self.is_recently_active(peer) else unreachable)
 
     def retransmit(self, lead: Leadership) -> None:
-        """Open slots that a follower in contact seems to lack, a small piece of them; what is chosen it fetches by itself."""
+        """Resend a bounded run of the open slots that an active follower seems to lack. It fetches chosen slots by itself."""
         bounds = self.bounds
         for node, peer in lead.peers.items():
             wait_ms = self.retransmit_wait_ms(peer)
@@ -330,17 +343,22 @@ class Leader(Follower):
                 self.send(node, Accept(lead.ballot, entries, self.log.chosen))
 
     def retransmit_wait_ms(self, peer: PeerProgress) -> int:
-        """How long an answer is waited for: a few times what answers took lately, for on a slow way copies only queue before
-        what is on its way already; and longer after each repeat that had no effect."""
+        """Return how long to wait for a follower's reply before retransmitting.
+
+        The wait is a multiple of its recent response time, because on a slow link a copy would only queue behind the original. It
+        also grows after each retransmission that had no effect.
+        """
         bounds = self.bounds
         return max(bounds.retransmit_ms, peer.backoff_ms, min(3 * peer.took_ms, bounds.retransmit_backoff_ms))
 
     def is_recently_active(self, peer: PeerProgress) -> bool:
+        """Return whether the follower has replied within the election timeout."""
         return self.now - peer.heard_ms < self.bounds.election_timeout_ms
 
-    # --- the clock -----------------------------------------------------------------------------------------------------------
+    # --- timers -----------------------------------------------------------------------------------------------------------------
 
     def tick_leader(self, lead: Leadership) -> None:
+        """Run the leader's timers: check-quorum, Prepare retries, heartbeats, retransmissions and admissions."""
         if not self.has_active_quorum(lead):
             self.step_down("no answers from a quorum")
             return
@@ -355,8 +373,10 @@ class Leader(Follower):
             self.admit_caught_up(lead)
 
     def disk_late_ms(self) -> int:
-        """For how long the cell has gone on without this leader's disk, less twice what the disks of the quorum that chose take
-        themselves; 0 if it has not."""
+        """Return how long this leader's disk has lagged behind the chosen prefix, or 0 if it does not lag.
+
+        Twice the write time of the quorum's disks is subtracted, so that a leader is not blamed when all disks are slow.
+        """
         lead = self.lead
         if lead is None or not lead.race.late_ms:
             return 0
@@ -364,7 +384,7 @@ class Leader(Follower):
         return max(0, lead.race.late_ms - 2 * max(took_ms, default=0))
 
     def has_active_quorum(self, lead: Leadership) -> bool:
-        """Check-quorum: did voters enough, this one included, answer within an election timeout?"""
+        """Check-quorum: return whether a quorum of voters, including this one, has replied within the election timeout."""
         heard = 1
         for node in self.other_voters:
             peer = lead.peers[node]
@@ -373,14 +393,13 @@ class Leader(Follower):
         return heard >= self.quorum
 
     def may_count(self, node: NodeId, peer: PeerProgress) -> bool:
-        """Is it a voter in its current life, as far as this node knows?"""
+        """Return whether the peer is a voter in its current incarnation, as far as this node knows."""
         return not peer.incarnation or self.is_current_voter(node, peer.incarnation)
 
-    # --- lost voters ---------------------------------------------------------------------------------------------------------
+    # --- voters that lost their data --------------------------------------------------------------------------------------------
 
     def admit(self, node: NodeId, incarnation: Incarnation) -> None:
-        """The driver says: this voter came back empty under a new incarnation. Whoever leads proposes its Rejoin once it has
-        caught up."""
+        """Record a voter's incarnation. If it differs from the membership, the leader proposes a Rejoin once it has caught up."""
         member = self.membership.voters.get(node)
         if member is None or member.incarnation == incarnation or node == self.node:
             self.admissions.pop(node, None)
@@ -388,6 +407,7 @@ class Leader(Follower):
             self.admissions[node] = incarnation
 
     def admit_caught_up(self, lead: Leadership) -> None:
+        """Propose a Rejoin for each returning voter that has caught up."""
         for node, incarnation in sorted(self.admissions.items()):
             if self.membership.voters[node].incarnation == incarnation:
                 del self.admissions[node]
@@ -397,14 +417,15 @@ class Leader(Follower):
                 lead.rejoining[node] = incarnation
 
     def has_caught_up(self, lead: Leadership, node: NodeId, incarnation: Incarnation) -> bool:
+        """Return whether this incarnation of the node is active and close to the leader's chosen prefix."""
         peer = lead.peers[node]
         near = peer.chosen + self.bounds.in_flight_slots >= self.log.chosen
         return peer.incarnation == incarnation and self.is_recently_active(peer) and near
 
-    # --- the term's end ------------------------------------------------------------------------------------------------------
+    # --- end of a term ----------------------------------------------------------------------------------------------------------
 
     def step_down(self, reason: str) -> None:
-        """Give up leading or standing; the followers are told, so that they need not wait for silence."""
+        """Stop leading or campaigning. A leader notifies its followers, so that they need not wait for a timeout."""
         if self.lead is not None:
             self.broadcast(self.lead.peers, Resign(self.lead.ballot))
         if self.lead is not None or self.campaign is not None:
@@ -424,7 +445,7 @@ class Leader(Follower):
     def peer_lost(self, node: NodeId) -> None:
         super().peer_lost(node)
         if self.lead is not None and node in self.lead.peers:
-            self.lead.peers[node].reset_timing()  # what was on its way is lost, and the way may be another
+            self.lead.peers[node].reset_timing()  # messages in flight are lost, and the next connection may differ in speed
 
     def voter_changed(self, node: NodeId) -> None:
         super().voter_changed(node)
@@ -434,7 +455,7 @@ class Leader(Follower):
                 self.lead.votes[slot] &= bit
 
     def config_delivered(self) -> None:
-        """A change of the membership holds from here on: slots that waited for it may be closed, promises may be wanted again."""
+        """Resume closing the slots that waited for a membership change, and request any promises that it invalidated."""
         lead = self.lead
         if lead is not None and lead.campaign is not None:
             self.election_due_ms = self.now
@@ -444,12 +465,15 @@ class Leader(Follower):
 
     @abstractmethod
     def read_round(self) -> int:
+        """Return the number of the latest read round, which heartbeats carry."""
         raise NotImplementedError
 
     @abstractmethod
     def complete_confirmed_reads(self, lead: Leadership) -> None:
+        """Complete the read rounds that a quorum has confirmed."""
         raise NotImplementedError
 
     @abstractmethod
     def fail_reads(self, lead: Leadership) -> None:
+        """Fail all read barriers that wait on this leader."""
         raise NotImplementedError

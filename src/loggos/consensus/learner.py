@@ -1,17 +1,17 @@
-"""The learner: which slots are chosen, delivery in order, and catching up from others.
+"""The learner: it determines which slots are chosen, delivers them in order, and catches up from other nodes.
 
-Rules: a commit index makes a held entry chosen only if it was accepted at the commit sender's ballot, else the entry
-is fetched (rule 3). Where two voters are a quorum, a follower's own vote and its leader's make it chosen, too. Chosen
-entries and snapshots may come from anyone, for chosen is chosen; one Fetch is out at a time, and one answer to each
-peer is on its way at a time: an answer takes as long as the way to the peer is slow, so a repeat comes late, later each
-time, and is not answered at once. Whoever answered each repeat would fill a slow way with copies, and its heartbeats
-would queue behind them.
+Learning. The leader's chosen prefix makes a local entry chosen only if that entry was accepted at the leader's ballot; otherwise
+the entry is fetched (safety rule 3). If two voters are a quorum, the follower's own vote plus the leader's also make it chosen.
 
-Primary order (rule 1): of each leader's batches a prefix is applied, in its order. A leader proposes batches only
-after its opening no-op is chosen, one slot after another; so a batch is applied only if every slot from that no-op to
-it carries the same origin, which is one comparison with the origin of the run so far. What follows a hole in the run
-is a no-op on every node, configuration too. To compare with the highest origin applied is not enough: a hole may be
-filled by a batch that an older leader had left there, which is superseded but raises nothing
+Catching up. Chosen entries and snapshots may come from any node. A node has one Fetch outstanding, and sends each peer one reply
+at a time. Repeats back off, and a repeat is not answered at once. Answering every repeat would fill a slow link with copies, and
+heartbeats would queue behind them.
+
+Primary order (safety rule 1). Of each leader's batches, a prefix is applied, in that leader's order. A leader proposes batches in
+consecutive slots after its opening no-op is chosen. So a batch is applied only if every slot from that no-op up to it has the
+same origin, which takes one comparison with the origin of the current run. Everything after a hole in the run, including a
+membership change, becomes a no-op on every node. Comparing with the highest applied origin would not be enough: the hole may be
+filled by a batch that an older leader left there, which is superseded but does not raise that origin
 (tests/golden/consensus/primary_order_hole_filled_by_older_leader.txt).
 """
 
@@ -27,44 +27,46 @@ from loggos.consensus.core import AppliedState, EngineLimits, Random
 from loggos.consensus.types import Accepted, Entry, EntryKind, Fetch, Learn, Membership, RestoredState, SnapshotOffer
 
 _NEVER = -(1 << 62)
-_BACKOFF_STEPS_MAX = 16  # beyond any bound on a backoff, and far from a shift that grows
+_BACKOFF_STEPS_MAX = 16  # enough to reach any backoff limit, and keeps the shift small
 
 
 class FetchReply(NamedTuple):
-    """The last Learn to one peer."""
+    """The last Learn message that was sent to one peer."""
 
     first: Slot
     last: Slot
     sent_ms: int
-    pause_ms: int  # a repeat of the question that comes sooner than this is not answered
+    pause_ms: int  # a repeat of the same Fetch within this time is not answered
 
 
 class Learner(Acceptor):
-    """Learning, delivery, Fetch and Learn, snapshots."""
+    """The engine layer for learning, delivery, catch-up and snapshots."""
 
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
     ) -> None:
         super().__init__(node, restored, now_ms=now_ms, random=random, bounds=bounds)
-        self.fetch_from = NO_NODE  # who was asked last, or should be next; 0: nothing is missing
-        # who gave entries or a snapshot last, and is asked first: it keeps what follows, where others may have forgotten it
+        self.fetch_from = NO_NODE  # the node that was asked last or is to be asked next; 0 if nothing is missing
+        # The node that last supplied entries or a snapshot is asked first: it retains later entries that others may have
+        # compacted.
         self.supplier = NO_NODE
-        self.fetch_sent_ms = _NEVER  # the last Fetch; _NEVER: none is out
-        self.fetch_began_ms = _NEVER  # the first Fetch for what is missing now
-        self.fetch_repeats = 0  # since then
-        self.answer_took_ms = 0  # how long answers took lately: the longest, fading
-        self.answers: dict[NodeId, FetchReply] = {}  # by the peer that asked
+        self.fetch_sent_ms = _NEVER  # time of the last Fetch; _NEVER if none is outstanding
+        self.fetch_began_ms = _NEVER  # time of the first Fetch for the entries that are missing
+        self.fetch_repeats = 0  # repeats since then
+        self.answer_took_ms = 0  # a decaying maximum of recent response times
+        self.answers: dict[NodeId, FetchReply] = {}  # the last reply to each peer
         self.asked_from: dict[NodeId, Slot] = {}  # the first slot of each peer's last Fetch
-        self.snapshot_until_ms = _NEVER  # a snapshot was offered: do not ask for entries until then
-        self.sending: dict[NodeId, Slot] = {}  # snapshots on their way to peers
-        # durable at the leader's ballot, all slots after the chosen prefix up to:
+        self.snapshot_until_ms = _NEVER  # after a snapshot offer, no entries are fetched until then
+        self.sending: dict[NodeId, Slot] = {}  # snapshot transfers in progress
+        # All slots from the chosen prefix up to these are durable at the leader's ballot, on this node and on the leader.
         self.held_here = NO_SLOT
         self.held_by_leader = NO_SLOT
 
     # --- learning ------------------------------------------------------------------------------------------------------------
 
     def learn_upto(self, sender: NodeId, ballot: Ballot, upto: Slot) -> None:
-        """News from the leader of `ballot`: all slots up to `upto` are chosen."""
+        """Advance the chosen prefix to `upto`, as reported by the leader of `ballot`. Fetch entries that are missing or outdated.
+        """
         log = self.log
         while log.chosen < upto:
             entry = log.get(log.chosen + 1)
@@ -74,8 +76,11 @@ class Learner(Acceptor):
             log.choose_next()
 
     def on_accepted(self, sender: NodeId, incarnation: Incarnation, message: Accepted) -> None:
-        """The leader's own vote. Where two voters are a quorum, this one and its leader are: what both hold durably at the
-        leader's ballot is chosen, and this node need not wait until the leader has heard so and says so."""
+        """Record the leader's own vote.
+
+        If two voters are a quorum, an entry that both this node and the leader hold durably at the leader's ballot is chosen.
+        This node then need not wait for the leader to announce it.
+        """
         if sender != self.leader or message.ballot != self.leader_ballot or not self.is_current_voter(sender, incarnation):
             return
         if message.first <= max(self.held_by_leader, message.chosen) + 1:
@@ -83,22 +88,23 @@ class Learner(Acceptor):
         self.learn_by_votes()
 
     def own_held_durable(self, ballot: Ballot, upto: Slot) -> None:
-        """A Ready is on the disk, and with it all that this follower holds at `ballot` up to a slot."""
+        """Record that this follower's entries at `ballot` are durable up to `upto`."""
         if self.leader != NO_NODE and ballot == self.leader_ballot:
             self.held_here = max(self.held_here, upto)
             self.learn_by_votes()
 
     def learn_by_votes(self) -> None:
+        """Learn the slots that both this voter and the leader hold durably, if the two form a quorum."""
         upto = min(self.held_here, self.held_by_leader)
         if upto > self.log.chosen and self.two_are_a_quorum() and self.may_vote():
             self.learn_upto(self.leader, self.leader_ballot, upto)
 
     def may_learn(self, entry: Entry, ballot: Ballot) -> bool:
-        """Rule 3: an entry accepted under another ballot may not be the one that was chosen."""
+        """Return whether the entry was accepted at `ballot`. If not, another value may have been chosen (safety rule 3)."""
         return entry.ballot == ballot
 
     def learn_chosen(self, entries: tuple[Entry, ...], upto: Slot) -> None:
-        """Entries known to be chosen, those up to `upto`, in slot order."""
+        """Store the given entries up to slot `upto`, which are known to be chosen, and advance the chosen prefix over them."""
         log = self.log
         for entry in entries:
             if entry.slot > upto or entry.slot > log.chosen + 1:
@@ -109,14 +115,14 @@ class Learner(Acceptor):
                     if not self.may_store():
                         break
                     self.store(entry)
-                else:  # whoever knows a slot as chosen holds it at the choosing ballot or above, so this is the same value
+                else:  # the sender holds it at or above the choosing ballot, and so does this node: it is the same value
                     assert held.origin == entry.origin and held.kind is entry.kind, (held[:4], entry[:4])
                 log.choose_next()
 
     # --- delivery ------------------------------------------------------------------------------------------------------------
 
     def deliver(self) -> tuple[Entry, ...]:
-        """The next chosen entries for the state machine, as many as one Ready holds."""
+        """Return the next chosen entries for the state machine, as many as fit in one Ready."""
         if self.delivered == self.log.chosen or self.is_apply_paused:
             return ()
         entries = self.log.since(self.delivered + 1, self.log.chosen, self.bounds.entries_bytes)
@@ -124,7 +130,7 @@ class Learner(Acceptor):
         return tuple([self.deliver_one(entry) for entry in entries])
 
     def deliver_one(self, entry: Entry) -> Entry:
-        """The entry as the state machine sees it: a superseded one is a no-op."""
+        """Deliver one entry and apply any membership change in it. A superseded entry is returned as a no-op."""
         assert entry.slot == self.delivered + 1, (entry.slot, self.delivered)
         self.delivered = entry.slot
         membership, origin = self.membership, self.origin_applied
@@ -143,22 +149,23 @@ class Learner(Acceptor):
         return entry
 
     def is_superseded(self, entry: Entry) -> bool:
-        """Primary order: a batch counts only if its leader's run is unbroken from the leader's opening no-op up to it."""
+        """Return whether the entry breaks primary order, because its leader's run since the opening no-op has a hole."""
         return entry.origin != self.origin_applied
 
     @abstractmethod
     def config_delivered(self) -> None:
+        """React to a delivered membership change. `Leader` implements this."""
         raise NotImplementedError
 
-    # --- asking --------------------------------------------------------------------------------------------------------------
+    # --- fetching ---------------------------------------------------------------------------------------------------------------
 
     def fetch_if_behind(self, sender: NodeId, chosen: Slot) -> None:
-        """A peer says how far it is."""
+        """Fetch entries from a peer whose chosen prefix is ahead of this node's."""
         if chosen > self.log.chosen:
             self.fetch(sender)
 
     def fetch(self, source: NodeId) -> None:
-        """Ask for what comes after the chosen prefix, unless an answer is still to be expected."""
+        """Request the entries after the chosen prefix, unless a reply is still expected."""
         if self.is_leading() or self.now < self.fetch_due_ms() or not self.may_store():
             if self.fetch_from == NO_NODE:
                 self.fetch_from = source
@@ -167,35 +174,36 @@ class Learner(Acceptor):
             self.fetch_began_ms = self.now
         else:
             self.fetch_repeats += 1
-            self.supplier = NO_NODE  # it does not answer
+            self.supplier = NO_NODE  # the supplier does not reply
         target = source if self.supplier == NO_NODE else self.supplier
         self.fetch_from = target
         self.fetch_sent_ms = self.now
         self.send(target, Fetch(Slot(self.log.chosen + 1)))
 
     def fetch_due_ms(self) -> int:
-        """Not before then may entries be asked for (again)."""
+        """Return the earliest time at which another Fetch may be sent."""
         return max(self.fetch_sent_ms + self.fetch_timeout_ms(), self.snapshot_until_ms)
 
     def fetch_timeout_ms(self) -> int:
-        """How long an answer is waited for: a few times what answers took lately, and longer after each repeat."""
+        """Return how long to wait for a reply: a multiple of recent response times, and longer after each repeat."""
         bounds = self.bounds
         backoff_ms = min(bounds.retransmit_ms << min(self.fetch_repeats, _BACKOFF_STEPS_MAX), bounds.fetch_backoff_ms)
         return max(backoff_ms, min(3 * self.answer_took_ms, bounds.fetch_timeout_ms))
 
     def record_fetch_reply(self) -> None:
-        """An answer brought something new: ask for the rest at once."""
+        """Record a reply that advanced the log, so that the next Fetch may be sent at once."""
         if self.fetch_sent_ms != _NEVER:
             self.answer_took_ms = max(self.now - self.fetch_began_ms, self.answer_took_ms * 3 // 4)
         self.fetch_from = NO_NODE
         self.reset_fetch()
 
     def reset_fetch(self) -> None:
-        """What was asked for is not waited for any more."""
+        """Stop waiting for the outstanding Fetch or the offered snapshot."""
         self.fetch_sent_ms = self.snapshot_until_ms = _NEVER
         self.fetch_repeats = 0
 
     def on_learn(self, sender: NodeId, incarnation: Incarnation, message: Learn) -> None:
+        """Store fetched entries, and fetch more if the sender is still ahead."""
         if self.is_leading():
             return
         before = self.log.chosen
@@ -204,36 +212,38 @@ class Learner(Acceptor):
             self.record_fetch_reply()
             self.supplier = sender
         elif sender == self.supplier and message.chosen <= before:
-            self.supplier = NO_NODE  # it has no more
+            self.supplier = NO_NODE  # the supplier has nothing more
             self.reset_fetch()
         self.fetch_if_behind(sender, message.chosen)
 
     def on_snapshot_offer(self, sender: NodeId, incarnation: Incarnation, message: SnapshotOffer) -> None:
+        """Suspend fetching while the offered snapshot is on its way."""
         if sender == self.supplier:
             self.supplier = NO_NODE
         if message.slot > self.log.chosen:
             self.snapshot_until_ms = self.now + self.bounds.snapshot_wait_ms
 
     def tick_fetch(self) -> None:
-        """Ask again if the answer did not come."""
+        """Repeat a Fetch whose reply is overdue."""
         if self.fetch_from != NO_NODE:
             target = self.leader if self.leader not in (NO_NODE, self.node) else self.fetch_from
             if self.now >= self.fetch_due_ms():
                 self.fetch(target)
-                self.fetch_from = NO_NODE  # whoever is still ahead says so again
+                self.fetch_from = NO_NODE  # a peer that is still ahead will report that again
 
     def reset_for_new_leader(self) -> None:
         self.held_here = self.held_by_leader = NO_SLOT
         self.supplier = NO_NODE
         self.reset_fetch()
 
-    # --- answering -----------------------------------------------------------------------------------------------------------
+    # --- serving fetches --------------------------------------------------------------------------------------------------------
 
     def on_fetch(self, sender: NodeId, incarnation: Incarnation, message: Fetch) -> None:
+        """Reply with chosen entries, or offer a snapshot if the requested entries are compacted."""
         log = self.log
         self.asked_from[sender] = message.first
         if message.first > log.chosen:
-            self.send(sender, Learn((), log.chosen))  # no more here
+            self.send(sender, Learn((), log.chosen))  # this node has nothing more
             return
         if message.first <= log.compacted:
             self.offer_snapshot(sender)
@@ -242,13 +252,14 @@ class Learner(Acceptor):
             self.answer_fetch(sender, message.first)
 
     def should_answer_fetch(self, sender: NodeId, first: Slot) -> bool:
-        """False for what was answered a moment ago: that answer is on its way still, or the repeat will come again."""
+        """Return False if the same entries were sent a moment ago. That reply is still in flight, or the peer will ask again."""
         last = self.answers.get(sender)
         return last is None or not last.first <= first <= last.last or self.now >= last.sent_ms + last.pause_ms
 
     def answer_fetch(self, to: NodeId, first: Slot) -> None:
+        """Send chosen entries from `first` on. Each repeat doubles the time for which further repeats are ignored."""
         last, bounds = self.answers.get(to), self.bounds
-        pause_ms = bounds.heartbeat_ms  # less than the asker's own patience, so that its first repeat is answered
+        pause_ms = bounds.heartbeat_ms  # less than the requester's timeout, so that its first repeat is answered
         if last is not None and last.first <= first <= last.last:
             pause_ms = min(2 * last.pause_ms, bounds.fetch_backoff_ms)
         entries = self.log.since(first, self.log.chosen, bounds.learn_bytes)
@@ -256,28 +267,28 @@ class Learner(Acceptor):
         self.send(to, Learn(entries, self.log.chosen))
 
     def offer_snapshot(self, to: NodeId) -> None:
-        """What the peer needs is forgotten here: have the driver send a snapshot, once at a time."""
+        """Offer a snapshot to a peer, and ask the driver to send it unless a transfer is already in progress."""
         if to not in self.sending:
             self.sending[to] = self.log.compacted
             self.snapshots_wanted.append(to)
         self.send(to, SnapshotOffer(self.promised, self.log.compacted))
 
     def snapshot_sent(self, node: NodeId, slot: Slot, ok: bool) -> None:
-        """The transfer to a peer ended, well or not; if it still needs one it will ask again."""
+        """Record that a transfer has ended, successfully or not. A peer that still needs a snapshot will fetch again."""
         self.sending.pop(node, None)
 
     # --- snapshots and compaction --------------------------------------------------------------------------------------------
 
     def snapshot_wanted(self, slot: Slot) -> bool:
-        """Would a snapshot at `slot` bring this node further?"""
+        """Return whether a snapshot at `slot` would advance this node."""
         return slot > self.log.chosen
 
     def snapshot_arriving(self) -> None:
-        """A part of a snapshot came, from whomever: to ask for entries, or for another snapshot, would be of no use."""
+        """Suspend fetching because a snapshot chunk has arrived. Entries or another snapshot would be of no use."""
         self.snapshot_until_ms = self.now + self.bounds.snapshot_wait_ms
 
     def pause_apply(self, on: bool) -> None:
-        """The state machine takes nothing, for a snapshot is about to replace it; or it does again."""
+        """Pause or resume delivery. It is paused, and this node does not lead, while a snapshot replaces the state machine."""
         self.is_apply_paused = on
         if on:
             was_leading = self.is_leading()
@@ -286,7 +297,7 @@ class Learner(Acceptor):
                 self.lose_leader()
 
     def snapshot_installed(self, slot: Slot, membership: Membership, origin_applied: Ballot, sender: NodeId = NO_NODE) -> None:
-        """The state machine was replaced by a durable snapshot at `slot`. What was accepted above it stays: it may be chosen."""
+        """Continue from a durable snapshot at `slot`. Entries accepted above it are kept, because they may be chosen."""
         if slot <= self.delivered:
             return
         if slot > self.log.chosen:
@@ -307,30 +318,30 @@ class Learner(Acceptor):
         self.applied_states.clear()
         self.last_applied_state = AppliedState(slot, membership, origin_applied)
         self.reset_fetch()
-        if sender != NO_NODE:  # it keeps what follows, and others may not: give it the time that a snapshot has
+        if sender != NO_NODE:  # the sender retains the later entries, which others may not, so allow it as long as for a snapshot
             self.answer_took_ms = max(self.answer_took_ms, self.bounds.snapshot_wait_ms // 3)
             self.supplier = sender
             self.fetch(sender)
         self.must_save = True
 
     def applied(self, slot: Slot) -> None:
-        """The state machine has applied everything up to `slot`."""
+        """Record that the state machine has applied everything up to `slot`."""
         assert slot <= self.delivered, (slot, self.delivered)
         self.applied_slot = max(self.applied_slot, slot)
         while self.applied_states and self.applied_states[0].slot <= slot:
             self.last_applied_state = self.applied_states.popleft()
 
     def applied_state(self) -> AppliedState:
-        """What a snapshot of the state machine must keep of consensus: membership and origin as of the applied slot."""
+        """Return the consensus state that a snapshot must store: the membership and origin as of the applied slot."""
         return self.last_applied_state._replace(slot=self.applied_slot)
 
     def compact(self, slot: Slot) -> None:
-        """Forget entries up to `slot`, as far as they are applied. Which tail to keep, and what a travelling snapshot pins, the
-        driver decides."""
+        """Drop applied entries up to `slot` from memory. The driver decides how much to keep, also for snapshot transfers."""
         self.log.compact(min(slot, self.applied_slot))
 
     # --- hooks ---------------------------------------------------------------------------------------------------------------
 
     @abstractmethod
     def is_leading(self) -> bool:
+        """Return whether this node is the leader. `Leader` implements this."""
         raise NotImplementedError

@@ -1,7 +1,7 @@
-"""The log of one acceptor in memory: entries by slot, the contiguous chosen prefix, and what was forgotten.
+"""One acceptor's log in memory: its entries by slot, the contiguous chosen prefix, and the compaction point.
 
-Entries above `chosen` may have gaps; entries in (compacted, chosen] have none. An entry's ballot never goes down: an
-acceptor that lowered it could hide a chosen value from a later phase 1. Knows nothing of messages, leaders or disks.
+Entries above `chosen` may have gaps; entries in (compacted, chosen] have none. An entry's ballot never decreases, because that
+could hide a chosen value from a later phase 1.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from loggos.consensus.types import Entry, EntryKind
 
 
 class SlotLog:
-    """Slots compacted+1..chosen are held and chosen; above that, whatever was accepted."""
+    """The chosen entries from `compacted` + 1 to `chosen`, and the accepted entries above them."""
 
     def __init__(self, snapshot_slot: Slot) -> None:
         self.entries: dict[Slot, Entry] = {}
         self.compacted = snapshot_slot
         self.chosen = snapshot_slot
-        self.last = snapshot_slot  # highest slot with an entry, or `chosen`
+        self.last = snapshot_slot  # the highest slot with an entry, or `chosen`
         self._run_ballot = Ballot(0)
         self._run_last = snapshot_slot
-        self._configs: list[Slot] = []  # slots that hold a change of the membership, ascending; hardly ever any
+        self._configs: list[Slot] = []  # the slots that hold a membership change, ascending; usually none
 
     @property
     def first(self) -> Slot:
@@ -28,10 +28,11 @@ class SlotLog:
         return Slot(self.compacted + 1)
 
     def get(self, slot: int) -> Entry | None:
+        """Return the entry in `slot`, or None."""
         return self.entries.get(Slot(slot))
 
     def put(self, entry: Entry) -> None:
-        """Store what was accepted or learned. Slots that are forgotten must not come back."""
+        """Store an accepted or learned entry. Its slot must not be compacted."""
         assert entry.slot > self.compacted, (entry.slot, self.compacted)
         old = self.entries.get(entry.slot)
         assert old is None or old.ballot <= entry.ballot, (old, entry.ballot)
@@ -48,17 +49,17 @@ class SlotLog:
             self._configs.remove(entry.slot)
 
     def has_config_between(self, after: Slot, before: int) -> bool:
-        """Does a slot s, after < s < before, hold a change of the membership?"""
+        """Return whether a slot strictly between `after` and `before` holds a membership change."""
         return any(after < slot < before for slot in self._configs)
 
     def choose_next(self) -> None:
-        """The slot after the chosen prefix, which is held, is chosen."""
+        """Extend the chosen prefix by one slot, which must hold an entry."""
         slot = Slot(self.chosen + 1)
         assert slot in self.entries, slot
         self.chosen = slot
 
     def held_at(self, ballot: Ballot) -> Slot:
-        """The highest slot such that all after the chosen prefix up to it are held at `ballot`; amortised O(1)."""
+        """Return the end of the unbroken run of entries at `ballot` that follows the chosen prefix. Takes amortised O(1)."""
         if ballot != self._run_ballot or self._run_last < self.chosen:
             self._run_ballot, self._run_last = ballot, self.chosen
         while (entry := self.entries.get(Slot(self._run_last + 1))) is not None and entry.ballot == ballot:
@@ -66,7 +67,7 @@ class SlotLog:
         return self._run_last
 
     def since(self, first: int, upto: int, bytes_max: int) -> tuple[Entry, ...]:
-        """Entries held in first..upto, in slot order, up to `bytes_max` of payload but at least one."""
+        """Return the entries from `first` to `upto` in slot order, limited to `bytes_max` of payload but at least one."""
         found: list[Entry] = []
         size = 0
         for slot in range(max(first, self.compacted + 1), min(upto, self.last) + 1):
@@ -88,7 +89,7 @@ class SlotLog:
         self._configs = [slot for slot in self._configs if slot > upto]
 
     def skip_to(self, slot: Slot) -> None:
-        """A snapshot covers everything up to `slot`, which lies beyond the chosen prefix; what was accepted above it stays."""
+        """Continue from a snapshot at `slot`, which is beyond the chosen prefix. Entries accepted above it are kept."""
         assert slot > self.chosen, (slot, self.chosen)
         for old in sorted(self.entries):
             if old <= slot:

@@ -1,4 +1,4 @@
-"""What a leader knows of one follower: how far it is, and how long its answers take. Kept by the leader (leader.py)."""
+"""The leader's view of one follower: its progress and its response times."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from loggos.consensus.acceptor import NO_SLOT
 
 
 class PeerProgress:
-    """What the leader knows of one follower."""
+    """The progress of one follower, as tracked by the leader."""
 
     __slots__ = (
         "has_waiters", "backoff_ms", "chosen", "furthest", "heard_ms", "held", "incarnation", "patient_ms", "read_round", "timed",
@@ -15,28 +15,28 @@ class PeerProgress:
     )  # fmt: skip
 
     def __init__(self, now_ms: int) -> None:
-        self.incarnation = Incarnation(0)  # of the life that last answered
+        self.incarnation = Incarnation(0)  # the incarnation that last replied
         self.heard_ms = now_ms
         self.chosen = NO_SLOT
-        self.held = NO_SLOT  # it holds everything up to this slot, durable or soon
+        self.held = NO_SLOT  # the follower holds everything up to this slot, though perhaps not durably yet
         self.read_round = 0
-        self.voted = NO_SLOT  # its disk has everything up to this slot
-        self.vote_took_ms = 0  # how long its disk took lately, the way there and back included: the longest, fading
-        self.has_waiters = True  # somebody there waits for what is chosen, as far as this node knows
-        self.patient_ms = now_ms  # entries were sent, or sent again, or it got further: since then it is waited for
+        self.voted = NO_SLOT  # the follower's disk has everything up to this slot
+        self.vote_took_ms = 0  # a decaying maximum of its recent write times, including the round trip
+        self.has_waiters = True  # the follower has clients waiting for chosen entries, as far as the leader knows
+        self.patient_ms = now_ms  # start of the retransmission timer: the last send, retransmission or progress
         self.reset_timing()
 
     def reset_timing(self) -> None:
-        """Nothing is known of how slow the way to it is, nor of how far it is: what it had in memory only may be lost."""
-        self.furthest = NO_SLOT  # of all that it said since
-        self.told = NO_SLOT  # it hears of this leader's own votes up to this slot, when the disk has them
-        self.backoff_ms = 0  # after what was sent again without effect
-        self.timed: tuple[Slot, int] | None = None  # a slot and when it was sent: how long its answer takes is measured
-        self.took_ms = 0  # how long answers took lately, which may come before its disk has what was sent: the longest, fading
-        self.vote_timed: tuple[Slot, int] | None = None  # the same for its votes
+        """Forget the measured response times and the furthest progress. What the follower had only in memory may be lost."""
+        self.furthest = NO_SLOT  # the furthest slot that it has reported since the reset
+        self.told = NO_SLOT  # the leader's own votes up to this slot are sent to it once they are durable
+        self.backoff_ms = 0  # grows with each retransmission that has no effect
+        self.timed: tuple[Slot, int] | None = None  # a slot and its send time, for measuring the response time
+        self.took_ms = 0  # a decaying maximum of recent response times; a reply may precede the follower's write
+        self.vote_timed: tuple[Slot, int] | None = None  # the same as `timed`, for measuring the time until its vote
 
     def record_sent(self, upto: Slot, now_ms: int) -> None:
-        """Entries were sent for the first time."""
+        """Record that entries up to `upto` were sent for the first time."""
         self.patient_ms = now_ms
         if self.timed is None:
             self.timed = upto, now_ms
@@ -44,14 +44,14 @@ class PeerProgress:
             self.vote_timed = upto, now_ms
 
     def record_vote(self, last: Slot, now_ms: int) -> None:
-        """Its disk has everything up to `last`."""
+        """Record that the follower's disk has everything up to `last`."""
         self.voted = max(self.voted, last)
         if self.vote_timed is not None and self.vote_timed[0] <= self.voted:
             self.vote_took_ms = max(now_ms - self.vote_timed[1], self.vote_took_ms * 3 // 4)
             self.vote_timed = None
 
     def record_reply(self, now_ms: int) -> None:
-        """It has said how far it is: perhaps further than before."""
+        """Update the timers and the response time if the follower's latest reply shows progress."""
         furthest = max(self.held, self.chosen)
         if furthest <= self.furthest:
             return

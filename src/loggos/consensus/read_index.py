@@ -1,10 +1,14 @@
-"""Read barriers: a linearizable read point without a log entry.
+"""Read barriers: linearizable reads without a log entry, like Raft's ReadIndex.
 
-A round, numbered by the leader, goes out with a heartbeat after the asks it serves; when a quorum has answered it at this
-ballot, no other leader can have had anything chosen before the asks, so what this one's disk had at the round's start
-covers all that was acknowledged (its chosen prefix alone does not: a follower may know first). Never before the leader
-is settled (rule 8): until then it may not know what its predecessors acknowledged. Followers ask the leader; every
-barrier is answered once, by a slot or by -1. Source: Ongaro, dissertation, section 6.4, with ballots for terms.
+The leader collects barrier requests into a numbered round and sends the number with a heartbeat. Once a quorum has replied at
+this ballot, no other leader can have had anything chosen before those requests. So the entries that were on this leader's disk
+when the round began include every acknowledged write. Its chosen prefix alone might not, because a follower may learn first that
+a slot is chosen.
+
+No round starts before the leader is settled (safety rule 8), because until then it may not know what its predecessors
+acknowledged. Followers forward their barriers to the leader. Every barrier is answered exactly once, with a slot or with -1.
+
+Source: Ongaro, dissertation, section 6.4, with ballots in place of terms.
 """
 
 from __future__ import annotations
@@ -17,7 +21,7 @@ from loggos.consensus.leader import Leader, Leadership
 from loggos.consensus.types import ReadIndex, ReadIndexReply, RestoredState
 
 REFUSED = Slot(-1)
-ReadRequest = tuple[NodeId, int]  # who asked, and its context
+ReadRequest = tuple[NodeId, int]  # the requesting node and its context
 
 
 class ReadRound:
@@ -30,22 +34,22 @@ class ReadRound:
 
 
 class ReadBarriers(Leader):
-    """Barriers of this node, and of those that ask it."""
+    """The engine layer that serves read barriers, for this node and for its followers."""
 
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
     ) -> None:
         super().__init__(node, restored, now_ms=now_ms, random=random, bounds=bounds)
-        self.asked: dict[int, int] = {}  # follower: context -> deadline in ms, oldest first
-        self.waiting: list[ReadRequest] = []  # leader: for the next round
+        self.asked: dict[int, int] = {}  # as follower: context -> deadline in ms, oldest first
+        self.waiting: list[ReadRequest] = []  # as leader: requests for the next round
         self.waiting_since_ms = now_ms
-        self.rounds: deque[ReadRound] = deque()  # leader: on their way, oldest first
-        self.round_number = 0  # of the last round begun, in whichever term
+        self.rounds: deque[ReadRound] = deque()  # as leader: rounds in flight, oldest first
+        self.round_number = 0  # the last round started, in any term
 
-    # --- asking --------------------------------------------------------------------------------------------------------------
+    # --- requesting -------------------------------------------------------------------------------------------------------------
 
     def read_barrier(self, context: int) -> None:
-        """Answered in Ready.reads. `context` must be new in this life of the node."""
+        """Request a read point, which is returned in Ready.reads. `context` must be unique within this run of the node."""
         if self.lead is not None:
             self.queue_read(self.node, context)
         elif self.leader == NO_NODE or len(self.asked) >= self.bounds.read_waiting:
@@ -55,6 +59,7 @@ class ReadBarriers(Leader):
             self.send(self.leader, ReadIndex(context))
 
     def on_read_grant(self, sender: NodeId, incarnation: Incarnation, message: ReadIndexReply) -> None:
+        """Complete a barrier with the leader's reply."""
         if self.asked.pop(message.context, None) is not None:
             self.reads_done.append((message.context, Slot(message.slot)))
 
@@ -62,15 +67,17 @@ class ReadBarriers(Leader):
         self.reads_done.extend([(context, REFUSED) for context in self.asked])
         self.asked.clear()
 
-    # --- answering -----------------------------------------------------------------------------------------------------------
+    # --- serving ----------------------------------------------------------------------------------------------------------------
 
     def on_read_ask(self, sender: NodeId, incarnation: Incarnation, message: ReadIndex) -> None:
+        """Queue a follower's barrier, or reject it if this node is not the leader."""
         if self.lead is None:
             self.send(sender, ReadIndexReply(message.context, REFUSED))
         else:
             self.queue_read(sender, message.context)
 
     def queue_read(self, asker: NodeId, context: int) -> None:
+        """Queue a barrier for the next round, or reject it if the queue is full."""
         if len(self.waiting) >= self.bounds.read_waiting:
             self.answer([(asker, context)], REFUSED)
             return
@@ -79,6 +86,7 @@ class ReadBarriers(Leader):
         self.waiting.append((asker, context))
 
     def answer(self, asks: list[ReadRequest], slot: Slot) -> None:
+        """Answer barriers with `slot`, locally or by message."""
         for asker, context in asks:
             if asker == self.node:
                 self.reads_done.append((context, slot))
@@ -86,11 +94,11 @@ class ReadBarriers(Leader):
                 self.send(asker, ReadIndexReply(context, slot))
 
     def may_serve_reads(self, lead: Leadership) -> bool:
-        """Rule 8: not before this leader's first own entry is chosen."""
+        """Return whether the leader's first own entry is chosen. No read is served before that (safety rule 8)."""
         return lead.settled
 
     def start_round(self, lead: Leadership) -> None:
-        """All barriers asked since the last round share a new one, and it leaves at once."""
+        """Start one round for all queued barriers, and send its heartbeat at once."""
         if not self.waiting or not self.may_serve_reads(lead) or len(self.rounds) >= self.bounds.read_rounds:
             return
         self.round_number += 1
@@ -100,8 +108,10 @@ class ReadBarriers(Leader):
         self.complete_confirmed_reads(lead)
 
     def last_acknowledgeable_slot(self, lead: Leadership) -> Slot:
-        """The last slot that somebody may know as chosen: a follower may before its leader does, but not before its leader's
-        disk has the entry (learner.py)."""
+        """Return the last slot that any node may know to be chosen.
+
+        A follower may know before the leader does, but not before the entry is on the leader's disk (learner.py).
+        """
         return max(self.log.chosen, lead.voted) if self.two_are_a_quorum() else self.log.chosen
 
     def read_round(self) -> int:
@@ -114,7 +124,7 @@ class ReadBarriers(Leader):
             self.answer(done.asks, done.slot)
 
     def is_confirmed(self, lead: Leadership, number: int) -> bool:
-        """Has a quorum, this leader included, answered the round or a later one at this ballot?"""
+        """Return whether a quorum, including the leader, has replied to this round or a later one at this ballot."""
         confirmed = 1
         for node in self.other_voters:
             peer = lead.peers[node]
@@ -122,7 +132,7 @@ class ReadBarriers(Leader):
                 confirmed += 1
         return confirmed >= self.quorum
 
-    # --- giving up -----------------------------------------------------------------------------------------------------------
+    # --- failures and timeouts --------------------------------------------------------------------------------------------------
 
     def fail_reads(self, lead: Leadership) -> None:
         for round_ in self.rounds:
@@ -132,7 +142,7 @@ class ReadBarriers(Leader):
         self.waiting = []
 
     def tick_reads(self) -> None:
-        """Barriers do not wait for ever."""
+        """Fail the barriers that have timed out."""
         late = self.now - self.bounds.barrier_timeout_ms
         while self.rounds and self.rounds[0].started_ms <= late:
             self.answer(self.rounds.popleft().asks, REFUSED)

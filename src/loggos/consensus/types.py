@@ -1,7 +1,7 @@
-"""The vocabulary of the seam: entries, messages, and what `ready()` hands to the driver.
+"""The values that the engine exchanges with its driver and its peers: entries, messages and `Ready`.
 
-Everything here is an immutable value. Payloads are opaque bytes. A message carries no sender: the driver passes (sender,
-incarnation) with it to `step`. Slots are contiguous in every sequence of entries unless said otherwise.
+All of them are immutable, and payloads are opaque bytes. A message does not name its sender; the driver passes the sender and its
+incarnation to `step`. Sequences of entries have consecutive slots unless stated otherwise.
 """
 
 from __future__ import annotations
@@ -14,53 +14,59 @@ from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 
 
 class EntryKind(IntEnum):
-    NOOP = 0  # fills a gap, or opens a leader's term; payload empty
+    """What a log entry holds."""
+
+    NOOP = 0  # fills a gap or opens a leader's term; the payload is empty
     DATA = 1  # one batch of commands, opaque
-    CONFIG = 2  # a change of the membership: an encoded Rejoin (codec.py)
+    CONFIG = 2  # a membership change: an encoded Rejoin (codec.py)
 
 
 class Entry(NamedTuple):
-    """A value accepted in a slot. `origin` is the ballot of the leader that first proposed it, kept on adoption (rule 1)."""
+    """A value accepted in a slot. `origin` is the ballot that first proposed it, and survives adoption (safety rule 1)."""
 
     slot: Slot
-    ballot: Ballot  # the ballot it was last accepted at
+    ballot: Ballot  # the ballot at which it was last accepted
     origin: Ballot
     kind: EntryKind
     payload: bytes
 
 
 class HardState(NamedTuple):
-    """What an acceptor must never forget, besides its entries. `chosen` is a hint: all slots up to it are chosen here."""
+    """The acceptor's durable state, apart from its entries. `chosen` is a hint: all slots up to it are known to be chosen."""
 
     promised: Ballot
     chosen: Slot
 
 
 class Voter(NamedTuple):
-    """A voter's current life: votes count only under `incarnation`, and only for slots >= `vouches_from` (rule 6)."""
+    """A voter's current incarnation. Only its votes count, and only for slots from `vouches_from` on (safety rule 6)."""
 
     incarnation: Incarnation
     vouches_from: Slot
 
 
 class Membership(NamedTuple):
-    """Voters by node; learners follow without voting. Part of every snapshot."""
+    """The voters, and the learners, which follow the log without voting. Every snapshot stores the membership."""
 
     voters: dict[NodeId, Voter]
     learners: dict[NodeId, Incarnation]
 
     @property
     def quorum(self) -> int:
+        """The number of voters that form a majority."""
         return len(self.voters) // 2 + 1
 
     def with_learners(self, learners: dict[NodeId, Incarnation]) -> Membership:
-        """These learn too. They come from each node's configuration, not from the log: a snapshot may be older than they are."""
+        """Return this membership with further learners.
+
+        Learners come from each node's configuration, not from the log, so a snapshot may predate them.
+        """
         added = {node: learners[node] for node in sorted(learners) if node not in self.voters and node not in self.learners}
         return Membership(self.voters, {**self.learners, **added})
 
 
 class Rejoin(NamedTuple):
-    """The payload of a CONFIG entry: voter `node` lost its state and begins a new life."""
+    """The payload of a CONFIG entry: voter `node` lost its data and returns with another incarnation."""
 
     node: NodeId
     incarnation: Incarnation
@@ -70,33 +76,39 @@ class Rejoin(NamedTuple):
 
 
 class PreVote(NamedTuple):
-    """Would you promise `ballot`? Sent before a ballot is spent. `chosen`: the sender's contiguous chosen prefix."""
+    """Asks whether the receiver would promise `ballot`, without using up the ballot. `chosen` is the sender's chosen prefix."""
 
     ballot: Ballot
     chosen: Slot
 
 
 class PreVoteReply(NamedTuple):
+    """The reply to a PreVote. A voter also sends it in reply to a repeated Prepare while it is still writing its promise."""
+
     ballot: Ballot
     granted: bool
-    promised: Ballot  # the replier's own promise, so that the asker can pick a higher round
-    leader: NodeId  # whom the replier believes to lead; 0 for none
-    chosen: Slot = Slot(0)  # the replier's contiguous chosen prefix: an asker that is behind fetches
+    promised: Ballot  # the replier's promise, so that the candidate can pick a higher round
+    leader: NodeId  # the leader that the replier knows, or 0
+    chosen: Slot = Slot(0)  # the replier's chosen prefix; a candidate that is behind it fetches
 
 
 class Prepare(NamedTuple):
-    """Phase 1a for every slot >= `first`."""
+    """Phase 1a, for every slot from `first` on."""
 
     ballot: Ballot
     first: Slot
 
 
 class Promise(NamedTuple):
-    """Phase 1b. `entries`: all accepted at slots >= the Prepare's first (not contiguous). For an open slot that is not among them
-    the replier has accepted nothing, if slot >= `vouches_from`, else its testimony is unknown. `compacted`: slots up to it are
-    chosen and no longer held as entries: a proposer behind that point gives up and catches up first (rule 3). Of the entries
-    those up to `chosen` are chosen. A long promise comes in parts: this one testifies for slots first..upto; the next begins at
-    upto + 1; in the last one `upto` is 0, no bound."""
+    """Phase 1b. `entries` are all entries accepted from `first` on; they may have gaps, and those up to `chosen` are chosen.
+
+    A missing slot means that the replier accepted nothing there if the slot is at least `vouches_from`; otherwise its state is
+    unknown. Slots up to `compacted` are chosen and no longer held, so a proposer that is behind that point must give up and catch
+    up first (safety rule 3).
+
+    A large promise is sent in parts. This part covers the slots from `first` to `upto`, and the next begins at `upto` + 1. In the
+    last part `upto` is 0, which means unbounded.
+    """
 
     ballot: Ballot
     first: Slot
@@ -108,8 +120,10 @@ class Promise(NamedTuple):
 
 
 class Accept(NamedTuple):
-    """Phase 2a for a run of consecutive slots, and the news that all slots up to `chosen` are chosen (rule 3). Without entries it
-    is that news alone, and is not answered."""
+    """Phase 2a for consecutive slots. It also announces that all slots up to `chosen` are chosen (safety rule 3).
+
+    Without entries it is only that announcement, and gets no reply.
+    """
 
     ballot: Ballot
     entries: tuple[Entry, ...]  # each with .ballot == ballot
@@ -117,8 +131,10 @@ class Accept(NamedTuple):
 
 
 class Accepted(NamedTuple):
-    """Phase 2b: slots first..last are durable here at `ballot`. `chosen`: the sender's contiguous chosen prefix. Acceptors tell
-    the leader; the leader, an acceptor too, tells followers that can do something with it (learner.py)."""
+    """Phase 2b: the slots from `first` to `last` are durable on the sender at `ballot`. `chosen` is its chosen prefix.
+
+    Acceptors send it to the leader. The leader, which is an acceptor too, sends it to followers that can use it (learner.py).
+    """
 
     ballot: Ballot
     first: Slot
@@ -127,15 +143,17 @@ class Accepted(NamedTuple):
 
 
 class Nack(NamedTuple):
-    """The ballot is below the replier's promise."""
+    """Rejects `ballot` because it is below the replier's promise."""
 
     ballot: Ballot
     promised: Ballot
 
 
 class Heartbeat(NamedTuple):
-    """The leader lives; all slots up to `chosen` are chosen; `read_round` is the newest read barrier round. `heard`: the leader
-    heard this follower within an election timeout; if not, what the follower sends is lost on the way."""
+    """The leader's heartbeat. All slots up to `chosen` are chosen, and `read_round` is the latest read round.
+
+    `is_reachable` is False if the leader has received nothing from this follower within an election timeout.
+    """
 
     ballot: Ballot
     chosen: Slot
@@ -144,9 +162,11 @@ class Heartbeat(NamedTuple):
 
 
 class HeartbeatReply(NamedTuple):
-    """Counts for check-quorum, and confirms the read round it echoes. `chosen`, `last`: how far the replier is (chosen prefix;
-    highest slot it holds at this ballot contiguously after it), so that the leader sends what is missing. `attended`: somebody
-    there waits for news; if not, it learns what is chosen with the next entries or heartbeat."""
+    """The reply to a heartbeat. It counts for check-quorum and confirms the read round that it echoes.
+
+    `chosen` is the replier's chosen prefix, and `last` the end of the unbroken run after it at this ballot, so that the leader
+    can send what is missing. Without `has_waiters`, the replier learns of chosen slots only with the next entries or heartbeat.
+    """
 
     ballot: Ballot
     chosen: Slot
@@ -156,40 +176,40 @@ class HeartbeatReply(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """Send me chosen entries from `first` on."""
+    """Requests the chosen entries from `first` on."""
 
     first: Slot
 
 
 class Learn(NamedTuple):
-    """Chosen entries, contiguous from the Fetch's first; `chosen` is the sender's chosen prefix."""
+    """The reply to a Fetch: consecutive chosen entries from its `first` on. `chosen` is the sender's chosen prefix."""
 
     entries: tuple[Entry, ...]
     chosen: Slot
 
 
 class ReadIndex(NamedTuple):
-    """A follower asks the leader for a read barrier; `context` is its own number, echoed in ReadGrant."""
+    """A follower's request for a read barrier. The reply echoes `context`."""
 
     context: int
 
 
 class ReadIndexReply(NamedTuple):
-    """All that was acknowledged before the ask lies in slots <= `slot`; slot -1: refused (not leader, or lost it)."""
+    """Every write acknowledged before the request is in a slot up to `slot`. Slot -1 means that the request failed."""
 
     context: int
     slot: int
 
 
 class SnapshotOffer(NamedTuple):
-    """What you need is compacted: a snapshot at `slot` follows, in chunks, by way of the drivers."""
+    """The reply to a Fetch for compacted entries: the driver will stream a snapshot that covers `slot`."""
 
     ballot: Ballot
     slot: Slot
 
 
 class Resign(NamedTuple):
-    """The leader of `ballot` gave up by itself (hung disk, no quorum, shutdown): its followers need not wait for silence."""
+    """The leader of `ballot` has stepped down (hung disk, no quorum, shutdown), so its followers need not wait for a timeout."""
 
     ballot: Ballot
 
@@ -214,53 +234,60 @@ Message = (
 
 
 class Outgoing(NamedTuple):
+    """A message and its destination."""
+
     to: NodeId
     message: Message
 
 
 class Role(IntEnum):
-    LEARNER = 0  # follows; does not vote (a configured learner, or a voter whose rejoin is not yet chosen)
+    """A node's role in consensus."""
+
+    LEARNER = 0  # follows without voting: a configured learner, or a voter whose Rejoin is not chosen yet
     FOLLOWER = 1
     CANDIDATE = 2
-    LEADER = 3  # phase 1 is complete; may still be closing open slots
+    LEADER = 3  # phase 1 is complete; it may still be closing open slots
 
 
 class Status(NamedTuple):
-    """For people, metrics and doors."""
+    """The engine's state, for status output, metrics and services."""
 
     role: Role
-    leader: NodeId  # 0: none known
-    ballot: Ballot  # promised
+    leader: NodeId  # 0 if none is known
+    ballot: Ballot  # the promised ballot
     chosen: Slot
     applied: Slot
-    last: Slot  # highest slot with an entry here
-    first: Slot  # lowest slot still held as an entry
-    settled: bool  # leader whose first own entry is chosen: reads and acknowledgements are open
-    is_reachable: bool = True  # False: the leader says that it does not hear this node, or this one's state machine is held
+    last: Slot  # the highest slot with an entry on this node
+    first: Slot  # the lowest slot that is still held as an entry
+    settled: bool  # this node leads and its first own entry is chosen, so it serves reads and writes
+    is_reachable: bool = True  # False if the leader receives nothing from this node, or if applying is paused
 
 
 class Ready(NamedTuple):
-    """One round of work for the driver; see the numbered duties in the package docstring."""
+    """One round of work for the driver. The package docstring lists the driver's duties."""
 
-    number: int  # of this Ready; only consecutive numbers are handed out
-    hard_state: HardState | None = None  # persist, if not None, together with `entries`
-    entries: tuple[Entry, ...] = ()  # persist; may overwrite slots of earlier Readys at a higher ballot; may have gaps
-    must_sync: bool = False  # the persist must be durable before `persisted(number)`; False: nothing waits for it
-    messages: tuple[Outgoing, ...] = ()  # may leave at once
-    messages_after: tuple[Outgoing, ...] = ()  # may leave only after this Ready's persist is durable
-    committed: tuple[Entry, ...] = ()  # apply, in slot order; no-ops and superseded entries come with kind NOOP
-    send_snapshot: tuple[NodeId, ...] = ()  # peers that need one: the driver makes or reads it and streams it
-    reads: tuple[tuple[int, Slot], ...] = ()  # (context, slot): that barrier is met once `slot` is applied; slot -1: failed
-    status: Status | None = None  # new status, if role, leader or settled changed
+    number: int  # Readys are numbered consecutively
+    hard_state: HardState | None = None  # to persist together with `entries`, unless None
+    entries: tuple[Entry, ...] = ()  # to persist; may have gaps, and may overwrite earlier slots at a higher ballot
+    must_sync: bool = False  # whether the write must be durable before `persisted(number)` is called
+    messages: tuple[Outgoing, ...] = ()  # may be sent at once
+    messages_after: tuple[Outgoing, ...] = ()  # may be sent only after this Ready is durable
+    committed: tuple[Entry, ...] = ()  # to apply in slot order; superseded entries have the kind NOOP
+    send_snapshot: tuple[NodeId, ...] = ()  # the peers to which the driver must stream a snapshot
+    reads: tuple[tuple[int, Slot], ...] = ()  # (context, slot): the barrier passes once `slot` is applied; -1 if it failed
+    status: Status | None = None  # set if the role, leader, promise, `settled` or `is_reachable` has changed
 
 
 @dataclass(frozen=True, slots=True)
 class RestoredState:
-    """What recovery found: the engine's start. `entries` may have gaps and lie beyond `hard_state.chosen`."""
+    """The state that recovery found on disk, from which the engine starts.
+
+    `entries` may have gaps and may extend beyond `hard_state.chosen`.
+    """
 
     hard_state: HardState
     snapshot_slot: Slot
     membership: Membership
     entries: tuple[Entry, ...] = ()
     incarnation: Incarnation = field(default=Incarnation(1))
-    origin_applied: Ballot = field(default=Ballot(0))  # of the unbroken run at snapshot_slot; 0: broken (rule 1)
+    origin_applied: Ballot = field(default=Ballot(0))  # origin of the unbroken run at snapshot_slot, or 0 (safety rule 1)

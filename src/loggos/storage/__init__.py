@@ -1,5 +1,5 @@
-"""Durability over the Disk port: the journal, snapshots, and the identity of the data directory.
+"""Durable storage on the `Disk` interface: the journal, snapshots, and the identity of the data directory.
 
-What entries mean is not known here. Start with `journal.open_journal`, `snapshots.SnapshotStore` and `identity.load`; the bytes
-on disk are described in `records.py` (journal) and `snapshots.py`.
+This package does not interpret entries. Its entry points are `journal.open_journal`, `snapshots.SnapshotStore` and
+`identity.load`. The on-disk formats are described in `records.py` (journal) and `snapshots.py`.
 """

@@ -1,7 +1,4 @@
-"""Small things that journal, snapshots and identity share over the Disk port: reading a whole file, zeros, atomic replacement.
-
-Knows no format.
-"""
+"""File helpers that the journal, the snapshots and the identity share. They do not depend on any file format."""
 
 from __future__ import annotations
 
@@ -15,17 +12,17 @@ from loggos.base.limits import JOURNAL_FILL_BYTES
 
 _ZEROS: Final = bytes(JOURNAL_FILL_BYTES)
 
-Contents = bytes | mmap.mmap  # of a file
+Contents = bytes | mmap.mmap  # the contents of a file
 
 
 def is_zero(data: Contents, start: int = 0) -> bool:
-    """Are all bytes from `start` on zeros?"""
+    """Return whether all bytes from `start` on are zero."""
     pieces = (data[at : at + JOURNAL_FILL_BYTES] for at in range(start, len(data), JOURNAL_FILL_BYTES))
     return all(piece.count(0) == len(piece) for piece in pieces)
 
 
 def end_of_data(data: Contents) -> int:
-    """The offset after the last byte that is not zero."""
+    """Return the offset after the last non-zero byte."""
     for end in range(len(data), 0, -JOURNAL_FILL_BYTES):
         start = max(0, end - JOURNAL_FILL_BYTES)
         if found := len(data[start:end].rstrip(b"\0")):
@@ -34,7 +31,7 @@ def end_of_data(data: Contents) -> int:
 
 
 async def read_exactly(file: File, offset: int, size_bytes: int) -> bytes:
-    """`size_bytes` from `offset`. DamageError where the disk cannot give them (a latent sector error, a file cut short)."""
+    """Read `size_bytes` from `offset`. Raises DamageError on a read error or if the file is too short."""
     try:
         data = await file.read(offset, size_bytes)
     except StorageError as error:
@@ -45,7 +42,7 @@ async def read_exactly(file: File, offset: int, size_bytes: int) -> bytes:
 
 
 async def read_whole(disk: Disk, path: str) -> bytes:
-    """A file's bytes. FileNotFoundError; DamageError where it cannot be read."""
+    """Read a whole file. Raises FileNotFoundError, or DamageError if it cannot be read."""
     file = await disk.open(path)
     try:
         return await read_exactly(file, 0, await file.size())
@@ -54,8 +51,7 @@ async def read_whole(disk: Disk, path: str) -> bytes:
 
 
 async def read_sparse(disk: Disk, path: str) -> Contents:
-    """The same of a large file that may be zeros for the most part: where it is, no memory is taken, and all is given back once
-    nobody holds it."""
+    """Read a large file that may be mostly zeros. Zero regions take no memory, and the rest is freed with the result."""
     file = await disk.open(path)
     try:
         size_bytes = await file.size()
@@ -72,33 +68,33 @@ async def read_sparse(disk: Disk, path: str) -> Contents:
 
 
 def release_pages(contents: Contents, end: int) -> None:
-    """Give back the memory of what lies before `end`, which nobody reads again."""
+    """Free the memory of the contents before `end`, which must not be read again."""
     pages = end // mmap.PAGESIZE * mmap.PAGESIZE
     if pages and isinstance(contents, mmap.mmap):
         contents.madvise(mmap.MADV_DONTNEED, 0, pages)
 
 
 async def fill_with_zeros(file: File, start: int, end: int) -> None:
-    """Write zeros over [start, end), a piece at a time, without syncing."""
+    """Write zeros over [start, end), in pieces, without syncing."""
     for offset in range(start, end, JOURNAL_FILL_BYTES):
         size_bytes = min(JOURNAL_FILL_BYTES, end - offset)
         await file.write(offset, [memoryview(_ZEROS)[:size_bytes]])
 
 
 async def make_directory(disk: Disk, directory: str) -> None:
-    """A directory whose name is durable. `directory` lies in the data directory itself."""
+    """Create a directory directly inside the data directory, and make its name durable."""
     await disk.make_directory(directory)
     await disk.sync_dir("")
 
 
 async def remove(disk: Disk, path: str) -> None:
-    """A file that is not needed any more. Somebody else (a cleaner of temporary directories) may have been faster."""
+    """Remove a file if it still exists. A cleaner of temporary directories may have removed it already."""
     with suppress(FileNotFoundError):
         await disk.remove(path)
 
 
 async def write_new(disk: Disk, path: str, data: bytes) -> None:
-    """A new file with its contents synced; its name is not. On a full disk nothing is left."""
+    """Create a file and sync its contents, but not its name. If the disk is full, the file is removed again."""
     file = await disk.open(path, create=True)
     try:
         await file.write(0, [data])

@@ -1,16 +1,18 @@
-"""Whose data directory this is: `identity.json`, written before anything else and replaced only as a whole.
+"""`identity.json`, which records the cluster and node that a data directory belongs to.
 
-A node refuses the directory of another cell, of another node, of other voters or of a newer version, and touches nothing. A name
-is soon given twice, so a cell is known by its founding, too: a number drawn when it began.
+It is written before anything else, and is only ever replaced atomically. A node rejects, without modifying it, a directory of
+another cluster, another node, another set of voters or a newer format. Cluster names are easily reused, so a cluster is also
+identified by a random cluster id, which is stored under the key `founding`.
 
-The journal has a copy in each of its segments (`encode_owner`): cleaners of temporary directories remove files by their age, and this
-one is never written again. The copy is believed where the file is missing or damaged: a journal that is whole holds all that its
-life promised. Where the file is sound it counts, for it alone says that promises were lost. An incarnation is never guessed.
+Every journal segment holds a copy (`encode_owner`), because cleaners of temporary directories remove files by age and this file
+is never rewritten. The copy is used if the file is missing or corrupt, since an intact journal holds everything that its
+incarnation promised. A valid file takes precedence, because only the file records that promises were lost. An incarnation is
+never guessed.
 
-An identity that cannot be read, or is missing beside data, is damage if the journal has no copy: whose promises it holds is not
-known, so they count as lost. Damaged journals and snapshots are never deleted: `quarantine_damaged` moves them to `damaged-N/`.
-Before the first file moves, the identity is marked `is_lost`: from then on, whatever crashes, this incarnation's promises are
-gone, and the node must come back under a new one (safety rule 6).
+If the file is unreadable, or is missing while data exists, and the journal has no copy, the directory counts as damaged: the
+owner of its promises is unknown, so they count as lost. Damaged journals and snapshots are never deleted; `quarantine_damaged`
+moves them to `damaged-N/`. Before the first file moves, the identity is marked `is_lost`. From then on, even after a crash, the
+node must rejoin with another incarnation (safety rule 6).
 """
 
 from __future__ import annotations
@@ -30,27 +32,27 @@ from loggos.storage import files, journal, snapshots
 from loggos.storage.recovery import JournalRecovery
 
 PATH: Final = "identity.json"
-RECOVERED: Final = "recovered"  # a directory that is about to take the place of this one (node/disaster_recovery.py)
+RECOVERED: Final = "recovered"  # a staging directory whose contents are about to replace this one's (node/disaster_recovery.py)
 DAMAGED: Final = "damaged"
 FORMAT_VERSION: Final = 2
-_CHECKSUM: Final = b'"checksum":'  # the last key, in every format: so damage is told from a newer version
+_CHECKSUM: Final = b'"checksum":'  # the last key in every format, so that corruption can be distinguished from a newer format
 NO_CLUSTER_ID: Final = 0  # not known yet
-LEGACY_CLUSTER_ID: Final = 1  # of cells that began before foundings were drawn
+LEGACY_CLUSTER_ID: Final = 1  # the id of every cluster that was created before cluster ids existed
 FIRST_CLUSTER_ID: Final = 2
 CLUSTER_ID_BITS: Final = 62
 _TEMPORARY: Final = "identity.json.tmp"
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """One life of a node's data directory."""
+    """The identity of one incarnation of a node's data directory. The field names are stored, so they must not change."""
 
     cell: str
     node: NodeId
     incarnation: Incarnation
-    voters: Sequence[int]  # of the cell when this identity was written
-    has_journal: bool = False  # a journal was begun under this identity: if there is none, it was lost
-    is_lost: bool = False  # promises of this incarnation were lost: take a new one
-    founding: int = LEGACY_CLUSTER_ID  # drawn when the cell began, the same at all its nodes
+    voters: Sequence[int]  # the cluster's voters when this identity was written
+    has_journal: bool = False  # a journal was created under this identity; if there is none, it was lost
+    is_lost: bool = False  # this incarnation's promises were lost, so the node must take another
+    founding: int = LEGACY_CLUSTER_ID  # the cluster id: random, and the same on all nodes
     format: int = FORMAT_VERSION
     checksum: int = 0  # CRC-32C of the same text with checksum 0; filled in by `write`
 
@@ -65,23 +67,24 @@ class _Version(msgspec.Struct):
 
 
 def encode(identity: Identity) -> bytes:
-    """With its checksum."""
+    """Encode an identity as JSON, with its checksum."""
     text = msgspec.json.encode(msgspec.structs.replace(identity, format=FORMAT_VERSION, checksum=0))
     return msgspec.json.encode(msgspec.structs.replace(identity, format=FORMAT_VERSION, checksum=crc32c(text)))
 
 
 def encode_owner(identity: Identity) -> bytes:
-    """What a journal that was begun under it says of whose it is."""
+    """Return the copy of the identity that is stored in the journal."""
     return encode(msgspec.structs.replace(identity, has_journal=True, is_lost=False))
 
 
 async def load(
     disk: Disk, *, cluster: str | None = None, node: NodeId | None = None, voters: Sequence[int] | None = None
 ) -> Identity | None:
-    """The identity of this directory; None if it has none yet.
+    """Return the identity of the data directory, or None if it has none yet.
 
-    ConfigError, in one line: of a newer version, or of another cell, node or voters than given, or no data directory of ours.
-    DamageError: it cannot be read, or is missing beside a journal or a snapshot, and the journal has no copy.
+    Raises ConfigError if the directory has a newer format, is not a Loggos data directory, or belongs to another cluster, node or
+    set of voters than the given ones. Raises DamageError if the file is unreadable, or is missing while a journal or snapshot
+    exists, and the journal has no copy.
     """
     try:
         identity = await _read(disk)
@@ -95,7 +98,7 @@ async def load(
 
 
 async def _read(disk: Disk) -> Identity | None:
-    """What the file says; None: there is none, and no data either."""
+    """Read the identity file. Return None if there is neither a file nor any data."""
     names = await disk.list("")
     if RECOVERED in names and PATH in await disk.list(RECOVERED):
         raise ConfigError("`loggos recover` was interrupted in the data directory: run it again")
@@ -119,7 +122,7 @@ async def _copy_in_journal(disk: Disk) -> Identity | None:
 
 
 async def repair(disk: Disk, identity: Identity) -> bool:
-    """Write the file again if it is not whole, and this the copy. True: it was written."""
+    """Rewrite the file from `identity` if it is missing or corrupt. Return whether it was rewritten."""
     with suppress(DamageError):
         if await _read(disk) is not None:
             return False
@@ -128,7 +131,7 @@ async def repair(disk: Disk, identity: Identity) -> bool:
 
 
 def _check_matches(identity: Identity, cluster: str | None, node: NodeId | None, voters: Sequence[int] | None) -> None:
-    """ConfigError if it is not of this cell, this node and these voters; None: of any."""
+    """Raise ConfigError unless the identity has this cluster name, node and voters. None matches anything."""
     if cluster is not None and identity.cell != cluster:
         raise ConfigError(f"the data directory belongs to cell {identity.cell!r}, not {cluster!r}: use another, or mend the name")
     if node is not None and identity.node != node:
@@ -155,7 +158,7 @@ def _decode(data: bytes) -> Identity:
 
 
 async def write(disk: Disk, identity: Identity) -> None:
-    """Put the identity in place, atomically and durably."""
+    """Write the identity file atomically and durably."""
     if _TEMPORARY in await disk.list(""):
         await disk.remove(_TEMPORARY)
     await files.write_new(disk, _TEMPORARY, encode(identity) + b"\n")
@@ -164,7 +167,7 @@ async def write(disk: Disk, identity: Identity) -> None:
 
 
 async def has_data(disk: Disk) -> bool:
-    """Is there a file in journal/ or snapshots/?"""
+    """Return whether journal/ or snapshots/ contains a file."""
     names = await disk.list("")
     for directory in (journal.DIRECTORY, snapshots.DIRECTORY):
         if directory in names and await disk.list(directory):
@@ -173,8 +176,10 @@ async def has_data(disk: Disk) -> bool:
 
 
 async def quarantine_damaged(disk: Disk, identity: Identity) -> str:
-    """Mark the identity lost, then move what is in journal/ and snapshots/ to `damaged-N/`, durably; gives that directory's name.
-    After a crash in the middle, do it again: nothing is overwritten but an identity that could not be read."""
+    """Mark the identity as lost, move the journal and snapshots durably to `damaged-N/`, and return that directory's name.
+
+    It is safe to repeat after a crash. Nothing is overwritten, except an identity file that could not be read.
+    """
     if not identity.is_lost:
         await write(disk, msgspec.structs.replace(identity, is_lost=True))
     target = await unused_name(disk, DAMAGED)
@@ -186,13 +191,13 @@ async def quarantine_damaged(disk: Disk, identity: Identity) -> str:
 
 
 async def quarantine_directories(disk: Disk) -> list[str]:
-    """The directories that `quarantine_damaged` made, the newest first."""
+    """Return the directories that `quarantine_damaged` has created, newest first."""
     numbers = [name.removeprefix(f"{DAMAGED}-") for name in await disk.list("") if name.startswith(f"{DAMAGED}-")]
     return [f"{DAMAGED}-{number}" for number in sorted([int(number) for number in numbers if number.isdecimal()], reverse=True)]
 
 
 async def unused_name(disk: Disk, what: str) -> str:
-    """`what-N` that is not there yet."""
+    """Return the first name of the form `<what>-N` that does not exist in the data directory."""
     names = await disk.list("")
     number = 1
     while f"{what}-{number}" in names:

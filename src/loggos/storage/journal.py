@@ -1,19 +1,21 @@
-"""The journal: the write-ahead log of one node's acceptor (hard state and entries), over the Disk port.
+"""The journal: the write-ahead log that holds one acceptor's hard state and entries.
 
-1. `persist` is one batch: one write and one fdatasync. When it completes, that batch and all before it are durable.
-2. One batch is in flight at a time (safety rule 7): the caller waits for one `persist` before the next, and the journal's own
-   batches (opening mark, seal, floor) take turns with it. So a crash tears at most the last batch; see `recovery.py`.
-3. A batch never spans two segments. Segments are preallocated with zeros and synced, their names too, before use. A full one
-   is sealed, by a batch of its own, once its successor exists. Each opens with the hard state, and with whose journal this is,
-   so that older ones can go.
-4. A segment is removed only after a durable record (the floor) says that it may be missing; oldest first, each removal synced.
-5. A failed or abandoned write ends the journal: no retry, no later success is believed (safety rule; fsyncgate). Only where a
-   disk has no room even for bytes in the place of others (btrfs, ZFS) is the batch written again, whole, as it was and where it
-   was: all before it is durable, and nothing else comes between.
-6. Double fault: a crash plus rot of exactly the last acknowledged batch looks like a torn tail and is cut. `close` and every
-   start write a mark after it, so this needs an unclean stop and rot before the next start.
+1. `persist` writes one batch, with one write and one fdatasync. When it completes, that batch and all earlier ones are durable.
+2. Only one batch is in flight at a time (safety rule 7). The caller awaits each `persist` before the next, and the journal's own
+   batches (marker, seal, floor) take the same write lock. So a crash can tear only the last batch; see `recovery.py`.
+3. A batch never spans two segments. A segment is preallocated with zeros, and it and its name are synced before use. A full
+   segment is sealed by a batch of its own once its successor exists. Every segment begins with the hard state and the owner's
+   identity, so that older segments can be removed.
+4. A segment is removed only after a durable record, the floor, states that it may be missing. Segments are removed oldest first,
+   and each removal is synced.
+5. A failed or abandoned write disables the journal permanently, because a later successful fsync would prove nothing
+   ("fsyncgate"). The one exception is a copy-on-write file system (btrfs, ZFS) that lacks the space to overwrite. There the whole
+   batch is written again, unchanged and at the same offset; all earlier batches are durable, and nothing is written in between.
+6. A crash combined with corruption of exactly the last acknowledged batch is a double fault: it looks like a torn tail and is
+   truncated. `close` and every start write a marker after that batch, so this takes an unclean stop and corruption before the
+   next start.
 
-The bytes are described in `records.py`. Must not know what payloads mean.
+The record format is described in `records.py`. Payloads are opaque.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ _SEAL_RESERVE_BYTES: Final = records.next_sector(records.SEAL_BATCH_BYTES)
 
 
 class _Done:
-    """An awaitable that is done: for what needs no disk."""
+    """An awaitable that is already complete, for calls that need no write."""
 
     __slots__ = ()
 
@@ -51,7 +53,7 @@ _DONE: Final = _Done()
 
 
 class Journal:
-    """Made by `open_journal`. All methods are called from one event loop."""
+    """An open journal, created by `open_journal`. All methods must be called from one event loop."""
 
     def __init__(
         self,
@@ -67,18 +69,18 @@ class Journal:
         assert (clock is None) == (observe_sync is None), "the observer needs a clock"
         self.disk = disk
         self.directory = directory
-        self.bytes_written = found.record_bytes  # of records, without zeros: those found at the start and those written since
+        self.bytes_written = found.record_bytes  # record bytes found at the start plus those written since, without padding
         self._segment_bytes = segment_bytes
         self._clock = clock
         self._observe_sync = observe_sync
         self._segments = list(found.segments)  # oldest first; the last is the current one
-        self._blank = found.blank  # the next one, prepared
-        self._file: File | None = None  # of the current segment; None: it takes no more batches
+        self._blank = found.blank  # the next segment, preallocated
+        self._file: File | None = None  # the current segment's file; None if that segment is sealed
         self._is_sealed = found.is_sealed
         self._position = records.next_sector(found.end)
         self._batch = found.next_batch
         self._hard_state = found.hard_state
-        self._promised_written = found.hard_state.promised  # in the newest batch begun
+        self._promised_written = found.hard_state.promised  # the promise in the latest batch that was started
         self._is_hard_pending = True  # the hard state or the floor changed since it was last written
         self._floor = found.floor
         self._floor_durable = found.floor
@@ -88,41 +90,42 @@ class Journal:
         self._is_removing = False
         self._next_wanted = asyncio.Event()
         self._failure: str | None = None
-        self._may_wait = False  # for room: not while it starts or closes
-        self.waits_for_space = False  # a batch found none, though its place was there
+        self._may_wait = False  # whether a write may wait for free space: not while starting or closing
+        self.waits_for_space = False  # a write failed for lack of space, although its segment was preallocated
         self._owner = (records.owner_entry(owner),) if owner else ()
 
-    # --- what others see ---
+    # --- status -----------------------------------------------------------------------------------------------------------------
 
     @property
     def bytes_held(self) -> int:
-        """The size of all segment files."""
+        """The total size of all segment files."""
         held = sum([segment.size_bytes for segment in self._segments])
         return held + (self._blank.size_bytes if self._blank is not None else 0)
 
     @property
     def segments(self) -> int:
-        """How many segments hold a batch."""
+        """The number of segments that hold at least one batch."""
         return len(self._segments)
 
     @property
     def failure(self) -> str | None:
-        """Why the journal refuses for good; None while it works."""
+        """The reason why the journal is disabled, or None while it works."""
         return self._failure
 
     @property
     def needs_next_segment(self) -> bool:
-        """No segment is prepared: `prepare_next` would make one."""
+        """Whether the next segment has yet to be preallocated by `prepare_next`."""
         return self._blank is None
 
     # --- persisting ---
 
     async def start(self) -> None:
-        """Take up the last segment and write the opening mark, unless the disk is full. Called once, by `open_journal`."""
+        """Reopen the last segment and write a marker, unless the disk is full. `open_journal` calls this once."""
         if not self._is_sealed:
             self._file = await self.disk.open(segment_path(self.directory, self._segments[-1].number))
         try:
-            await self._write_locked(() if self._file is None else self._owner, is_mark=True)  # a new segment says it anyway
+            # a fresh segment records the owner anyway
+            await self._write_locked(() if self._file is None else self._owner, is_mark=True)
         except OutOfSpaceError:
             if not self._segments or self._failure is not None:
                 raise
@@ -131,11 +134,13 @@ class Journal:
             self._next_wanted.set()
 
     def persist(self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool) -> Awaitable[None]:
-        """Make the hard state (None: unchanged) and the entries durable, as one batch.
+        """Make the hard state (None if unchanged) and the entries durable, as one batch. Await the result before the next call.
 
-        The write starts at once where there is room; await the result before the next call. sync=False without entries and with
-        an unchanged promise is a hint (`chosen`): it rides with the next batch. StorageError: the journal is finished.
-        OutOfSpaceError: nothing was written, and the call may be made again.
+        The write starts at once if the batch fits in the current segment. With sync=False, no entries and an unchanged promise,
+        the hard state is only a hint and is written with the next batch.
+
+        Raises StorageError if the journal is disabled. Raises OutOfSpaceError if nothing was written, in which case the call may
+        be repeated.
         """
         self._raise_if_failed()
         assert not self._is_persisting, "one batch in flight at a time"
@@ -165,14 +170,14 @@ class Journal:
             self._is_persisting = False
 
     async def _persist_locked(self, entries: Sequence[Entry]) -> None:
-        """The slow way: behind a batch of the journal's own, or into the next segment."""
+        """Persist on the slow path: wait for one of the journal's own batches, or switch to the next segment."""
         try:
             await self._write_locked(entries)
         finally:
             self._is_persisting = False
 
     async def _write_marker(self) -> None:
-        """A batch of the journal's own, with the hard state and the floor. Waits for the batch in flight."""
+        """Write a batch that holds only the hard state and the floor, after the batch in flight."""
         await self._write_locked((), is_mark=True)
 
     async def _write_locked(self, entries: Sequence[Entry], *, is_mark: bool = False) -> None:
@@ -186,7 +191,7 @@ class Journal:
             self._release_write_lock()
 
     async def _write(self, entries: Sequence[Entry]) -> None:
-        """Write one batch, having the turn."""
+        """Write one batch. The caller holds the write lock."""
         self._raise_if_failed()
         if not entries and not self._is_hard_pending:
             return  # the batch that this one waited for has saved the hard state
@@ -203,7 +208,7 @@ class Journal:
         await self._begin(self._items(entries, opens=True), entries)
 
     def _fits(self, size_bytes: int) -> bool:
-        """Is there room for a batch with entries of this size, and for the seal after it?"""
+        """Return whether a batch with entries of this size, and a seal after it, fit in the current segment."""
         if self._is_sealed:
             return False
         end = records.next_sector(self._position + records.HARD_BYTES + size_bytes)
@@ -218,11 +223,11 @@ class Journal:
         return items
 
     def _opening_hard_state(self) -> HardState:
-        """What a segment opens with: what older segments say, so that they can be removed."""
+        """Return the hard state that a segment begins with. It repeats that of older segments, so that they can be removed."""
         return self._hard_state
 
     def _begin(self, items: Sequence[records.Item], entries: Sequence[Entry]) -> Awaitable[None]:
-        """Start the write of one batch; await what this gives."""
+        """Start writing one batch, and return an awaitable for its completion."""
         assert self._file is not None and self._write_lock is not None and self._failure is None
         segment = self._segments[-1]
         chunks, size_bytes = records.encode_batch(segment.number, self._position, self._batch, items)
@@ -231,7 +236,7 @@ class Journal:
             if entry.slot > segment.last_slot:
                 segment.last_slot = entry.slot
         position, self._position = self._position, records.next_sector(self._position + size_bytes)
-        chunks.append(_ZEROS[: self._position - position - size_bytes])  # whole sectors can go past the page cache
+        chunks.append(_ZEROS[: self._position - position - size_bytes])  # whole sectors can bypass the page cache
         self._batch += 1
         self.bytes_written += size_bytes
         if self._is_hard_pending:
@@ -268,7 +273,10 @@ class Journal:
             self._observe_sync(self._clock() - started)
 
     async def _try_write(self, write: Awaitable[None]) -> bool:
-        """Is it durable? False, after a while: there was no room, and it must be written again. OutOfSpaceError: nobody waits."""
+        """Await a write. If the disk was full, pause and return False, so that the caller writes the batch again.
+
+        Raises OutOfSpaceError instead while the journal is starting or closing.
+        """
         try:
             await self._await_durable(write)
         except OutOfSpaceError:
@@ -291,7 +299,7 @@ class Journal:
         if self._failure is not None:
             raise StorageError(f"{self.directory}: refused after an earlier failure: {self._failure}")
 
-    # --- taking turns ---
+    # --- the write lock ---------------------------------------------------------------------------------------------------------
 
     def _acquire_write_lock(self) -> None:
         assert self._write_lock is None
@@ -305,17 +313,17 @@ class Journal:
     # --- segments ---
 
     async def keep_prepared(self) -> None:
-        """Prepare the next segment whenever there is none, for ever: the node spawns it once."""
+        """Preallocate the next segment whenever there is none. This runs forever, and the node spawns it once."""
         while True:
             await self._next_wanted.wait()
             self._next_wanted.clear()
             try:
                 await self.prepare_next()
             except OutOfSpaceError:
-                pass  # the persist that needs the segment tries again, and says so
+                pass  # the `persist` that needs the segment tries again and reports the error
 
     async def prepare_next(self) -> None:
-        """Make the next segment, unless there is one: zeros, synced, its name synced. OutOfSpaceError leaves nothing behind."""
+        """Preallocate and sync the next segment, unless it exists. Raises OutOfSpaceError, and then leaves no file behind."""
         while self._preparing is not None:
             await asyncio.wait((self._preparing,))
         if self._blank is not None:
@@ -333,8 +341,8 @@ class Journal:
 
     async def _make_segment(self, number: int, size_bytes: int) -> Segment:
         path = segment_path(self.directory, number)
-        is_left_over = path.rpartition("/")[2] in await self.disk.list(self.directory)  # of an abandoned attempt
-        if not is_left_over and await self.disk.free_bytes() < size_bytes:  # what there is may do for a snapshot meanwhile
+        is_left_over = path.rpartition("/")[2] in await self.disk.list(self.directory)  # from an abandoned attempt
+        if not is_left_over and await self.disk.free_bytes() < size_bytes:  # the remaining space may suffice for a snapshot
             raise OutOfSpaceError(f"no space left for {path} ({size_bytes >> 10} KiB): free space on its disk")
         file = await self.disk.open(path, create=not is_left_over)
         try:
@@ -357,7 +365,7 @@ class Journal:
         await self.disk.sync_dir(self.directory)
 
     async def _next_segment(self, size_bytes: int) -> tuple[Segment, File]:
-        """The next segment, taken; grown where a single batch needs more than a whole one."""
+        """Open the next segment, and enlarge it if a single batch needs more than a whole segment."""
         await self.prepare_next()
         segment = self._blank
         assert segment is not None and not segment.last_slot
@@ -369,7 +377,7 @@ class Journal:
         return segment, file
 
     async def _grow(self, segment: Segment, file: File, size_bytes: int) -> None:
-        """More zeros for the blank segment. OutOfSpaceError: it gives its space back, unless a seal says that it exists."""
+        """Enlarge the preallocated segment. If the disk is full, remove it, unless a seal already records that it exists."""
         try:
             await files.fill_with_zeros(file, segment.size_bytes, size_bytes)
             await file.sync()
@@ -382,7 +390,7 @@ class Journal:
         segment.size_bytes = size_bytes
 
     async def _seal(self, successor: Segment) -> None:
-        """End the current segment, now that its successor exists."""
+        """Seal the current segment. Its successor must exist."""
         if self._is_sealed:
             return
         await self._begin([records.seal_item(successor.number, successor.size_bytes)], ())
@@ -392,8 +400,10 @@ class Journal:
         self._file = None
 
     async def remove_before(self, slot: Slot) -> None:
-        """Remove the segments of which a snapshot covers all: whole ones, oldest first, whose entries all have slots <= `slot`.
-        Never the current one. Safe beside `persist`."""
+        """Remove the oldest segments whose entries are all at or below `slot`, but never the current segment.
+
+        This may run concurrently with `persist`.
+        """
         keep = 0
         while keep < len(self._segments) - 1 and self._segments[keep].last_slot <= slot:
             keep += 1
@@ -409,7 +419,7 @@ class Journal:
             self._is_removing = False
 
     async def _make_floor_durable(self, floor: int) -> None:
-        """Record that segments below `floor` may be missing: in the batch that comes next, or in one of its own."""
+        """Record that segments below `floor` may be missing, in the next batch or in a batch of its own."""
         self._floor = max(self._floor, floor)
         self._is_hard_pending = True
         while self._floor_durable < floor:
@@ -419,7 +429,8 @@ class Journal:
                 await asyncio.wait((self._write_lock,))
 
     async def close(self) -> None:
-        """Write the closing mark (so that rot of the last batch is not taken for a torn tail) and let go of the file."""
+        """Write a final marker and close the file. The marker keeps corruption of the last batch from looking like a torn tail.
+        """
         self._may_wait = False
         while self._write_lock is not None:
             await asyncio.wait((self._write_lock,))
@@ -427,8 +438,8 @@ class Journal:
             try:
                 await self._write_marker()
             except OutOfSpaceError:
-                pass  # without a mark then
-        self._failure = self._failure or "it was closed"  # before anybody has the turn again
+                pass  # close without a marker
+        self._failure = self._failure or "it was closed"  # set before another task can take the write lock
         file, self._file = self._file, None
         if file is not None:
             await file.close()
@@ -436,16 +447,18 @@ class Journal:
 
 @dataclass(frozen=True, slots=True)
 class RecoveredJournal:
-    """What `open_journal` gives. `entries`: the latest of each slot, in no order; slots may be missing. `shelved`: those of the
-    slots from the snapshot up to this one are left in the files, and `replay` reads them again, in order: before anything is
-    persisted."""
+    """The result of `open_journal`.
+
+    `entries` holds the latest entry of each slot, unordered and possibly with gaps. To save memory, the entries from the snapshot
+    up to `deferred_upto` are left on disk. `replay` reads them in order, and must be called before anything is persisted.
+    """
 
     journal: Journal
     hard_state: HardState
     entries: dict[Slot, Entry]
-    cut_bytes: int  # of a torn tail, never acknowledged
-    is_fresh: bool  # no batch was found: a first start, or a journal that was lost
-    accepted: Ballot  # the highest at which an entry was accepted
+    cut_bytes: int  # the size of the torn tail that was truncated; it was never acknowledged
+    is_fresh: bool  # no batch was found: this is a first start, or the journal was lost
+    accepted: Ballot  # the highest ballot at which an entry was accepted
     deferred_upto: Slot
     deferred_bytes: int
     replay: Callable[[], AsyncGenerator[list[Entry], None]]
@@ -464,12 +477,14 @@ async def open_journal(
     recovery_type: type[JournalRecovery] = JournalRecovery,
     owner: bytes = b"",
 ) -> RecoveredJournal:
-    """Recover the journal and take it up. `clock` (in seconds) and `observe_sync` (given the seconds of each) go together.
+    """Recover the journal and open it for writing.
 
-    `owner`: whose it is, kept in every segment. `must_exist`: one was begun here before, so its absence is damage. `covered`,
-    `kept_bytes_max`: a snapshot covers the slots up to it, and of what is chosen after them only so much comes in `entries`, the
-    rest by `replay`. DamageError: something a torn tail cannot explain; nothing was changed. ConfigError: of a newer version.
-    Else StorageError or OutOfSpaceError.
+    `observe_sync` is called with the duration of each write in seconds, and requires `clock`. `owner` is the identity to store in
+    every segment. With `must_exist`, a missing journal counts as damage. A snapshot covers the slots up to `covered`; of the
+    chosen entries after it, at most `kept_bytes_max` are returned in `entries` and the rest through `replay`.
+
+    Raises DamageError, with nothing modified, for corruption that a torn tail cannot explain, and ConfigError for a newer format.
+    It may also raise StorageError or OutOfSpaceError.
     """
     assert segment_bytes >= 8 * _SEAL_RESERVE_BYTES, segment_bytes
     await files.make_directory(disk, DIRECTORY)

@@ -1,4 +1,4 @@
-"""The journal's bytes: how records are framed, and how a batch of them is laid out.
+"""The journal's on-disk format: the framing of records and the layout of a batch.
 
     record   magic 4s, header crc u32, then what that covers: body crc u32, length u32, segment u64, offset u64, batch u64,
              batch bytes u32, kind u8, 3 zeros; then the body, `length` bytes
@@ -7,16 +7,18 @@
     ENTRY    slot u64, ballot u64, origin u64, kind u8, then the payload
     SEAL     next segment u64, its size u64                                         alone in its batch, the last of a segment
 
-An ENTRY of slot 0, which no log has, says whose journal this is: its payload is the identity (identity.py). Each segment has one
-from its first batch on. A release that does not know of them passes over it.
+An ENTRY for slot 0, which no log uses, names the journal's owner: its payload is the identity (identity.py). Every segment has
+one in its first batch. Releases that predate it ignore it.
 
-Integers are big-endian, checksums CRC-32C. The header's covers the record's own position, its batch, kind and length, and through
-the body's checksum the body. So a header vouches for itself even where its body is torn, a record found at another place than it
-states was misdirected, and a length is believed before the body is read. `batch bytes` is the size of all records of the batch
-together: a batch is whole or not. Batches are numbered without gaps over all segments; each starts on a sector. `floor` is the
-oldest segment that may not be missing. Bytes after the last batch of a segment are zeros.
+Integers are big-endian and checksums are CRC-32C. The header checksum covers the record's position, batch, kind and length, and
+the body's checksum. So a header can be verified even if its body is torn, a misdirected write is detected by its position, and a
+length can be trusted before the body is read.
 
-Pure. Knows nothing of files. A payload is checksummed once and never copied.
+`batch bytes` is the total size of the batch's records, so a batch is either complete or discarded. Batches are numbered
+consecutively across segments, and each starts on a sector boundary. `floor` is the oldest segment that must exist. All bytes
+after a segment's last batch are zero.
+
+This module does no I/O. A payload is checksummed once and is not copied for writing.
 """
 
 from __future__ import annotations
@@ -63,7 +65,7 @@ class Item(NamedTuple):
 
 
 class Header(NamedTuple):
-    """A record's header whose checksum held."""
+    """A record header whose checksum is valid."""
 
     body_crc: int
     length: int
@@ -75,48 +77,52 @@ class Header(NamedTuple):
 
 
 class MalformedError(ValueError):
-    """A body whose checksum holds but which is no body of its kind."""
+    """A record body has a valid checksum but does not match its kind."""
 
 
 def next_sector(offset: int) -> int:
-    """Where a batch may start, at or after `offset`."""
+    """Return the first sector boundary at or after `offset`, where a batch may start."""
     return -(-offset // JOURNAL_SECTOR_BYTES) * JOURNAL_SECTOR_BYTES
 
 
 def opening_item(segment_bytes: int, hard_state: HardState, floor: int) -> Item:
+    """Return the OPENING record of a segment."""
     return Item(OPENING, _OPENING_BODY.pack(FORMAT_VERSION, segment_bytes, hard_state.promised, hard_state.chosen, floor))
 
 
 def hard_item(hard_state: HardState, floor: int) -> Item:
+    """Return a HARD record."""
     return Item(HARD, _HARD_BODY.pack(hard_state.promised, hard_state.chosen, floor))
 
 
 def entry_item(entry: Entry) -> Item:
+    """Return the ENTRY record for a log entry."""
     slot, ballot, origin, kind, payload = entry
     return Item(ENTRY, _ENTRY_BODY.pack(slot, ballot, origin, kind), payload)
 
 
 def owner_entry(identity: bytes) -> Entry:
-    """Whose journal this is."""
+    """Return the pseudo-entry that stores the identity of the journal's owner."""
     return Entry(OWNER_SLOT, NO_BALLOT, NO_BALLOT, EntryKind.NOOP, identity)
 
 
 def seal_item(next_segment: int, next_bytes: int) -> Item:
+    """Return the SEAL record that ends a segment and names its successor."""
     return Item(SEAL, _SEAL_BODY.pack(next_segment, next_bytes))
 
 
 def entries_bytes(entries: Sequence[Entry]) -> int:
-    """The size of the records of these entries."""
+    """Return the total size of the records for these entries."""
     return len(entries) * ENTRY_BYTES + sum([len(entry.payload) for entry in entries])
 
 
 def encode_batch(segment: int, offset: int, batch: int, items: Sequence[Item]) -> tuple[list[Buffer], int]:
-    """The chunks of one batch, to be written one after another at `offset`, and their size in bytes."""
+    """Return the chunks of one batch, to be written consecutively at `offset`, and their total size in bytes."""
     assert items and offset % JOURNAL_SECTOR_BYTES == 0, (items, offset)
     batch_bytes = sum([HEADER_BYTES + len(fixed) + len(payload) for _, fixed, payload in items])
     chunks: list[Buffer] = []
     for kind, fixed, payload in items:
-        body_crc = crc32c(payload, crc32c(fixed), 0)  # 0: keep the interpreter's lock, to get it back would take longer
+        body_crc = crc32c(payload, crc32c(fixed), 0)  # 0: keep the GIL, as reacquiring it would take longer
         rest = _REST.pack(body_crc, len(fixed) + len(payload), segment, offset, batch, batch_bytes, kind)
         chunks.append(_START.pack(MAGIC, crc32c(rest)) + rest + fixed)
         if payload:
@@ -126,7 +132,7 @@ def encode_batch(segment: int, offset: int, batch: int, items: Sequence[Item]) -
 
 
 def parse_header(data: Buffer, at: int) -> Header | None:
-    """The header that starts at `at`, if its checksum holds. Whether it belongs there is for the caller to compare."""
+    """Return the header at `at`, or None if it is invalid. The caller checks that it belongs at that position."""
     if len(data) - at < HEADER_BYTES:
         return None
     magic, header_crc = _START.unpack_from(data, at)
@@ -139,7 +145,7 @@ def parse_header(data: Buffer, at: int) -> Header | None:
 
 
 def decode_opening(body: memoryview) -> tuple[int, int, HardState, int]:
-    """Format version, size of the segment, hard state, floor. Of a newer format only the version is known."""
+    """Return the format version, segment size, hard state and floor. For a newer format only the version is meaningful."""
     if len(body) < 2:
         raise MalformedError("an opening record without a version")
     version = int.from_bytes(body[:2], "big")
@@ -152,7 +158,7 @@ def decode_opening(body: memoryview) -> tuple[int, int, HardState, int]:
 
 
 def decode_hard(body: memoryview) -> tuple[HardState, int]:
-    """Hard state and floor."""
+    """Return the hard state and the floor from a HARD record."""
     if len(body) != _HARD_BODY.size:
         raise MalformedError("a hard state of the wrong size")
     promised, chosen, floor = _HARD_BODY.unpack(body)
@@ -160,6 +166,7 @@ def decode_hard(body: memoryview) -> tuple[HardState, int]:
 
 
 def decode_entry(body: memoryview) -> Entry:
+    """Return the entry from an ENTRY record. Raises MalformedError if it is invalid."""
     if len(body) < _ENTRY_BODY.size:
         raise MalformedError("an entry of the wrong size")
     slot, ballot, origin, kind = _ENTRY_BODY.unpack_from(body)
@@ -170,7 +177,7 @@ def decode_entry(body: memoryview) -> Entry:
 
 
 def decode_seal(body: memoryview) -> tuple[int, int]:
-    """The number of the next segment, and its size when this one was sealed."""
+    """Return the number of the next segment, and its size when this segment was sealed."""
     if len(body) != _SEAL_BODY.size:
         raise MalformedError("a seal of the wrong size")
     next_segment, next_bytes = _SEAL_BODY.unpack(body)

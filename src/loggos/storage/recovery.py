@@ -1,18 +1,20 @@
-"""What a journal holds after a start: a scan of all segments, and the cut of a torn tail (safety rule 7).
+"""Journal recovery at startup: scan all segments and truncate a torn tail (safety rule 7).
 
-1. One batch is in flight to the disk at a time, so a crash can tear only the last one. A batch that is not whole is cut only if
-   no valid record of another batch follows it, in its segment or a later one. Anything else is DamageError and changes nothing.
-2. A batch is taken whole or not at all. The cut writes zeros over it and syncs them before anything new is written there.
-3. What was read may be in the page cache only: the last segment and the directory are synced before the node believes them. The
-   journal then writes a batch of its own, so that later rot of what was acknowledged never looks like a torn tail.
-4. A crash plus rot of exactly the last acknowledged batch is a double fault: it looks like a torn tail, and is cut.
-5. What a snapshot covers is not kept in memory, nor are entries that are chosen, but for the newest: a long journal is read
-   twice, and so needs no more memory than a short one. Before an entry is let go the hard state says that it is chosen, and by
-   then the journal holds the value that was: whatever follows for that slot is the same.
-6. Segments are numbered without gaps. The oldest may be missing only below the `floor` that a durable record states; a sealed
-   segment has a successor. Segments after the last batch are preallocated ones: where half made, they are made again.
+1. Only one batch is written at a time, so a crash can tear only the last one. An incomplete batch is truncated only if no valid
+   record of another batch follows it, in this segment or a later one. Anything else raises DamageError and modifies nothing.
+2. A batch is recovered completely or not at all. A torn batch is overwritten with zeros, which are synced before that space is
+   reused.
+3. What was read may exist only in the page cache, so the last segment and the directory are synced before the node relies on
+   them. The journal then writes a marker, so that later corruption of acknowledged data cannot look like a torn tail.
+4. A crash combined with corruption of exactly the last acknowledged batch is a double fault. It looks like a torn tail and is
+   truncated.
+5. Entries that a snapshot covers are not kept in memory, and of the chosen entries only the newest are. The others are deferred
+   to a second scan, so a long journal needs no more memory than a short one. An entry is deferred only after the hard state marks
+   it as chosen. By then the journal holds the chosen value, and any later record for that slot is the same value.
+6. Segments are numbered consecutively. The oldest may be missing only below the `floor` of a durable record, and a sealed segment
+   must have a successor. Segments after the last batch are preallocated; one that is half written is preallocated again.
 
-Must not know what entries mean. Scanning works on bytes; only `scan` and `repair` touch the disk.
+Entries are opaque here. Only `scan` and `repair` access the disk.
 """
 
 from __future__ import annotations
@@ -45,40 +47,41 @@ class Segment:
 
     number: int
     size_bytes: int
-    last_slot: Slot = NO_SLOT  # the highest slot among its entries; 0: none
+    last_slot: Slot = NO_SLOT  # the highest slot among its entries, or 0
 
 
 @dataclass(slots=True)
 class ScanResult:
-    """The result of recovery."""
+    """What a scan of the journal found."""
 
     hard_state: HardState = NO_HARD_STATE
-    entries: dict[Slot, Entry] = field(default_factory=dict)  # the latest of each slot
-    segments: list[Segment] = field(default_factory=list)  # those that hold a batch, oldest first
-    blank: Segment | None = None  # the next one, all zeros
+    entries: dict[Slot, Entry] = field(default_factory=dict)  # the latest entry of each slot
+    segments: list[Segment] = field(default_factory=list)  # the segments that hold a batch, oldest first
+    blank: Segment | None = None  # the next segment, all zeros
     floor: int = 1
     next_batch: int = 1
     end: int = 0  # where the last batch of the last segment ends
-    is_sealed: bool = True  # the last segment takes no more batches, or there is none
-    cut_bytes: int = 0  # of a torn tail
-    record_bytes: int = 0  # of all batches held
-    owner: bytes = b""  # whose journal this is, by its newest record of that; b"": it does not say
-    accepted: Ballot = NO_BALLOT  # the highest at which an entry was accepted
-    deferred_upto: Slot = NO_SLOT  # entries up to this one are chosen, and left in the files
-    deferred_bytes: int = 0  # their records
+    is_sealed: bool = True  # the last segment is sealed, or there is no segment
+    cut_bytes: int = 0  # the size of the torn tail
+    record_bytes: int = 0  # the total size of all batches
+    owner: bytes = b""  # the identity in the latest owner record, or b"" if there is none
+    accepted: Ballot = NO_BALLOT  # the highest ballot at which an entry was accepted
+    deferred_upto: Slot = NO_SLOT  # entries up to this slot are chosen, and are left on disk
+    deferred_bytes: int = 0  # the size of their records
 
     @property
     def is_fresh(self) -> bool:
-        """No batch was found: this journal never held anything, or its directory was lost."""
+        """Whether no batch was found: the journal never held anything, or its directory was lost."""
         return not self.segments
 
 
 def segment_path(directory: str, number: int) -> str:
+    """Return the path of a segment file."""
     return f"{directory}/{number:016x}.log"
 
 
 class JournalRecovery:
-    """One recovery of one journal directory."""
+    """One recovery run over one journal directory."""
 
     def __init__(self, disk: Disk, directory: str, segment_bytes: int) -> None:
         self.disk = disk
@@ -89,9 +92,9 @@ class JournalRecovery:
         self._kept_bytes = 0
         self._ended = False  # the last whole batch has been read
         self._torn: tuple[int, int, int] | None = None  # segment, start, end of the bytes after the last whole batch
-        self._latest = NO_SLOT  # of the entry taken last
+        self._latest = NO_SLOT  # the slot of the last entry that was read
         self._successor_bytes = 0  # the size that the segment after the last seal must have
-        self._blanks: list[tuple[Segment, bool]] = []  # without a batch; True: whole and all zeros
+        self._blanks: list[tuple[Segment, bool]] = []  # segments without a batch, and whether each is fully preallocated
         self._take: dict[int, Callable[[Segment, memoryview], None]] = {
             records.OPENING: self._take_opening,
             records.HARD: self._take_hard,
@@ -100,24 +103,24 @@ class JournalRecovery:
         }
 
     def limit_memory(self, covered: Slot, kept_bytes_max: int) -> None:
-        """Before a scan: a snapshot covers the slots up to `covered`, and of what is chosen after them only so much is to be
-        kept."""
+        """Before a scan: skip the slots up to `covered`, and keep at most `kept_bytes_max` of the later chosen entries in memory.
+        """
         self.found.deferred_upto = covered
         self._kept_bytes_max = kept_bytes_max
 
     def prepare_replay(self, covered: Slot, last: Slot) -> None:
-        """Before a second scan: what the first let go after `covered` ended with `last`, and nothing else is wanted."""
+        """Before a second scan: read only the entries that the first scan deferred, from `covered` + 1 to `last`."""
         self.limit_memory(covered, 0)
         self._last_slot = last
 
     async def scan(self) -> ScanResult:
-        """Read and judge; changes nothing. DamageError."""
+        """Read and verify all segments without modifying them. Raises DamageError if they are corrupt."""
         async for _ in self.scan_deferred():
             pass
         return self.found
 
     async def scan_deferred(self) -> AsyncGenerator[list[Entry], None]:
-        """The same, and gives the entries that are let go, in the order of their slots."""
+        """Scan like `scan`, and yield the deferred entries in slot order."""
         numbers = self._segment_numbers(await self.disk.list(self.directory))
         for number in numbers:
             path = segment_path(self.directory, number)
@@ -126,12 +129,12 @@ class JournalRecovery:
         self._check_ends(numbers)
 
     def _defer_oldest(self) -> list[Entry]:
-        """Let go of the oldest entries that are chosen, until the rest is small enough."""
+        """Remove and return the oldest chosen entries until the rest fits in the memory limit."""
         found, deferred = self.found, []
         while self._kept_bytes > self._kept_bytes_max and found.deferred_upto < found.hard_state.chosen:
             entry = found.entries.pop(Slot(found.deferred_upto + 1), None)
             if entry is None:
-                break  # a gap: for the node to judge
+                break  # a gap, which the node checks later
             found.deferred_upto = entry.slot
             found.deferred_bytes += records.entries_bytes((entry,))
             self._kept_bytes -= records.entries_bytes((entry,))
@@ -143,7 +146,7 @@ class JournalRecovery:
         for name in names:
             if not _SEGMENT_NAME.fullmatch(name):
                 raise DamageError(f"{self.directory}/{name}", 0, "not the name of a segment")
-        numbers = [int(name[:16], 16) for name in names]  # ascending: the Disk port lists names sorted
+        numbers = [int(name[:16], 16) for name in names]  # ascending, because `Disk.list` sorts the names
         for before, number in itertools.pairwise(numbers):
             if number != before + 1:
                 raise DamageError(segment_path(self.directory, before + 1), 0, "the segment is missing")
@@ -152,7 +155,7 @@ class JournalRecovery:
         return numbers
 
     def _read_segment(self, number: int, path: str, data: files.Contents) -> Generator[list[Entry], None, None]:
-        """Take the segment's batches; judge what lies after them. Gives what is let go."""
+        """Read a segment's batches and check the bytes after them. Yield the deferred entries."""
         if self._ended:
             self.check_no_later_batch(number, path, data, 0, None)
             self._add_blank(number, data)
@@ -180,7 +183,7 @@ class JournalRecovery:
         self._blanks.append((Segment(number, len(data)), is_ready))
 
     def _take_batches(self, segment: Segment, path: str, data: files.Contents) -> Generator[list[Entry], None, int]:
-        """Take whole batches from the segment's start on, and let go of entries on the way; at last where the batches end."""
+        """Read the complete batches from the segment's start, yielding deferred entries. Return the offset where they end."""
         end = released = 0
         view = memoryview(data)
         while not self.found.is_sealed:
@@ -204,7 +207,7 @@ class JournalRecovery:
         return end
 
     def _complete_batch(self, number: int, view: memoryview, start: int) -> list[records.Header]:
-        """The headers of the batch at `start`; none if it is not whole, or not the one that is due."""
+        """Return the headers of the batch at `start`, or an empty list if it is incomplete or out of sequence."""
         first = records.parse_header(view, start)
         if first is None or (first.batch != self.found.next_batch and not (self._is_oldest() and number > 1)):
             return []
@@ -225,11 +228,11 @@ class JournalRecovery:
         return not self.found.segments
 
     def body_is_valid(self, header: records.Header, body: memoryview) -> bool:
-        """Are the bytes those that were written?"""
+        """Return whether a record's body matches its checksum."""
         return crc32c(body) == header.body_crc
 
     def check_no_later_batch(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
-        """After the last whole batch lies at most a wreck, of `torn_batch`. DamageError for a valid record of any other."""
+        """Raise DamageError if a valid record after `end` belongs to any batch other than `torn_batch`."""
         view, at = memoryview(data), data.find(records.MAGIC, end)
         while at >= 0:
             header = records.parse_header(view, at)
@@ -242,7 +245,7 @@ class JournalRecovery:
                 step = records.HEADER_BYTES + header.length
             at = data.find(records.MAGIC, at + step)
 
-    # --- the records of a whole batch ---
+    # --- the records of a complete batch ----------------------------------------------------------------------------------------
 
     def _take_batch(self, segment: Segment, path: str, view: memoryview, batch: list[records.Header]) -> None:
         opens, seals = batch[0].kind == records.OPENING, batch[0].kind == records.SEAL
@@ -294,10 +297,10 @@ class JournalRecovery:
             raise records.MalformedError("a seal that names another segment than the next")
         self.found.is_sealed = True
 
-    # --- the judgement over all segments, and the repair ---
+    # --- final checks and repair ------------------------------------------------------------------------------------------------
 
     def _check_ends(self, numbers: list[int]) -> None:
-        """Nothing may be missing before the oldest segment or after the newest."""
+        """Raise DamageError if a segment is missing before the oldest one or after the newest."""
         found = self.found
         if found.is_fresh:
             if numbers and numbers[0] != 1:
@@ -312,7 +315,7 @@ class JournalRecovery:
             raise DamageError(segment_path(self.directory, segment.number), segment.size_bytes, "the file ends here")
 
     async def repair(self) -> None:
-        """Cut the torn tail, make the next segment blank again, and let nothing that was read be less than durable."""
+        """Truncate the torn tail, preallocate the next segment again, and make everything that was read durable."""
         if self._torn is not None:
             number, start, end = self._torn
             await self._rewrite(number, start, end)
@@ -329,7 +332,7 @@ class JournalRecovery:
         await self.disk.sync_dir(self.directory)
 
     async def _rewrite(self, number: int, start: int, end: int) -> None:
-        """Zeros over [start, end), and a sync in any case."""
+        """Write zeros over [start, end), and sync the segment even if that range is empty."""
         file = await self.disk.open(segment_path(self.directory, number))
         try:
             await files.fill_with_zeros(file, start, end)

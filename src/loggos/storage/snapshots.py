@@ -1,17 +1,18 @@
-"""Snapshots of the state machine: files of checksummed frames, that appear under their name whole and durable, or not at all.
+"""Snapshot files. A snapshot consists of checksummed frames, and appears under its final name only when complete and durable.
 
     frame    magic 4s, header crc u32, then what that covers: body crc u32, length u32, slot u64, offset u64, number u32, kind u8,
              3 zeros; then the body, `length` bytes
     CHUNK    the caller's bytes
     FOOTER   version u16, chunks u32, bytes of all chunks u64, crc over all body crcs u32, then the caller's meta; ends the file
 
-1. Written under a temporary name, synced, renamed to `snapshots/%016x.snap` (the slot), the directory synced: only then is it
-   committed, and only then may older snapshots and journal segments go. What a crash left under a temporary name is removed.
-2. A snapshot is read through and verified before it is handed out, and each frame again when it is used. If the newest is
-   damaged the one before it serves, and says so; a damaged one is not counted among those kept.
-3. SNAPSHOTS_KEPT are kept. `oldest_slot` is what the journal may forget: the oldest kept one's slot, once that many are kept.
+1. A snapshot is written under a temporary name, synced, and renamed to `snapshots/%016x.snap` (its slot); then the directory is
+   synced. Only then is it committed, and only then may older snapshots and journal segments be removed. Temporary files left by a
+   crash are removed at startup.
+2. A snapshot is verified completely before it is returned, and each frame again when it is read. If the newest is corrupt, the
+   previous one is used and reports that. A corrupt snapshot does not count among those that are kept.
+3. SNAPSHOTS_KEPT snapshots are kept. Once there are that many, the journal may be truncated up to `oldest_slot`.
 
-Integers are big-endian, checksums CRC-32C. Must not know what chunks and meta hold.
+Integers are big-endian and checksums are CRC-32C. Chunks and metadata are opaque.
 """
 
 from __future__ import annotations
@@ -53,11 +54,12 @@ class _Header(NamedTuple):
 
 
 def snapshot_path(slot: int) -> str:
+    """Return the path of the snapshot at `slot`."""
     return f"{DIRECTORY}/{slot:016x}.snap"
 
 
 class SnapshotWriter:
-    """One snapshot in the making, by `SnapshotStore.begin`. Ends with `commit` or `abort`; on a full disk it aborts by itself."""
+    """Writes one snapshot. Get it from `SnapshotStore.begin`, and finish with `commit` or `abort`. A full disk aborts it."""
 
     def __init__(self, store: SnapshotStore, slot: Slot, path: str, file: File) -> None:
         self.slot = slot
@@ -66,7 +68,7 @@ class SnapshotWriter:
         self._is_open = True
 
     async def add(self, chunk: Buffer) -> None:
-        """Append one chunk. OutOfSpaceError: the snapshot is given up, nothing is left of it."""
+        """Append one chunk. Raises OutOfSpaceError, and then the partial snapshot is removed."""
         body_crc = crc32c(chunk)
         self._crc = crc32c(_CRC.pack(body_crc), self._crc)
         await self._write(CHUNK, body_crc, chunk)
@@ -74,7 +76,7 @@ class SnapshotWriter:
         self._total_bytes += len(chunk)
 
     async def commit(self, meta: bytes) -> None:
-        """Make it durable under its name; then drop the snapshots that are no longer kept."""
+        """Make the snapshot durable under its final name, then remove the snapshots that are no longer kept."""
         body = _FOOTER_BODY.pack(FORMAT_VERSION, self._count, self._total_bytes, self._crc) + meta
         await self._write(FOOTER, crc32c(body), body)
         await self._sync()
@@ -83,7 +85,7 @@ class SnapshotWriter:
         await self._store.publish(self._path, self.slot)
 
     async def abort(self) -> None:
-        """Leave nothing behind. Does nothing after `commit` or `abort`."""
+        """Remove the partial snapshot. Does nothing after `commit` or `abort`."""
         if self._is_open:
             self._is_open = False
             await self._file.close()
@@ -114,17 +116,17 @@ class SnapshotWriter:
 
 
 class SnapshotReader:
-    """One verified snapshot."""
+    """Reads one verified snapshot."""
 
     def __init__(self, disk: Disk, slot: Slot, meta: bytes, size_bytes: int, skipped: tuple[DamageError, ...]) -> None:
         self.slot = slot
         self.meta = meta
         self.size_bytes = size_bytes
-        self.skipped = skipped  # newer snapshots that are damaged
+        self.skipped = skipped  # the errors of newer snapshots that are corrupt
         self._disk = disk
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """The chunks in order, verified once more as they are read."""
+        """Yield the chunks in order, verifying each again."""
         file = await _open_snapshot(self._disk, self.slot)
         try:
             async for header, body in _frames(file, self.slot):
@@ -135,7 +137,7 @@ class SnapshotReader:
 
 
 async def _open_snapshot(disk: Disk, slot: Slot) -> File:
-    """DamageError: somebody has removed it."""
+    """Open a snapshot file. Raises DamageError if it has been removed."""
     try:
         return await disk.open(snapshot_path(slot))
     except FileNotFoundError:
@@ -143,7 +145,7 @@ async def _open_snapshot(disk: Disk, slot: Slot) -> File:
 
 
 async def _frames(file: File, slot: Slot) -> AsyncIterator[tuple[_Header, bytes]]:
-    """All frames of a file, each verified, the footer last. DamageError."""
+    """Yield the verified frames of a file, ending with the footer. Raises DamageError if one is corrupt."""
     size_bytes = await file.size()
     offset = number = total_bytes = crc = 0
     head = await files.read_exactly(file, 0, HEADER_BYTES)
@@ -182,7 +184,7 @@ def _parse_header(data: bytes, path: str, slot: Slot, offset: int, number: int) 
 
 
 def _check_footer(body: bytes, path: str, offset: int, expected: tuple[int, int, int]) -> None:
-    """Does the footer speak of what was read: number of chunks, their bytes, their checksums?"""
+    """Check that the footer matches the number, total size and checksums of the chunks that were read."""
     if len(body) < _FOOTER_BODY.size:
         raise DamageError(path, offset, "a footer of the wrong size")
     version, count, total_bytes, crc = _FOOTER_BODY.unpack_from(body)
@@ -193,20 +195,20 @@ def _check_footer(body: bytes, path: str, offset: int, expected: tuple[int, int,
 
 
 class SnapshotStore:
-    """The snapshots of one node. `await SnapshotStore.open(disk)`."""
+    """The snapshots of one node. Create it with `await SnapshotStore.open(disk)`."""
 
     def __init__(self, disk: Disk, *, kept: int = SNAPSHOTS_KEPT) -> None:
         assert kept > 0, kept
         self.disk = disk
         self.damaged: dict[int, DamageError] = {}  # slots of snapshots that failed verification
         self._kept = kept
-        self._slots: list[int] = []  # of all stored snapshots, ascending
-        self._verified: dict[int, tuple[bytes, int]] = {}  # slot to meta and size
+        self._slots: list[int] = []  # the slots of all stored snapshots, ascending
+        self._verified: dict[int, tuple[bytes, int]] = {}  # slot -> metadata and size
         self._begun = 0
 
     @classmethod
     async def open(cls, disk: Disk, *, kept: int = SNAPSHOTS_KEPT) -> Self:
-        """See what there is, and remove what a crash left half-written."""
+        """Open the store, and remove any temporary files that a crash left behind."""
         store = cls(disk, kept=kept)
         await files.make_directory(disk, DIRECTORY)
         for name in await disk.list(DIRECTORY):
@@ -219,13 +221,13 @@ class SnapshotStore:
         return store
 
     async def begin(self, slot: Slot) -> SnapshotWriter:
-        """Start a snapshot of the state at `slot`: made here, or received from a peer."""
+        """Start writing a snapshot of the state at `slot`, either taken on this node or received from a peer."""
         self._begun += 1
         path = f"{DIRECTORY}/{slot:016x}.{self._begun}.tmp"
         return SnapshotWriter(self, slot, path, await self.disk.open(path, create=True))
 
     async def latest(self) -> SnapshotReader | None:
-        """The newest sound snapshot; None if there is none at all. DamageError: there are some, and none is sound."""
+        """Return the newest valid snapshot, or None if there are no snapshots. Raises DamageError if all are corrupt."""
         for slot in reversed(self._slots):
             if slot not in self._verified and slot not in self.damaged:
                 try:
@@ -241,7 +243,7 @@ class SnapshotStore:
         return None
 
     async def _verify(self, slot: Slot) -> tuple[bytes, int]:
-        """Read it all. Gives meta and size in bytes; DamageError."""
+        """Read a whole snapshot, and return its metadata and its size in bytes. Raises DamageError if it is corrupt."""
         file = await _open_snapshot(self.disk, slot)
         try:
             meta = b""
@@ -253,7 +255,7 @@ class SnapshotStore:
             await file.close()
 
     def oldest_slot(self) -> Slot | None:
-        """The journal up to here is covered by every snapshot kept. None while fewer are kept than should be."""
+        """Return the slot of the oldest kept snapshot, up to which the journal may be truncated, or None while too few exist."""
         kept = self._sound_slots()[-self._kept :]
         return Slot(kept[0]) if len(kept) == self._kept else None
 
@@ -261,7 +263,7 @@ class SnapshotStore:
         return [slot for slot in self._slots if slot not in self.damaged]
 
     async def publish(self, path: str, slot: Slot) -> None:
-        """Give a synced file its name, durably; then drop what is no longer kept. Called by the writer."""
+        """Durably rename a synced temporary file, then remove the snapshots that are no longer kept. The writer calls this."""
         await self._rename(path, slot)
         await self._sync_directory()
         self._verified.pop(slot, None)
