@@ -167,7 +167,7 @@ class Watcher:
         self.answers = True
         self.lapses: list[bytes] = []
 
-    def lapsed(self, command: bytes) -> None:
+    def on_expired(self, command: bytes) -> None:
         self.lapses.append(command)
 
     def wants_reply(self, command: bytes) -> bool:
@@ -319,7 +319,7 @@ class Cell:
             assert node.world is not None
             codecs = {machine.ID: OutcomeJson() for machine in node.machines} | self.codecs
             log = lambda event, **fields: node.log.append((event, fields))
-            options = {"cell": "kit", "log": log, **self.server_options}
+            options = {"cluster": "kit", "log": log, **self.server_options}
             node.server = self.server_kind(node.world, replica, self.serves, codecs, **options)
         node.member.replica = replica  # type: ignore[union-attr]
         self.attach(node)
@@ -518,7 +518,7 @@ async def connect_all(
                 copy.ID: FollowedMachine(OutcomeJson(), StateMachineMirror(copy) if has_state else None, replies)
                 for copy in copies
             },
-            cluster=options.pop("cell", "kit"),
+            cluster=options.pop("cluster", "kit"),
             node=options.pop("node_id", NodeId(node.number)),
             name=name,
             log=lambda event, **fields: node.log.append((event, fields)),

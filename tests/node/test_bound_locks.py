@@ -100,7 +100,7 @@ def test_a_process_binds_to_a_lock_and_hears_that_it_is_gone() -> None:
         told: list[tuple[int, Event]] = []
 
         class Service(Watcher):
-            def heard(self, index: Index, event: Event) -> None:
+            def on_event(self, index: Index, event: Event) -> None:
                 told.append((index, event))
 
         async def begin() -> tuple[SteppingLog, Watcher]:

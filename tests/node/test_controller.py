@@ -160,12 +160,12 @@ def test_what_it_decides_is_taken_though_the_log_has_no_room_for_others() -> Non
 class Deaf:
     """A log that takes everything, and of which nothing is heard again."""
 
-    cell_ms = 0
+    cluster_ms = 0
 
     def __init__(self) -> None:
         self.taken: list[bytes] = []
 
-    def follow(self, machine: int, follower: object) -> None: ...
+    def subscribe(self, machine: int, follower: object) -> None: ...
 
     def propose(self, machine: int, command: bytes, **how: object) -> None:
         self.taken.append(command)

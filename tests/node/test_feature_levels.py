@@ -485,7 +485,7 @@ def test_what_is_refused_leaves_no_trace(level: int) -> None:
 class PlainLedger(NextLedger):
     """With a short way for a command of one operation."""
 
-    def apply_plain(self, payload: bytes, at: int, end: int, index: Index, stamps: Stamps) -> tuple[int] | None:
+    def apply_fast(self, payload: bytes, at: int, end: int, index: Index, stamps: Stamps) -> tuple[int] | None:
         if b";" in payload[at:end]:
             return None
         return (self.apply(index, stamps, payload[at:end], False).totals[-1],)

@@ -73,7 +73,7 @@ def test_the_copies_of_one_process_stand_at_one_index() -> None:
         seen: list[tuple[str, int, int, int]] = []
 
         class Beside(Watcher):
-            def heard(self, index: Index, event: Event) -> None:
+            def on_event(self, index: Index, event: Event) -> None:
                 assert isinstance(event, Booked)
                 seen.append(("heard", index, ledger.totals.get("a", 0), echo.totals.get("a", 0)))
 

@@ -48,7 +48,7 @@ def entry(slot: int, size_bytes: int = 800) -> Entry:
 class HeldJournal:
     """Writes end when the test says so."""
 
-    waits_for_room = False
+    waits_for_space = False
 
     def __init__(self) -> None:
         self.batches: list[list[int]] = []

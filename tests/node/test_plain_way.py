@@ -54,7 +54,7 @@ class RegistryLog:
     """The Log port of one node whose slots the test closes. What others propose comes by `foreign`."""
 
     leader = ME
-    cell_ms = 0
+    cluster_ms = 0
 
     def __init__(self, registry: type[StateMachineRegistry]) -> None:
         self.machine = CoordinationStateMachine()
@@ -72,10 +72,10 @@ class RegistryLog:
     def foreign(self, command: bytes) -> None:
         self.queue.append(encode_run(MACHINE_ID, OTHER, 0, command))
 
-    def follow(self, machine: int, follower: LogListener) -> None:
+    def subscribe(self, machine: int, follower: LogListener) -> None:
         self.registry.subscribe(machine, follower)
 
-    def tell(self, node: NodeId, machine: int, note: bytes) -> None: ...
+    def send_to_peer(self, node: NodeId, machine: int, note: bytes) -> None: ...
 
     def read_barrier(self, done: Any) -> None:
         self.barriers.append(done)

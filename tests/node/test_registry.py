@@ -135,7 +135,7 @@ def test_events_are_heard_at_the_index_of_their_command_in_the_order_of_machines
     told: list[Any] = []
 
     class Follower(Watcher):
-        def heard(self, index: Index, event: Event) -> None:
+        def on_event(self, index: Index, event: Event) -> None:
             told.append((index, event))
 
         def applied(self, index: Index, command: bytes, outcome: Any) -> None:
@@ -154,7 +154,7 @@ def test_followers_are_not_told_of_events_that_changed_nothing() -> None:
     told: list[Any] = []
 
     class Follower(Watcher):
-        def heard(self, index: Index, event: Event) -> None:
+        def on_event(self, index: Index, event: Event) -> None:
             told.append(event)
 
     made.subscribe(9, Follower())

@@ -562,7 +562,7 @@ def test_commands_of_an_earlier_epoch_are_given_up() -> None:
 
 @pytest.mark.parametrize(
     ("options", "why"),
-    [({"cell": "other"}, "of cell 'other'"), ({"machine": Echo()}, f"machine {ECHO}")],
+    [({"cluster": "other"}, "of cell 'other'"), ({"machine": Echo()}, f"machine {ECHO}")],
 )
 def test_a_process_that_can_never_follow_is_told_so(options: dict[str, Any], why: str) -> None:
     async def scenario(cell: Cell) -> None:

@@ -91,7 +91,7 @@ class Parted:
     async def until_live(self, number: int) -> Registration:
         def is_live() -> bool:
             leader = self.cell.leader
-            part = leader.machines[1].parts.get((number, "data")) if leader is not None else None
+            part = leader.machines[1].registrations.get((number, "data")) if leader is not None else None
             return part is not None and part.state is RegistrationState.LIVE and self.registrations[number].epoch == part.epoch
 
         await until(is_live)
@@ -134,8 +134,8 @@ def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with
         if what == "hangs":
             child.pause()
         else:
-            site.env.network.cut(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
-            site.env.network.cut(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
+            site.world.network.cut(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
+            site.world.network.cut(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
         await until(lambda: parted.part(number).state is RegistrationState.FENCED)
         assert parted.part(number).why is FenceReason.SILENT
         assert LEASE_S * 0.9 <= loop.time() - lost_at <= LEASE_S + 0.5
@@ -143,8 +143,8 @@ def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with
         if what == "hangs":
             child.resume()
         else:
-            site.env.network.mend(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
-            site.env.network.mend(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
+            site.world.network.mend(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
+            site.world.network.mend(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
         after = await parted.until_live(number)
         assert after.epoch > before.epoch and after.life == before.life
 
@@ -166,10 +166,10 @@ def test_a_leader_that_others_have_replaced_confirms_nothing() -> None:
         await asyncio.sleep(0.7 * LEASE_S)
         others = [node for node in cell.nodes.values() if node.number != number]
         for other in others:
-            site.env.network.cut(f"n{number}", f"n{other.number}")  # type: ignore[attr-defined]
-            site.env.network.cut(f"n{other.number}", f"n{number}")  # type: ignore[attr-defined]
+            site.world.network.cut(f"n{number}", f"n{other.number}")  # type: ignore[attr-defined]
+            site.world.network.cut(f"n{other.number}", f"n{number}")  # type: ignore[attr-defined]
         host.resume()
-        await until(lambda: any(node.machines[1].parts[number, "data"].is_fenced for node in others))
+        await until(lambda: any(node.machines[1].registrations[number, "data"].is_fenced for node in others))
         assert parted.confirmed[number] < asyncio.get_running_loop().time() - 1, "it has stopped before"
 
     in_simulation(scenario)

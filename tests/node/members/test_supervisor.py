@@ -18,10 +18,10 @@ class Ends:
     def __init__(self) -> None:
         self.ended_lives: list[int] = []
 
-    def counts_as_gone(self, kind: str, life: int) -> bool:
+    def is_fenced(self, kind: str, life: int) -> bool:
         return False
 
-    def ended(self, kind: str, life: int) -> None:
+    def process_exited(self, kind: str, life: int) -> None:
         self.ended_lives.append(life)
 
 
