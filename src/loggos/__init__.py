@@ -1,16 +1,18 @@
-"""Locks, elections, configuration and membership for Python, on Loggos and on Apache ZooKeeper.
+"""The Python API of Loggos: locks, elections, configuration, membership, topics, files and jobs.
 
     import loggos
 
     with loggos.connect("127.0.0.1:2181") as cluster, cluster.lock("/locks/report", timeout=30) as held:
-        held.check()  # LockLost as soon as the lock is not surely held
+        held.check()  # raises LockLost unless the lock is certainly still held
 
-`connect()` gives all recipes; `connect_async()` has them for asyncio. `loggos.balance` and `loggos.testing` stand beside it.
-The manuals are docs/guides/coordination.md and docs/guides/recipes.md; that of `@loggos.job` is docs/guides/jobs.md.
+`connect()` returns a `Cluster`, which creates all recipes. `connect_async()` does the same for asyncio. Both also work with
+Apache ZooKeeper. `loggos.balance` does client-side load balancing, and `loggos.testing` starts clusters for tests.
+
+The guides are docs/guides/coordination.md, docs/guides/recipes.md and, for `@loggos.job`, docs/guides/jobs.md.
 """
 
-# All that `loggos.client` names can be had from here. This module must stay cheap to import, so the client is loaded when it is
-# first asked for (PEP 562): `import loggos` costs nothing on a node.
+# This package re-exports all names of `loggos.client`. The client is imported on first use (PEP 562), because every node imports
+# this module and must not pay for a client that it does not use.
 
 from __future__ import annotations
 
@@ -20,11 +22,11 @@ from importlib import import_module
 from loggos.base.moved_modules import MovedModuleFinder
 
 __version__ = "0.2.0"
-__released__ = "2026-12-26"  # the day of this version, changed together with it
+__released__ = "2026-12-26"  # the release date of this version; change both together
 
 sys.meta_path.insert(0, MovedModuleFinder())
 
-TYPE_CHECKING = False  # but for type checkers; `typing` takes longer to import than all that a process needs to hear signals
+TYPE_CHECKING = False  # Type checkers treat this as True. Importing `typing` would delay the installation of signal handlers.
 if TYPE_CHECKING:
     from typing import Any
 

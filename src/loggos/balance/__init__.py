@@ -1,11 +1,14 @@
-"""Load balancing: which end point gets the next request.
+"""Client-side load balancing: chooses the endpoint for each request. It needs no cluster.
 
-    types.py      end points, reports, the seam of a policy
-    policies/     who is chosen; pure
-    filters/      who may be chosen: zone, panic, slow start, outliers; pure
-    guards/       whether a request may be sent, again, or twice: budgets, breakers, hedging, limits, deadlines; pure
-    farm/         a simulated farm of servers that the same policies serve, with published theory as its oracle
-    pool.py       `Pool`: the same policies for asyncio and for threads; adapters/ for clients, middleware/ for servers
+    pool/         `Pool`, the entry point for asyncio and threads: leases, retries, discovery and health checks
+    adapters/     a pool as the transport of httpx or aiohttp
+    middleware/   ASGI and WSGI middleware with which servers report their load
+    balancer.py   combines a policy, filters and guards, without I/O
+    policies/     which endpoint is chosen: round robin, least request, consistent hashing and others
+    filters/      which endpoints are eligible: outlier ejection, circuit breakers, slow start and zones
+    guards/       whether a request may be sent: retry budgets, hedging, concurrency limits and deadlines
+    simulation/   a simulated server farm that runs the same policies, checked against published theory
+    types.py      endpoints, load reports and the `Policy` interface
 
 Must not know: the log, other services.
 """
@@ -21,7 +24,7 @@ __all__ = ["CallPlan", "HttpCheck", "HttpProbe", "Pool", "TcpCheck"]
 
 
 def __getattr__(name: str) -> Any:
-    """Load the pool on first use (PEP 562): whoever needs a policy only, such as a simulator, imports no event loop."""
+    """Import the pool on first use (PEP 562), so that code that needs only a policy does not import asyncio."""
     if name in __all__:
         from loggos.balance import pool
 

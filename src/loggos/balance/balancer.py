@@ -1,16 +1,18 @@
-"""One balancer: end points, their health, filters, a policy and guards in one pure object. What a pool calls.
+"""`Balancer`: endpoints, filters, a policy and guards combined in one object that does no I/O.
 
-Life of a request:
-1. `may_send`: a Refusal if it should not be sent at all (over the limit, too late).
-2. `choose` an end point, then `started`. Ask for the reports that `probes_wanted` names, give answers to `probed`.
-3. `finished` exactly once, whatever became of it.
-4. It failed: `may_retry`, then again from 2 with `avoid` = the end points tried, and `again=True`.
-   It is late: after `hedge_delay_s`, `may_hedge`, and a second copy the same way.
+For each request, the owner does this:
 
-Rules:
-- Not thread-safe: its owner calls it from one thread, or under a lock. Times are seconds of one monotonic clock.
-- Filters are asked only when something changed or is due. In between a pick costs a comparison and the policy.
-- Order of filters: marks and outliers, under the panic threshold; then breakers; then slow start; then the zone.
+1. It calls `may_send`, which returns a SendRejection if the request is over the concurrency limit or too late.
+2. It calls `choose` and then `started`. It probes the endpoints in `probes_wanted`, and passes the replies to `probed`.
+3. It calls `finished` exactly once, whatever the outcome.
+4. After a failure it calls `may_retry`, and repeats from step 2 with the tried endpoints as `avoid` and `is_repeat=True`. Hedging
+   works the same way, with `may_hedge` after `hedge_delay_s`.
+
+The filters apply in this order: health and outlier ejection under the panic threshold, circuit breakers, slow start, zones. They
+are evaluated only when something changed or is due. In between, a pick costs one comparison and the policy.
+
+A balancer is not thread-safe. Times are seconds of one monotonic clock.
+
 Must not know: event loops, sockets, requests.
 """
 
@@ -37,14 +39,14 @@ from loggos.base.errors import ConfigError
 
 
 class SendRejection(Enum):
-    """Why a request should not be sent."""
+    """Why a request must not be sent."""
 
     OVER_LIMIT = "as many requests are on their way as the concurrency limit allows"
     TOO_LATE = "the deadline is over, or nearer than most answers take"
 
 
 class Balancer:
-    """Decides for one client of one service. What is not given is not done: without guards everything may be sent once."""
+    """Makes the decisions for one client of one service. Filters and guards that are not given are disabled."""
 
     def __init__(
         self,
@@ -73,11 +75,14 @@ class Balancer:
         self._in_flight = 0
         self._latencies = WindowQuantile(limits.LATENCIES_KEPT) if hedging is None else hedging.latencies
 
-    # --- end points --------------------------------------------------------------------------------------------------------
+    # --- endpoints --------------------------------------------------------------------------------------------------------------
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
-        """These are the end points from now on; what is known of those that stay is kept. ConfigError: two of
-        one name, or more than the policy has room for; those before stay."""
+        """Replace the endpoints, keeping the state of those that remain.
+
+        Raises ConfigError, and keeps the previous endpoints, for a duplicate name, a bad weight, or more than the policy can
+        hold.
+        """
         check_endpoints(endpoints)
         self._policy.update(endpoints, now_s)
         self._endpoints = tuple(endpoints)
@@ -87,34 +92,34 @@ class Balancer:
         self._stale_at_s = -inf
 
     def set_health(self, name: str, healthy: bool) -> None:
-        """The owner's verdict on an end point (a health check, a drain). Everybody is well until marked."""
+        """Set an endpoint's health, for example from a health check. Endpoints start healthy."""
         if self._health.set_health(name, healthy):
             self._stale_at_s = -inf
 
     def splits(self, now_s: float) -> tuple[ZoneSplit, ...]:
-        """Who may be chosen now, and for which share of the requests."""
+        """Return the eligible endpoints, grouped by zone with each group's share of the requests."""
         if now_s >= self._stale_at_s:
             self._eligible = eligible = self._filters.apply(self._endpoints, now_s)
             splits = (ZoneSplit(1.0, eligible),) if self._zones is None else self._zones.split(eligible)
-            if splits != self._splits:  # the same tuples while they are equal: the policy keeps its tables
+            if splits != self._splits:  # keep the old tuples if equal, so that the policy's cached tables stay valid
                 self._splits = splits
             self._stale_at_s = self._filters.changes_at_s()
         return self._splits
 
     @property
     def panicking(self) -> bool:
-        """Whether health was ignored at the last look, since too few are well."""
+        """Whether health was ignored at the last evaluation because too few endpoints were healthy."""
         return self._panic.panicking
 
     @property
     def in_flight(self) -> int:
-        """Requests on their way."""
+        """The number of requests in flight."""
         return self._in_flight
 
-    # --- a request ---------------------------------------------------------------------------------------------------------
+    # --- requests ---------------------------------------------------------------------------------------------------------------
 
     def may_send(self, now_s: float, deadline: Deadline | None = None) -> SendRejection | None:
-        """Why a request should not be sent now; None: it may."""
+        """Return why a request must not be sent now, or None if it may be sent."""
         if deadline is not None and not deadline.has_time_for(self._median_latency_s(), now_s):
             return SendRejection.TOO_LATE
         if self._limit is not None and not self._limit.allows(self._in_flight):
@@ -122,18 +127,18 @@ class Balancer:
         return None
 
     def choose(self, now_s: float, key: bytes | None = None, avoid: Collection[str] = ()) -> Endpoint | None:
-        """Who gets it; not one of `avoid` if there is anybody else. None: there is nobody."""
+        """Return the endpoint for a request, or None if none is eligible. Those in `avoid` are used only as a last resort."""
         among = self._candidates(now_s)
         chosen = self._policy.pick(now_s, among, key)
         if chosen is None or chosen.name not in avoid:
             return chosen
         others = [endpoint for endpoint in among if endpoint.name not in avoid]
-        if not others:  # the whole zone was tried
+        if not others:  # every endpoint of this zone was tried
             others = [endpoint for endpoint in self._eligible if endpoint.name not in avoid]
         return self._policy.pick(now_s, others, key) or chosen
 
     def started(self, name: str, now_s: float, *, is_repeat: bool = False) -> None:
-        """It was sent. `again`: it is a retry or a second copy."""
+        """Record that a request was sent. `is_repeat` marks a retry or a hedge, which does not add to the budgets."""
         self._in_flight += 1
         self._policy.started(name, now_s)
         if self._filters.started(name, now_s):
@@ -144,8 +149,10 @@ class Balancer:
                     guard.request(now_s)
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: Report | None = None) -> None:
-        """It ended `latency_s` after `started`, well or not; `ok` None: it was given up (the other copy won, the caller left),
-        which is no failure of the server. `report`: what the backend said of its load with the answer."""
+        """Record that a request ended `latency_s` after `started`, with the load `report` from its response.
+
+        `ok` is None if the request was abandoned, for example because a hedge won. Filters do not count that as a failure.
+        """
         assert self._in_flight > 0, f"a request to {name} finished that was not started"
         assert isfinite(latency_s) and latency_s >= 0
         if self._limit is not None and ok is not None:
@@ -158,25 +165,25 @@ class Balancer:
             self._latencies.add(latency_s)
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
-        """End points to ask for a Report now; once after each `choose`."""
+        """Return the names of the endpoints to probe. Call it once after each `choose`."""
         return self._policy.probes_wanted(now_s)
 
     def probed(self, name: str, now_s: float, report: Report) -> None:
-        """One of them answered."""
+        """Record the reply to a probe."""
         self._policy.probed(name, now_s, report)
 
-    # --- the same request once more ----------------------------------------------------------------------------------------
+    # --- retries and hedging ----------------------------------------------------------------------------------------------------
 
     def may_retry(self, now_s: float, deadline: Deadline | None = None) -> bool:
-        """Takes a retry from the budget. False, also without a budget: do not send it again."""
+        """Take one retry from the budget, and return whether that succeeded. Without a budget there are no retries."""
         return self._retries is not None and self.may_send(now_s, deadline) is None and self._retries.take(now_s)
 
     def hedge_delay_s(self) -> float | None:
-        """After how long without an answer to send a second copy; None: send none."""
+        """Return how many seconds to wait for a response before hedging, or None if hedging is not possible."""
         return None if self._hedging is None else self._hedging.delay_s()
 
     def may_hedge(self, now_s: float, deadline: Deadline | None = None) -> bool:
-        """Takes a second copy from the budget. False: send none."""
+        """Take one hedged request from the budget, and return whether that succeeded."""
         return self._hedging is not None and self.may_send(now_s, deadline) is None and self._hedging.take(now_s)
 
     def _candidates(self, now_s: float) -> tuple[Endpoint, ...]:
@@ -191,12 +198,12 @@ class Balancer:
         return splits[-1].endpoints
 
     def _median_latency_s(self) -> float:
-        """What half of the answers took at the most; 0 before there was any."""
+        """Return the median latency of recent successful requests, or 0 if there were none."""
         return self._latencies.quantile(0.5) if self._latencies else 0.0
 
 
 def check_endpoints(endpoints: Sequence[Endpoint]) -> None:
-    """ConfigError: two end points of one name, or a weight that is not a finite number above 0."""
+    """Raise ConfigError for a duplicate name, or for a weight that is not finite and positive."""
     seen: dict[str, None] = {}
     for endpoint in endpoints:
         if endpoint.name in seen:

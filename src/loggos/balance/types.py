@@ -1,11 +1,10 @@
-"""What every part of load balancing speaks of: end points, what they report, and the seam that every policy implements.
+"""The types that all of load balancing shares: endpoints, load reports and the `Policy` interface.
 
-Rules:
-- Pure: time comes as an argument (seconds of any monotonic clock), chance from a `Dice` that the caller hands in. The same code
-  decides in a pool, in a simulated farm and in a replay.
-- One policy object is one balancer's view. It is not thread-safe: its owner calls it from one thread, or under a lock.
-- A policy only chooses. Who is healthy, near, warm or over its limits is decided before it (filters/), whether a request may be
-  sent at all is decided around it (guards/).
+Policies do no I/O. Time is an argument, in seconds of any monotonic clock, and randomness comes from the caller. So the same code
+runs in a pool, in the simulation and in a replay.
+
+A policy only chooses. Filters (filters/) decide beforehand which endpoints are eligible, and guards (guards/) decide whether a
+request is sent at all.
 """
 
 from __future__ import annotations
@@ -17,21 +16,25 @@ from typing import NamedTuple, Protocol
 
 
 class Dice(Protocol):
-    """Chance. `random.Random(seed)` is one."""
+    """A source of random numbers, such as `random.Random(seed)`."""
 
     def random(self) -> float:
-        """In [0, 1)."""
+        """Return a float in [0, 1)."""
         ...
 
     def randrange(self, stop: int, /) -> int:
-        """In 0 … stop - 1."""
+        """Return an integer in [0, stop)."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """A server that requests can be sent to. `name` is unique in its pool (an address, as a rule); `weight` > 0 is its share
-    relative to others."""
+    """A server that can receive requests.
+
+    - `name`: unique within its pool, and usually the address "host:port".
+    - `weight`: its share of the requests relative to other endpoints. It must be positive.
+    - `zone`: its availability zone, for `ZoneAware`.
+    """
 
     name: str
     weight: float = 1.0
@@ -39,37 +42,43 @@ class Endpoint:
 
 
 class Report(NamedTuple):
-    """What a backend says of its own load, with an answer or to a probe: the only load that every balancer sees alike."""
+    """The load that a server reports with a response or to a probe. Unlike local counts, it includes all clients' requests."""
 
-    in_flight: int  # requests it is working on
-    latency_s: float  # what it expects a request to take that arrives now
+    in_flight: int  # the number of requests that the server is processing
+    latency_s: float  # the expected latency of a request that arrives now
 
 
 class Policy(ABC):
-    """Chooses one end point per request. Life of a request: `pick`, `started`, then `finished` exactly once."""
+    """The interface of a load balancing policy, which chooses one endpoint for each request.
+
+    For each request the owner calls `pick`, then `started`, then `finished` exactly once. An instance belongs to one balancer and
+    is not thread-safe. Times are seconds of a monotonic clock.
+    """
 
     @abstractmethod
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
-        """These are the end points from now on, in this order. What is known of those that stay is kept."""
+        """Replace the list of endpoints, keeping the state of those that remain."""
 
     @abstractmethod
     def pick(self, now_s: float, among: Sequence[Endpoint], key: bytes | None = None) -> Endpoint | None:
-        """One of `among`: those end points (of the last `update`, in its order) that the filters let through. None: there are
-        none. `key`: what requests of one kind share, for policies that hash; others ignore it.
-        An end point may come with another weight than in `update` (slow start). Give the same tuple as long as nothing changed:
-        a policy keeps what it computed for it. A list is looked at anew each time."""
+        """Return one of the eligible endpoints `among`, or None if there are none.
+
+        `among` is a subset of the last `update`, in the same order, although slow start may have lowered weights. `key` is the
+        request's hash key, which only hashing policies use. Pass the same tuple while nothing changes, because policies cache
+        their tables for it. A list is not cached.
+        """
 
     def started(self, name: str, now_s: float) -> None:  # noqa: B027
-        """A request was sent to this end point."""
+        """Record that a request was sent to the endpoint `name`."""
 
     def finished(  # noqa: B027
         self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None
     ) -> None:
-        """It ended `latency_s` after `started`, well or not. `report`: what came with the answer, if anything did."""
+        """Record that a request ended `latency_s` after `started`. `ok` is its success, and `report` came with the response."""
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
-        """Names of end points to ask for a Report now, one probe each; asked once after each `pick`. Most policies want none."""
+        """Return the names of the endpoints to probe for a `Report`. It is called once after each `pick`."""
         return ()
 
     def probed(self, name: str, now_s: float, report: Report) -> None:  # noqa: B027
-        """A probe was answered."""
+        """Record the reply to a probe."""

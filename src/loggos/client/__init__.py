@@ -1,8 +1,17 @@
-"""The public Python API, for threads and for asyncio, on kazoo: for Loggos and Apache ZooKeeper alike. Of Loggos it may import
-loggos.base, nothing else.
+"""The public Python client, for threads and for asyncio. It is built on kazoo and works with Loggos and with Apache ZooKeeper.
 
-with loggos.connect("127.0.0.1:2181") as cluster, cluster.lock("/locks/report") as held:
-    held.set("/reports/last", b"...")     # refused by the server unless the lock is still held
+    with loggos.connect("127.0.0.1:2181") as cluster, cluster.lock("/locks/report") as held:
+        held.set("/reports/last", b"...")  # the server rejects the write unless the lock is still held
+
+Start with cluster.py. The subpackages are:
+
+    recipes/      locks, semaphores, elections, barriers, queues, leases and counters
+    watches/      configuration and group membership, cached locally and updated by watches
+    locking/      what the recipes share: lock nodes, acquisition, loss detection and fenced writes
+    connection/   the ZooKeeper session, failover, retries, and the drivers for threads and asyncio
+    streams/      topics, over Kafka's protocol
+    files/        the fsspec file system, over WebHDFS
+    mirror/       replication of topics between clusters
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""`connect_async()` and the AsyncCluster it gives: what cluster.py has for threads, for one event loop.
+"""`connect_async()` and the `AsyncCluster` that it returns: the asyncio counterpart of cluster.py.
 
-Rules: no call here blocks the loop, and none has a thread of its own: all share the connection's (in_loop.py). A task that is
-cancelled leaves nothing held and no place in a queue. Callbacks run in the loop.
+No call blocks the event loop, and none needs a thread of its own: all share kazoo's threads (connection/async_driver.py).
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ from loggos.client.timeouts import accepts_timeout_s, now_s
 from loggos.client.watches.config import AsyncConfig, open_async_config
 from loggos.client.watches.members import AsyncMembers, open_async_members
 
-if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
+if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are optional
     from loggos.client.files.async_filesystem import AsyncFileSystem
     from loggos.client.streams.topic import AsyncTopic
 
@@ -62,7 +61,11 @@ def connect_async(
     kafka_settings: Mapping[str, Any] | None = None,
     **kazoo_options: Any,
 ) -> AwaitableContext[AsyncCluster]:
-    """`async with loggos.connect_async("…") as cluster:`, or `cluster = await …`; arguments and errors as for `connect`."""
+    """Connect from asyncio, and return an `AsyncCluster`. The arguments and exceptions are those of `connect`.
+
+    Use `async with loggos.connect_async(hosts) as cluster:`, or `cluster = await loggos.connect_async(hosts)` followed later by
+    `await cluster.close()`.
+    """
     session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options)
     return AwaitableContext(_open(session, connect_timeout, identifier or default_identifier(), kafka, webhdfs, kafka_settings))
 
@@ -83,7 +86,11 @@ async def _open(
 
 
 class AsyncCluster(BaseCluster):
-    """A connected session, for the loop that made it. An asynchronous context manager: leaving it closes the session."""
+    """The asyncio counterpart of `Cluster`. `connect_async()` returns one.
+
+    It belongs to the event loop that created it, and callbacks run in that loop. A cancelled task leaves no lock held and no lock
+    node behind. Leaving its `async with` block closes the session.
+    """
 
     def _new_context(self) -> RecipeContext:
         self._loop = asyncio.get_running_loop()
@@ -92,7 +99,7 @@ class AsyncCluster(BaseCluster):
 
     @cached_property
     def fs(self) -> AsyncFileSystem:
-        """As `Cluster.fs`, with methods to be awaited."""
+        """The same files as `Cluster.fs`, with awaitable methods."""
         from loggos.client.files.async_filesystem import AsyncFileSystem
         from loggos.client.files.filesystem import LoggosFileSystem
 
@@ -100,33 +107,36 @@ class AsyncCluster(BaseCluster):
 
     @property
     def kazoo(self) -> Any:
-        """The kazoo client underneath. Its calls block: in a loop use those that end in `_async`."""
+        """The underlying `KazooClient`. Its plain methods block, so in an event loop use those that end in `_async`."""
         return self._session.client
 
     @property
     def connected(self) -> bool:
+        """Whether the session is connected to a server at this moment."""
         return self._session.connected
 
     @property
     def session_id(self) -> int | None:
-        """The session's id, None while not connected."""
+        """The ZooKeeper session id, or None while disconnected."""
         return self._session.session_id
 
     @property
     def session_timeout_s(self) -> float:
-        """The session timeout that the server granted."""
+        """The session timeout that the server granted, in seconds. It may differ from the requested one."""
         return self._session.timeout_s
 
     @accepts_timeout_s
     def lock(self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo") -> AsyncLock:
-        """An exclusive lock; arguments as for `Cluster.lock`."""
+        """Return an exclusive, fair `AsyncLock` at `path`. The arguments are those of `Cluster.lock`."""
         return AsyncLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names))
 
     @accepts_timeout_s
     def rlock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncReentrantLock:
-        """An exclusive lock that the task which holds it may enter again."""
+        """Return an `AsyncReentrantLock`, which the task that holds it may enter again. The arguments are those of
+        `Cluster.lock`.
+        """
         return AsyncReentrantLock(
             self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names)
         )
@@ -135,7 +145,7 @@ class AsyncCluster(BaseCluster):
     def read_lock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncLock:
-        """A lock that many readers hold at once; arguments as for `Cluster.read_lock`."""
+        """Return the shared side of a read-write lock. The arguments are those of `Cluster.read_lock`."""
         return AsyncLock(
             self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, READ_NAMINGS)
         )
@@ -144,7 +154,7 @@ class AsyncCluster(BaseCluster):
     def write_lock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncLock:
-        """The exclusive lock that goes with `read_lock`."""
+        """Return the exclusive side of a read-write lock. The arguments are those of `Cluster.read_lock`."""
         return AsyncLock(
             self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, WRITE_NAMINGS)
         )
@@ -153,18 +163,18 @@ class AsyncCluster(BaseCluster):
     def semaphore(
         self, path: str, *, leases: int, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncSemaphore:
-        """Up to `leases` holders at once; arguments as for `Cluster.semaphore`."""
+        """Return an `AsyncSemaphore` for up to `leases` holders at once. The arguments are those of `Cluster.semaphore`."""
         return AsyncSemaphore(self._context, checked_path(path), self._contender_data(identifier), leases, timeout, names)
 
     def barrier(self, path: str) -> AsyncBarrier:
-        """A barrier that somebody closes and opens for all."""
+        """Return an `AsyncBarrier`, which blocks all waiters from its `create()` until its `remove()`."""
         return AsyncBarrier(self._context, checked_path(path))
 
     @accepts_timeout_s
     def double_barrier(
         self, path: str, *, parties: int, timeout: float | None = None, identifier: str | None = None
     ) -> AsyncDoubleBarrier:
-        """A barrier that so many parties enter together and leave together. `timeout`: for each of both, in seconds."""
+        """Return an `AsyncDoubleBarrier` for `parties` participants. The arguments are those of `Cluster.double_barrier`."""
         return AsyncDoubleBarrier(self._context, checked_path(path), self._contender_data(identifier), parties, timeout)
 
     @overload
@@ -172,19 +182,19 @@ class AsyncCluster(BaseCluster):
     @overload
     def queue(self, path: str, kind: type[T]) -> AsyncQueue[T]: ...
     def queue(self, path: str, kind: Any = Any) -> AsyncQueue[Any]:
-        """A queue whose entries come back when who took them dies. `kind`: the type of the values; `bytes` and `str` lie bare."""
+        """Return a durable `AsyncQueue` of values of type `kind`. The arguments are those of `Cluster.queue`."""
         return AsyncQueue(self._context, checked_path(path), self._contender_data(None), kind)
 
     def lease(self, path: str, seconds: float, *, identifier: str | None = None) -> AsyncLease:
-        """Something that is one holder's for so many seconds; arguments as for `Cluster.lease`."""
+        """Return an `AsyncLease` that lasts `seconds`. The arguments are those of `Cluster.lease`."""
         return AsyncLease(self._context, checked_path(path), seconds, identifier or socket.gethostname())
 
     def election(self, path: str, *, identifier: str | None = None, names: str = "kazoo") -> AsyncElection:
-        """An election for one office. `names`: who else may stand in it, as for `lock`."""
+        """Return an `AsyncElection` among all candidates at `path`. The arguments are those of `Cluster.election`."""
         return AsyncElection(self.lock(path, identifier=identifier, names=names))
 
     def counter(self, path: str, *, initial: int = 0) -> AsyncCounter:
-        """A shared integer; made with `initial` at its first use."""
+        """Return a shared integer `AsyncCounter`. If it does not exist, its first use creates it with the value `initial`."""
         return AsyncCounter(self._context.driver, checked_path(path), initial)
 
     @overload
@@ -198,7 +208,7 @@ class AsyncCluster(BaseCluster):
     def topic(
         self, name: str, kind: Any = Any, *, partitioner: str | None = None, settings: Mapping[str, Any] | None = None
     ) -> AsyncTopic[Any]:
-        """A topic; arguments as for `Cluster.topic`."""
+        """Return the `AsyncTopic` called `name`. The arguments and exceptions are those of `Cluster.topic`."""
         from loggos.client.streams.topic import AsyncTopic
 
         return AsyncTopic(self._shared_brokers(), name, kind, partitioner, settings)
@@ -208,7 +218,7 @@ class AsyncCluster(BaseCluster):
     @overload
     async def config(self, path: str, kind: type[T]) -> AsyncConfig[T]: ...
     async def config(self, path: str, kind: Any = dict) -> AsyncConfig[Any]:
-        """Settings that follow changes, as a mapping or bound to a dataclass or msgspec.Struct. Again: the same object."""
+        """Read the settings at `path` and return an `AsyncConfig`. The arguments and exceptions are those of `Cluster.config`."""
         return await open_async_config(self._context, checked_path(path), kind)
 
     @overload
@@ -216,13 +226,13 @@ class AsyncCluster(BaseCluster):
     @overload
     async def members(self, path: str, kind: type[T]) -> AsyncMembers[T]: ...
     async def members(self, path: str, kind: Any = Any) -> AsyncMembers[Any]:
-        """Who is there, with the data of each, to join and to watch. `kind`: the type of the data. Again: the same object."""
+        """Read the group at `path` and return its `AsyncMembers`. The arguments and exceptions are those of `Cluster.members`."""
         return await open_async_members(self._context, checked_path(path), kind)
 
     async def close(self) -> None:
-        """End the session; held locks are lost to this process and free for others. Again: nothing.
+        """End the session, which releases its locks immediately. Calling it again has no effect.
 
-        The server is told from a thread, so that this happens also when the task that waits here is cancelled.
+        The work is done in a thread, so it completes even if the calling task is cancelled.
         """
         await self._loop.run_in_executor(None, self._close)
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:  # needs a Kafka client
 
 
 class BaseCluster(ABC):
-    """A session, and the Kafka clients that end with it."""
+    """A session, its background threads, and the Kafka clients that are closed with it."""
 
     def __init__(
         self,

@@ -1,8 +1,6 @@
-"""`connect()` and the Cluster it gives: one session with Loggos or Apache ZooKeeper, and what can be built on it.
+"""`connect()` and the `Cluster` that it returns: one ZooKeeper session, and the recipes that are built on it.
 
-Rules: everything here is spoken in the public ZooKeeper protocol by kazoo, so all of it works on both; `is_loggos` says which it
-is. A Cluster is for one process (not to be used after a fork) and any number of threads. Closing it ends the session: its locks
-are free at once, its leaderships resigned.
+All recipes use the public ZooKeeper protocol through kazoo, so they work with Loggos and with Apache ZooKeeper.
 """
 
 from __future__ import annotations
@@ -41,14 +39,14 @@ from loggos.client.timeouts import accepts_timeout_s, is_number
 from loggos.client.watches.config import Config, open_config
 from loggos.client.watches.members import Members, open_members
 
-if TYPE_CHECKING:  # what needs a Kafka client, or fsspec
+if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are optional
     from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.client.streams.topic import Topic
 
 T = TypeVar("T")
 _logger = logging.getLogger("loggos.client")
 _ADDRESS_HINT = "give host:port,host:port (IPv6 as [::1]:2181)"
-# kazoo's own delay grows to a minute, longer than any session
+# kazoo's default reconnect delay grows to a minute, which is longer than a session lasts without a connection.
 _RECONNECT = {"max_tries": -1, "delay": 0.05, "backoff": 2, "max_delay": 1.0, "max_jitter": 0.2}
 
 
@@ -66,13 +64,20 @@ def connect(
     kafka_settings: Mapping[str, Any] | None = None,
     **kazoo_options: Any,
 ) -> Cluster:
-    """Connect to a cell. `hosts`: "host:port,host:port[/chroot]".
+    """Connect to Loggos or Apache ZooKeeper and return a `Cluster`. All times are in seconds.
 
-    All times are in seconds. `timeout`: the session timeout asked for; locks of a process that dies are free after it.
-    `connect_timeout`: how long to try now (ConnectError). `operation_timeout`: how long one answer may take (default: `timeout`).
-    `auth`: ("digest", "user:password") pairs. `identifier`: what others see of us in queues (default host:pid). `kafka`: the
-    brokers of topics, unless the cell has its own; `webhdfs`: the same for files, as "http://namenode:9870".
-    `kafka_settings`: librdkafka settings for all topics. Other options go to kazoo's client (TLS, default_acl, …).
+    - `hosts`: the servers, as "host:port,host:port", optionally followed by a chroot such as "/app".
+    - `timeout`: the session timeout to request. If this process dies, its locks are released after this time.
+    - `connect_timeout`: how long to wait for the first connection.
+    - `operation_timeout`: how long to wait for the reply to one request. The default is `timeout`.
+    - `auth`: (scheme, credential) pairs, such as ("digest", "user:password").
+    - `identifier`: the name that other clients see as the holder of a lock. The default is "host:pid".
+    - `kafka`: the bootstrap servers for topics. By default they are discovered from the Loggos cluster.
+    - `webhdfs`: the WebHDFS URL for files, such as "http://namenode:9870". By default it is discovered likewise.
+    - `kafka_settings`: librdkafka settings for all topics.
+    - `kazoo_options`: passed on to `KazooClient`, for example its TLS options or `default_acl`.
+
+    Raises `ConnectError` if no server responds within `connect_timeout`, and `ClientError` if an argument is invalid.
     """
     session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options)
     session.start(connect_timeout)
@@ -87,7 +92,7 @@ def make_session(
     auth: Sequence[tuple[str, str]],
     kazoo_options: dict[str, Any],
 ) -> ClientSession:
-    """A session that is not connected yet; arguments as for `connect`."""
+    """Create a session that is not connected yet. The arguments are those of `connect`."""
     hosts = normalize_hosts(hosts)
     if not is_number(timeout) or timeout <= 0:
         raise ClientError(f"timeout={timeout!r} is no session timeout: give a number of seconds above 0")
@@ -112,7 +117,7 @@ def make_session(
 
 
 def normalize_hosts(hosts: str | Iterable[str]) -> str:
-    """As kazoo takes them; people put blanks between them, and files a line's end behind them."""
+    """Return the addresses as one string for kazoo, without the spaces and newlines that configuration files often contain."""
     try:
         found = "".join((hosts if isinstance(hosts, str) else ",".join(hosts)).split())
     except TypeError:
@@ -123,12 +128,15 @@ def normalize_hosts(hosts: str | Iterable[str]) -> str:
 
 
 def default_identifier() -> str:
+    """Return "host:pid", the default name of this client as a lock holder."""
     return f"{socket.gethostname()}:{os.getpid()}"
 
 
 def warn_if_chroot_missing(client: KazooClient) -> None:
-    """Say so if there is a chroot and it does not exist: below it nothing is found, and the protocol's errors name only the path
-    within. Nobody waits for this."""
+    """Log a warning if the connection's chroot does not exist. Does not wait for the server.
+
+    Without the warning the cause is hard to find: every request fails, and the errors name only the path below the chroot.
+    """
 
     def on_reply(found: Any) -> None:
         if found.successful() and found.value is None:
@@ -140,7 +148,14 @@ def warn_if_chroot_missing(client: KazooClient) -> None:
 
 
 class Cluster(BaseCluster):
-    """A connected session. A context manager: leaving it closes the session."""
+    """A session with Loggos or Apache ZooKeeper, and the factory for all recipes. `connect()` returns one.
+
+    Any number of threads may share a `Cluster`. It belongs to one process, so connect again after a fork. Leaving its `with`
+    block closes the session, which releases its locks and leaderships immediately.
+
+    Paths must be absolute, such as "/locks/report". An invalid path raises `ClientError`. Missing parent znodes are created when
+    they are needed. Timeouts are in seconds, and None or -1 means no limit.
+    """
 
     def _new_context(self) -> RecipeContext:
         session = self._session
@@ -148,41 +163,48 @@ class Cluster(BaseCluster):
 
     @property
     def kazoo(self) -> KazooClient:
-        """The kazoo client underneath, for everything that has no shorter form here."""
+        """The underlying `KazooClient`, for reading and writing znodes directly."""
         return self._session.client
 
     @cached_property
     def fs(self) -> LoggosFileSystem:
-        """The cell's files, or those of the HDFS that `connect(…, webhdfs=…)` named, as a file system of fsspec."""
+        """The cluster's files as an fsspec file system, or those of the HDFS that was given as `connect(webhdfs=...)`."""
         from loggos.client.files.filesystem import LoggosFileSystem
 
         return LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs)
 
     @property
     def is_loggos(self) -> bool:
-        """Is the server Loggos (and not Apache ZooKeeper or another)? Asked once, by the four-letter word `srvr`."""
+        """Whether the server is Loggos rather than another ZooKeeper-compatible server.
+
+        The first access sends the four-letter word `srvr`, and raises `ConnectError` if that fails.
+        """
         return "loggos" in self._session.server_info().lower()
 
     @property
     def connected(self) -> bool:
+        """Whether the session is connected to a server at this moment."""
         return self._session.connected
 
     @property
     def session_id(self) -> int | None:
-        """The session's id, None while not connected."""
+        """The ZooKeeper session id, or None while disconnected."""
         return self._session.session_id
 
     @property
     def session_timeout_s(self) -> float:
-        """The session timeout that the server granted."""
+        """The session timeout that the server granted, in seconds. It may differ from the requested one."""
         return self._session.timeout_s
 
     @accepts_timeout_s
     def lock(self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo") -> Lock:
-        """An exclusive lock. `timeout`: how long `with` waits, in seconds (None or -1: for ever).
+        """Return an exclusive, fair `Lock` at `path`. It is not acquired yet.
 
-        `names`: whose locks on the same path it excludes: "kazoo" (its Lock, ReadLock and WriteLock), "curator"
-        (InterProcessMutex, LeaderSelector), "curator-write" (InterProcessReadWriteLock), "curator-latch" (LeaderLatch).
+        - `timeout`: how long `with` and `acquire()` wait, in seconds. By default they wait without limit.
+        - `identifier`: the name that other clients see for this contender. The default is the cluster's `identifier`.
+        - `names`: the znode naming scheme, which determines whose locks on the same path are excluded: "kazoo" (Lock, ReadLock
+          and WriteLock), "curator" (InterProcessMutex and LeaderSelector), "curator-write" (InterProcessReadWriteLock) or
+          "curator-latch" (LeaderLatch).
         """
         return Lock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names))
 
@@ -190,14 +212,16 @@ class Cluster(BaseCluster):
     def rlock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> ReentrantLock:
-        """An exclusive lock that the thread which holds it may enter again; arguments as for `lock`."""
+        """Return a `ReentrantLock`, which the thread that holds it may acquire again. The arguments are those of `lock`."""
         return ReentrantLock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names))
 
     @accepts_timeout_s
     def read_lock(self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo") -> Lock:
-        """A lock that many readers hold at once, while no `write_lock` and no `lock` on the same path is held.
+        """Return the shared side of a read-write lock.
 
-        `names`: beside whose locks: "kazoo" or "curator-write" (InterProcessReadWriteLock).
+        Any number of readers hold it at once, as long as no `write_lock` or `lock` on the same path is held. A reader that
+        arrives after a waiting writer waits for that writer. The arguments are those of `lock`, except that `names` is "kazoo" or
+        "curator-write" (InterProcessReadWriteLock).
         """
         return Lock(
             self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, READ_NAMINGS)
@@ -205,7 +229,7 @@ class Cluster(BaseCluster):
 
     @accepts_timeout_s
     def write_lock(self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo") -> Lock:
-        """The exclusive lock that goes with `read_lock`."""
+        """Return the exclusive side of a read-write lock. The arguments are those of `read_lock`."""
         return Lock(
             self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names, WRITE_NAMINGS)
         )
@@ -214,18 +238,27 @@ class Cluster(BaseCluster):
     def semaphore(
         self, path: str, *, leases: int, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> Semaphore:
-        """Up to `leases` holders at once. `names`: whose semaphores count too: "kazoo" or "curator" (InterProcessSemaphoreV2)."""
+        """Return a fair `Semaphore` that admits up to `leases` holders at once.
+
+        All clients of one path must use the same `leases`. `names` selects the compatible implementation: "kazoo" (Semaphore) or
+        "curator" (InterProcessSemaphoreV2). `timeout` and `identifier` are as for `lock`. Raises `ClientError` if `leases` is
+        below 1.
+        """
         return Semaphore(self._context, checked_path(path), self._contender_data(identifier), leases, timeout, names)
 
     def barrier(self, path: str) -> Barrier:
-        """A barrier that somebody closes and opens for all."""
+        """Return a `Barrier`, which blocks all waiters from its `create()` until its `remove()`."""
         return Barrier(self._context, checked_path(path))
 
     @accepts_timeout_s
     def double_barrier(
         self, path: str, *, parties: int, timeout: float | None = None, identifier: str | None = None
     ) -> DoubleBarrier:
-        """A barrier that so many parties enter together and leave together. `timeout`: for each of both, in seconds."""
+        """Return a `DoubleBarrier`, which `parties` participants enter together and leave together.
+
+        `timeout` limits entering and leaving separately, in seconds. `identifier` is as for `lock`. Raises `ClientError` unless
+        `parties` is between 1 and 10,000.
+        """
         return DoubleBarrier(self._context, checked_path(path), self._contender_data(identifier), parties, timeout)
 
     @overload
@@ -233,21 +266,26 @@ class Cluster(BaseCluster):
     @overload
     def queue(self, path: str, kind: type[T]) -> Queue[T]: ...
     def queue(self, path: str, kind: Any = Any) -> Queue[Any]:
-        """A queue whose entries come back when who took them dies. `kind`: the type of the values; `bytes` and `str` lie bare."""
+        """Return a durable work `Queue`. An entry returns to the queue if its consumer fails or dies.
+
+        `kind` is the type of the values. `bytes` and `str` are stored as they are, and all other types as JSON.
+        """
         return Queue(self._context, checked_path(path), self._contender_data(None), kind)
 
     def lease(self, path: str, seconds: float, *, identifier: str | None = None) -> Lease:
-        """Something that is one holder's for so many seconds, whatever becomes of it. `identifier`: the holder (default: this
-        machine's name, so that each of its processes renews it).
+        """Return a `Lease`, which belongs to one holder for `seconds` even if that holder disconnects or exits.
+
+        `identifier` names the holder. The default is this host's name, so any process on the host can renew the lease. Raises
+        `ClientError` unless `seconds` is positive.
         """
         return Lease(self._context, checked_path(path), seconds, identifier or socket.gethostname())
 
     def election(self, path: str, *, identifier: str | None = None, names: str = "kazoo") -> Election:
-        """An election for one office. `names`: who else may stand in it, as for `lock`."""
+        """Return a leader `Election` among all candidates at `path`. `identifier` and `names` are as for `lock`."""
         return Election(Lock(self._context, checked_path(path), self._contender_data(identifier), None, resolve_naming(names)))
 
     def counter(self, path: str, *, initial: int = 0) -> Counter:
-        """A shared integer; made with `initial` at its first use."""
+        """Return a shared integer `Counter`. If it does not exist, its first use creates it with the value `initial`."""
         return Counter(self._context.driver, checked_path(path), initial)
 
     @overload
@@ -259,11 +297,14 @@ class Cluster(BaseCluster):
     def topic(
         self, name: str, kind: Any = Any, *, partitioner: str | None = None, settings: Mapping[str, Any] | None = None
     ) -> Topic[Any]:
-        """A topic of the cell's Kafka, or of the one that `connect(…, kafka=…)` named. `kind`: the type of the values; `bytes`
-        and `str` lie bare. Needs `loggos[streams]`.
+        """Return the `Topic` called `name`, on this cluster or on the brokers that were given as `connect(kafka=...)`.
 
-        `partitioner` maps keys to partitions: "crc32" as librdkafka does (the default), or "murmur2" as Java and kafka-python do.
-        All producers of a topic must use the same one. `settings` are librdkafka settings for this topic's producer and readers.
+        - `kind`: the type of the values. `bytes` and `str` are sent as they are, and all other types as JSON.
+        - `partitioner`: how keys map to partitions: "crc32" as in librdkafka (the default), or "murmur2" as in Java and
+          kafka-python. All producers of a topic must use the same one.
+        - `settings`: librdkafka settings for this topic's producer and consumers.
+
+        Raises `ClientError` if the extra `loggos[streams]` is not installed or the partitioner is unknown.
         """
         from loggos.client.streams.topic import Topic
 
@@ -274,7 +315,13 @@ class Cluster(BaseCluster):
     @overload
     def config(self, path: str, kind: type[T]) -> Config[T]: ...
     def config(self, path: str, kind: Any = dict) -> Config[Any]:
-        """Settings that follow changes, as a mapping or bound to a dataclass or msgspec.Struct. Again: the same object."""
+        """Return the `Config` stored at `path`: settings that are cached locally and updated by a watch.
+
+        `kind` is a dataclass, a `msgspec.Struct` or a `TypedDict` that validates the settings. By default they are a plain
+        mapping. The call blocks until the first read, and returns the same object for the same `path` and `kind`.
+
+        Raises `ConnectError` if no server responds within the operation timeout, and `Refused` if the server rejects the read.
+        """
         return open_config(self._context, checked_path(path), kind)
 
     @overload
@@ -282,11 +329,18 @@ class Cluster(BaseCluster):
     @overload
     def members(self, path: str, kind: type[T]) -> Members[T]: ...
     def members(self, path: str, kind: Any = Any) -> Members[Any]:
-        """Who is there, with the data of each, to join and to watch. `kind`: the type of the data. Again: the same object."""
+        """Return the `Members` of the group at `path`: a list that is cached locally and updated by watches.
+
+        `kind` is the type of each member's data. The call blocks until the first read, and returns the same object for the same
+        `path` and `kind`. Raises as `config` does.
+        """
         return open_members(self._context, checked_path(path), kind)
 
     def close(self) -> None:
-        """End the session; held locks are lost to this process and free for others. Again: nothing."""
+        """End the session, which releases its locks immediately, and wait up to 30 s for records that are still being sent.
+
+        Calling it again has no effect.
+        """
         self._close()
 
     def __repr__(self) -> str:
@@ -303,7 +357,7 @@ class Cluster(BaseCluster):
 
 
 def contender_data(identifier: str) -> bytes:
-    """What others see of a contender."""
+    """Encode an identifier as the data of a lock node. Raises ClientError if it is too long."""
     data = identifier.encode()
     if len(data) > IDENTIFIER_BYTES_MAX:
         raise ClientError(f"an identifier of {len(data):,} bytes is too long: {IDENTIFIER_BYTES_MAX:,} are the most")
@@ -311,14 +365,14 @@ def contender_data(identifier: str) -> bytes:
 
 
 def resolve_naming(names: str, known: Mapping[str, NodeNaming] = EXCLUSIVE_NAMINGS) -> NodeNaming:
-    """The naming that `names=` stands for."""
+    """Return the naming scheme for a `names=` argument. Raises ClientError if it is not in `known`."""
     if names not in known:
         raise ClientError(f"names={names!r} is not known here: give one of {', '.join(map(repr, known))}")
     return known[names]
 
 
 def checked_path(path: str) -> str:
-    """The path, if it is one that recipes can work under."""
+    """Return `path` unchanged. Raises ClientError unless it is a valid absolute znode path other than the root."""
     first, *parts = path.split("/") if isinstance(path, str) else ["no text"]
     if first or not parts or any(part in ("", ".", "..") for part in parts):
         raise ClientError(f"{path!r} is no path for this: give an absolute one, such as /locks/report")

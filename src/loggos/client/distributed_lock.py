@@ -1,14 +1,8 @@
-"""`DistributedLock(hosts)`, `acquire()`, `release()`: the interface of a well-known example, made correct.
+"""`DistributedLock`: a lock with the interface of `threading.Lock` that manages its own connection.
 
-Rules
-- Words mean what they mean for `threading.Lock`. Several threads may share one object, they exclude each other.
-- Owned by the thread that acquired it: only that thread may release it, and a second `acquire` by it raises where it would wait:
-  for itself.
-- A worker of a thread pool owns nothing, since whoever gave it `acquire` as a job (`asyncio.to_thread`) finds another worker for
-  `release`. What such a job acquired any thread may release. So it is when the owner has ended (connection/ownership.py).
-- Another process, forked or sent a copy, has the lock, not the hold: it connects anew.
-- A failed or timed-out `acquire` leaves nothing behind. A lock that was lost is said to be lost, at `check()` or at the latest at
-  `release()`: never silently. That no server is in reach is an error, never False.
+Ownership is subtle in thread pools. A caller that runs `acquire` through `asyncio.to_thread` usually gets another worker for
+`release`, so a pool's worker owns nothing: any thread may release what a pool job acquired. The same holds once the owning thread
+has ended (connection/ownership.py).
 """
 
 from __future__ import annotations
@@ -28,9 +22,20 @@ from loggos.client.timeouts import accepts_timeout_s, parse_acquire_timeout
 
 
 class DistributedLock:
-    """A lock among all processes that name the same servers and path. Connects at the first `acquire`.
+    """A lock that excludes all threads and processes that use the same servers and path.
 
-    `timeout`: of the session; if this process dies the lock is free after it. Other options are those of `connect`.
+        lock = loggos.DistributedLock("localhost:2181", "/locks/default")
+        with lock:
+            work()
+
+    - `hosts`: the servers, as for `connect`. The first `acquire` opens the connection.
+    - `path`: the znode of the lock.
+    - `timeout`: the session timeout in seconds. If this process dies, the lock is released after this time.
+    - `options`: passed on to `connect`.
+
+    The lock is not reentrant, and only the thread that acquired it may release it. If it was acquired in a worker of a thread
+    pool, or by a thread that has ended, any thread may release it. The object survives a fork and can be pickled: the other
+    process opens its own connection and does not hold the lock.
     """
 
     @accepts_timeout_s
@@ -43,52 +48,59 @@ class DistributedLock:
         _INSTANCES.add(self)
 
     def _reset(self) -> None:
-        """Neither connected nor held."""
-        self._connecting: list[threading.Lock] = []  # see `_one_by_one`
+        """Reset to the state of not connected and not held."""
+        self._connecting: list[threading.Lock] = []  # holds at most one lock: see `_connect_lock`
         self._cluster: Cluster | None = None
-        self._holds: dict[Caller, Held] = {}  # by who acquired it
+        self._holds: dict[Caller, Held] = {}  # by the thread or pool job that acquired the lock
 
     @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> bool:
-        """Wait for the lock: True when held; False when `timeout` seconds passed, or at once with `blocking=False`.
+        """Wait for the lock. Return True once it is held, or False if it was not acquired in time.
 
-        ConnectError when no server answers. `acquire(5)` waits for 5 seconds, too.
+        `timeout` is in seconds, and None or -1 means no limit. `blocking=False` does not wait. A number as the first argument is
+        a timeout: `acquire(5)`. A failed call leaves no lock node behind.
+
+        Raises `ConnectError`, rather than returning False, if no server can be reached. Raises `LockError` if this thread would
+        wait for itself, or if it lost the lock and has not called `release()` yet.
         """
         return self._acquire(parse_acquire_timeout(blocking, timeout))
 
     def release(self) -> None:
-        """Release. NotHeld when this thread does not hold it; LockLost when it had been lost meanwhile."""
+        """Release the lock. Raises `NotHeld` if this thread does not hold it, and `LockLost` if it was lost before this call."""
         self._pop_hold().release()
 
     def locked(self) -> bool:
-        """Does anybody hold the lock, here or elsewhere? A look at what others may change at once."""
+        """Return whether any client holds the lock. The result may be outdated as soon as it is returned."""
         return self._connected(None).lock(self.path).locked()
 
     @property
     def token(self) -> int:
-        """The fencing token of the current hold."""
+        """The fencing token, which increases with every holder. Raises `NotHeld` if this thread has not acquired the lock."""
         return self.held.token
 
     @property
     def held(self) -> Held:
-        """The current hold, with its guarded writes and `on_lost`; false once it is lost, so that `while lock.held:` ends."""
+        """The current `Held`, for guarded writes and `on_lost`. Raises `NotHeld` if this thread has not acquired the lock.
+
+        It becomes false when the lock is lost, so `while lock.held:` ends then.
+        """
         return self._holds[self._owner()]
 
     def check(self) -> None:
-        """Return while surely held; LockLost otherwise."""
+        """Raise `LockLost` unless the lock is certainly still held, or `NotHeld` if this thread has not acquired it."""
         self.held.check()
 
     def close(self) -> None:
-        """End the connection; if the lock was held it is free for others at once. The next `acquire` connects again."""
+        """Close the connection, which releases the lock immediately. The next `acquire` connects again."""
         with self._connect_lock():
             cluster, self._cluster = self._cluster, None
             for job in self._pool_jobs():
-                del self._holds[job]  # it was perhaps given up: nobody would ever release it
+                del self._holds[job]  # the task that waited for this job may be cancelled, and then would never release
         if cluster is not None:
             cluster.close()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Sent to another process it is the same lock, which is not held there."""
+        """Pickle only the address and options, so that the copy names the same lock but does not hold it."""
         return partial(DistributedLock, self.hosts, self.path, timeout=self.timeout_s, **self._options), ()
 
     def __repr__(self) -> str:
@@ -102,7 +114,7 @@ class DistributedLock:
         try:
             held = self._pop_hold()
         except NotHeld:
-            if error is None:  # an error of the block says more than this one; a forked child leaves it by sys.exit()
+            if error is None:  # the block's own exception takes precedence, such as a forked child's SystemExit
                 raise
         else:
             held.__exit__(kind, error, trace)
@@ -143,7 +155,7 @@ class DistributedLock:
         return self._holds.pop(self._owner())
 
     def _owner(self) -> Caller:
-        """In whose name this thread may speak. NotHeld: in nobody's."""
+        """Return the owner on whose behalf this thread may act. Raises NotHeld if there is none."""
         caller = current_caller()
         if caller in self._holds:
             return caller
@@ -156,8 +168,10 @@ class DistributedLock:
         )
 
     def _connect_lock(self) -> threading.Lock:
-        """For connecting. Made when it is needed: gevent replaces the locks of threads after a preloaded application was loaded,
-        and an old one would stop all its tasks.
+        """Return the mutex that serializes connecting.
+
+        It is created on first use, because gevent patches `threading.Lock` after a preloaded application was imported, and an
+        unpatched lock would block all greenlets.
         """
         if not self._connecting:
             self._connecting.append(threading.Lock())

@@ -1,7 +1,7 @@
-"""What can go wrong for a user of the client, one class per thing that the user would do differently.
+"""The client's exceptions. There is one class for each situation that a caller would handle differently.
 
-Every message says what happened, to what, and what to do. `LockLost` is the one that matters: from the moment it can be raised,
-another process may be the holder, and nothing more must be written in the lock's name.
+`LockLost` is the most important one: once it is raised, another process may hold the lock, so the caller must stop the work that
+the lock protects.
 """
 
 from __future__ import annotations
@@ -16,19 +16,20 @@ R = TypeVar("R", bound="Refused")
 
 
 class ConnectError(LoggosError):
-    """No server of the list answered in time, or the connection is gone for good."""
+    """No server responded in time, or the connection cannot be used: it is closed, or belongs to another process or loop."""
 
 
 class OutcomeUnknown(LoggosError):
-    """The connection broke, or the time was up, while a write was under way: it was applied once or not at all. Read before
-    repeating it.
+    """The connection broke or timed out during a write, which was applied either once or not at all.
+
+    Read the current state before you repeat the write.
     """
 
 
 class WriteRefused(ClientError):
-    """A guarded write was refused for a reason of its own (no such node, another version, …): nothing of it was applied.
+    """An operation of a guarded write failed, for example on a missing znode or a version mismatch. Nothing was written.
 
-    `position` counts the caller's own operations from 0; the protocol's own error is `__cause__`.
+    The lock is still held. `position` is the index of the failed operation, counted from 0, and `__cause__` is kazoo's exception.
     """
 
     def __init__(self, message: str, position: int) -> None:
@@ -37,57 +38,59 @@ class WriteRefused(ClientError):
 
 
 class Refused(ClientError):
-    """The server refused to make or change a node: a limit, a missing right, a path that it does not take. The message names it.
+    """The server rejected a request because of a limit, a missing permission or an invalid path. The message names the cause.
 
-    It is the protocol's own error as well, so that `except kazoo.exceptions.NoAuthError` catches it, too.
+    The exception is also an instance of the matching kazoo exception, so `except kazoo.exceptions.NoAuthError` catches it too.
     """
 
 
 class VersionChanged(ClientError):
-    """Somebody else wrote first: nothing was written. Read, then decide."""
+    """A conditional write was not applied because another client had changed the znode. Read it again before you retry."""
 
 
 class ConfigError(ClientError):
-    """Settings do not fit their type: those that were to be written, and nothing was; or those that are stored."""
+    """Settings do not match their type: either the stored ones, or those of a write, which was then not applied."""
 
 
 class LockError(LoggosError):
-    """The root of what locks and elections raise."""
+    """The base class of the exceptions that locks, semaphores, elections and double barriers raise."""
 
 
 class LockTimeout(LockError):
-    """The lock was not acquired in time. No place in its queue is left behind."""
+    """The lock was not acquired in time. The attempt leaves no lock node behind."""
 
 
 class Unreachable(LockTimeout, ConnectError):
-    """Not acquired because no server could be reached in the time given, which says nothing of who holds the lock."""
+    """The lock was not acquired in time because no server could be reached. It may or may not be held by another client."""
 
 
 class QueueMixed(LockError):
-    """Others stand in the queue whose clients would not wait for us: both could hold the lock at once, so neither place was
-    taken nor is one held on. The message says who they are, and which names they wait for.
+    """The lock's path is shared with an incompatible lock implementation, so two clients could hold it at once.
+
+    The lock was not acquired. The message names the other implementation and, if there is one, the `names=` that is compatible
+    with it.
     """
 
 
 class LockRefused(LockError, Refused):
-    """The server refused a place in the queue."""
+    """The server rejected the creation of the lock node, for one of the reasons that `Refused` lists."""
 
 
 def combined_error(own_class: type[R], kind: type[KazooException], message: str) -> R:
-    """An error of ours that is also one of the protocol's."""
-    rebuild = (combined_error, (own_class, kind, message))  # for pickle, which finds classes by their names
+    """Create an exception that is an instance of both `own_class` and kazoo's `kind`."""
+    rebuild = (combined_error, (own_class, kind, message))  # pickle cannot find a dynamically created class by its name
     both = type(own_class.__name__, (own_class, kind), {"__module__": __name__, "__reduce__": lambda _: rebuild})
     error: R = both(message)
     return error
 
 
 class BarrierTimeout(LockTimeout):
-    """Not all parties came to the barrier in time, or not all have left it. Whoever calls has withdrawn from it."""
+    """Not all parties entered or left a double barrier in time. The caller has withdrawn from the barrier."""
 
 
 class LockLost(LockError):
-    """The lock is no longer held, or can no longer be known to be held: stop working in its name."""
+    """The lock is lost, or can no longer be confirmed. Another client may hold it, so stop the work that it protects."""
 
 
 class NotHeld(LockError, RuntimeError):
-    """Released, or never acquired, by whoever calls. `threading` raises a RuntimeError there."""
+    """The caller does not hold the lock: it was released or never acquired. This is a `RuntimeError`, as in `threading`."""

@@ -1,7 +1,7 @@
-"""Time as the client counts it, and as its callers say it.
+"""The client's clock, and the parsing of timeout arguments.
 
-Waiting is said in the words of `threading`: `timeout` in seconds, None or -1 for ever, `blocking=False` not at all. `timeout_s`
-is taken for `timeout` everywhere.
+Timeouts follow `threading`: `timeout` is in seconds, None or -1 means no limit, and `blocking=False` does not wait. `timeout_s`
+is accepted as an alias of `timeout`.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def now_s() -> float:
-    """Seconds that never go back and go on while the machine is suspended (where the platform has such a clock)."""
+    """Return monotonic time in seconds, including time that the host was suspended if the platform has such a clock."""
     return time.clock_gettime(_CLOCK)
 
 
 class BoundTimeoutMethod(Protocol[P, R_co]):
-    """What type checkers know of a method that takes both names."""
+    """The type of a bound method that accepts `timeout_s` as well as `timeout`."""
 
     @overload
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
@@ -36,7 +36,7 @@ class BoundTimeoutMethod(Protocol[P, R_co]):
 
 
 class TimeoutMethod(Protocol[S_contra, P, R_co]):
-    """The same in its class."""
+    """The type of the same method before it is bound."""
 
     def __get__(self, instance: S_contra, owner: Any = None) -> BoundTimeoutMethod[P, R_co]: ...
 
@@ -46,7 +46,10 @@ def accepts_timeout_s(function: Callable[Concatenate[S_contra, P], R]) -> Timeou
 @overload
 def accepts_timeout_s(function: Callable[P, R]) -> Callable[P, R]: ...
 def accepts_timeout_s(function: Callable[..., R]) -> Any:
-    """Take `timeout_s=` for `timeout=`, and so on: both have been documented, and every program may go on with its own."""
+    """Decorate a function so that it accepts `timeout_s=` for `timeout=`, and likewise for other names that end so.
+
+    Both spellings are public API. Passing both raises ClientError.
+    """
 
     @functools.wraps(function)
     def renamed(*args: Any, **kwargs: Any) -> R:
@@ -61,11 +64,12 @@ def accepts_timeout_s(function: Callable[..., R]) -> Any:
 
 
 def is_number(value: object) -> bool:
+    """Return whether `value` is an int or a float, excluding bools and NaN."""
     return isinstance(value, int | float) and not isinstance(value, bool) and value == value
 
 
 def parse_timeout(timeout: float | None) -> float | None:
-    """How many seconds to wait, None for ever."""
+    """Return a timeout as non-negative seconds, or None for no limit. Raises ClientError if it is not a number."""
     if timeout is None:
         return None
     if not is_number(timeout):
@@ -74,8 +78,10 @@ def parse_timeout(timeout: float | None) -> float | None:
 
 
 def parse_acquire_timeout(blocking: bool | float | None, timeout: float | None, default: float | None = None) -> float | None:
-    """How many seconds `acquire(blocking, timeout)` is to wait, None for ever: as `threading.Lock` means it, but that a number in
-    the first place is a timeout. `usual`: where neither says anything.
+    """Return how many seconds `acquire(blocking, timeout)` waits, or None for no limit.
+
+    The arguments mean what they mean for `threading.Lock`, except that a number as `blocking` is a timeout. `default` applies if
+    neither sets a limit. Raises ClientError if they contradict each other.
     """
     if blocking is False:
         if timeout not in (None, -1):

@@ -1,4 +1,4 @@
-"""Values of the user's own type in one node each: JSON, or the bare text or bytes where the type is `str` or `bytes`."""
+"""Serialization of the user's values: `str` and `bytes` are stored as they are, and all other types as JSON."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ T = TypeVar("T")
 
 
 class ValueCodec(Generic[T]):
+    """Encodes and decodes values of the type `kind`."""
+
     def __init__(self, kind: Any) -> None:
         self.kind = kind
 
     def encode(self, value: T) -> bytes:
-        """ClientError: JSON has no such value, or no node has room for it."""
+        """Encode a value for a znode. Raises ClientError if it is not serializable or exceeds the znode size limit."""
         data = self.encode_unbounded(value)
         if len(data) > VALUE_BYTES_MAX:
             raise ClientError(
@@ -26,7 +28,7 @@ class ValueCodec(Generic[T]):
         return data
 
     def encode_unbounded(self, value: T) -> bytes:
-        """The same, however long."""
+        """Encode a value without a size limit. Raises ClientError if it is not serializable."""
         if self.kind is str and isinstance(value, str):
             return value.encode()
         if self.kind is bytes and isinstance(value, bytes):
@@ -39,7 +41,7 @@ class ValueCodec(Generic[T]):
             ) from error
 
     def decode(self, data: bytes) -> T:
-        """msgspec.DecodeError: it does not fit the type."""
+        """Decode stored data. Raises msgspec.DecodeError if it does not match the type."""
         if self.kind is str:
             return data.decode("utf-8", "replace")  # type: ignore[return-value]
         if self.kind is bytes:

@@ -1,7 +1,7 @@
-"""Resource management: what runs where.
+"""Resource management: decides which task runs on which node.
 
-    scheduler/    state and events in, a plan with its reasons out; pure
-    whatif/       a recorded trace replayed under any policy, and what it shows
+    scheduler/   the scheduler, which turns events into a plan with reasons, without I/O
+    whatif/      replays a recorded trace under different policies and compares them
 
 Must not know: the log, other services.
 """

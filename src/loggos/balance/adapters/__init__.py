@@ -1,10 +1,14 @@
-"""A pool beneath well-known HTTP clients. Nothing is imported until it is asked for by name:
+"""Adapters that put a `Pool` underneath httpx and aiohttp. Each imports its library only when it is imported itself.
 
-from loggos.balance.adapters.httpx import AsyncBalancedTransport, BalancedTransport
-from loggos.balance.adapters.aiohttp import BalancedSession
+    from loggos.balance.adapters.httpx import AsyncBalancedTransport, BalancedTransport
+    from loggos.balance.adapters.aiohttp import BalancedSession
 
-http.py             what both share: which answers blame an end point, which requests may be sent again
-upload.py           bodies that are made while they are sent
-httpx_service.py    which requests are the pool's; aiohttp_route.py: how a session reaches an end point
-aiohttp_request.py  what a session gives for a request; aiohttp_websocket.py: websockets
+The other modules support these two:
+
+    http.py                which responses count as failures, and which requests may be retried
+    upload.py              streamed request bodies
+    httpx_service.py       which httpx requests go through the pool
+    aiohttp_route.py       how an aiohttp session connects to the chosen endpoint
+    aiohttp_request.py     the objects that the session's request methods return
+    aiohttp_websocket.py   WebSocket handshakes
 """

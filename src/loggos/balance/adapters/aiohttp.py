@@ -1,15 +1,8 @@
-"""A pool beneath aiohttp: a session that sends every request to the end point that the pool chooses.
+"""An aiohttp session that sends each request to the endpoint that a pool chooses.
 
-    async with BalancedSession(pool, "http://users") as session:
-        async with session.get("/42") as response:
-            print(await response.json())
+A real aiohttp session sends the request with its URL unchanged, and only the connection is redirected to the endpoint. So
+cookies, credentials, headers, certificates and redirects all refer to the service's name.
 
-aiohttp's own session sends, to the URL as it is; only the connections to the service go to the end point that was chosen. So
-cookies, credentials, headers, certificates and redirects are for the service's name, and URLs of other hosts go there, past the
-pool. `async with` gives aiohttp's own response; the lease ends with the block. `await session.get(…)` reads the whole answer
-first. Failed tries are repeated as adapters/http.py and the pool's plan say; a body is sent again only if it is bytes, text or
-JSON. Errors are aiohttp's: no end point is `ClientConnectionError`, a deadline `ServerTimeoutError`, with the pool's own error as
-the cause.
 Must not know: policies.
 """
 
@@ -44,14 +37,28 @@ if TYPE_CHECKING:
     from loggos.balance.pool.pool import Pool
 
 UNSENT = (aiohttp.ClientConnectorError,)
-WEBSOCKET = {"ws": "http", "wss": "https"}  # schemes that a URL may have for the same server
+WEBSOCKET = {"ws": "http", "wss": "https"}  # WebSocket scheme -> the HTTP scheme of the same server
 Key = Callable[[str, URL], bytes | None]
 
 
 class BalancedSession:
-    """`base_url`: scheme and name of the service. `session`: aiohttp's session that sends; by default one of its own, made with
-    `options` (headers, auth, cookies, …) and closed with this one. `key(method, url)`: for policies that hash. Arguments of
-    requests are aiohttp's. ConfigError: no such URL, or options for a session that is made already."""
+    """An aiohttp client session that balances the requests for one service over a `Pool`.
+
+        async with BalancedSession(pool, "http://users") as session:
+            async with session.get("/42") as response:
+                print(await response.json())
+
+    - `pool`: the endpoints of the service.
+    - `base_url`: the service's scheme and name. Requests for other origins bypass the pool.
+    - `session`: the `aiohttp.ClientSession` to send with. By default one is created, and closed with this object.
+    - `key`: a function `key(method, url)` that returns the hash key for hashing policies.
+    - `options`: arguments for the created session, such as `headers`, `auth` or `connector`.
+
+    Failed requests are retried according to the pool's `CallPlan`. A body is sent again only if it is bytes, text or JSON. Pool
+    errors are raised as aiohttp's, with the original as the cause: `ServerTimeoutError` for a deadline, otherwise
+    `ClientConnectionError`. The constructor raises `ConfigError` for an invalid `base_url`, or if both `session` and `options`
+    are given.
+    """
 
     def __init__(
         self, pool: Pool, base_url: str, session: aiohttp.ClientSession | None = None, *, key: Key | None = None, **options: Any
@@ -70,42 +77,53 @@ class BalancedSession:
 
     @property
     def session(self) -> aiohttp.ClientSession:
-        """aiohttp's session that sends, with its cookie jar and headers. In an event loop."""
+        """The underlying `aiohttp.ClientSession`, with its cookie jar and headers. Access it inside the event loop."""
         if self._session is None:
             self._session = aiohttp.ClientSession(**self._options)
         return self._session
 
     def request(self, method: str, url: str | URL, **arguments: Any) -> RequestContext:
-        """`async with` it, or await it. `url`: a path of the service, or a whole URL."""
+        """Prepare a request for `url`, which is a path of the service or an absolute URL. `arguments` are aiohttp's.
+
+        With `async with`, the response is streamed and counts as in flight until the block ends. With `await`, the whole body is
+        read first.
+        """
         return RequestContext(self, method.upper(), url, arguments)
 
     def get(self, url: str | URL, **arguments: Any) -> RequestContext:
+        """Prepare a GET request. See `request`."""
         return self.request("GET", url, **arguments)
 
     def head(self, url: str | URL, *, allow_redirects: bool = False, **arguments: Any) -> RequestContext:
+        """Prepare a HEAD request, which does not follow redirects by default. See `request`."""
         return self.request("HEAD", url, allow_redirects=allow_redirects, **arguments)
 
     def options(self, url: str | URL, **arguments: Any) -> RequestContext:
+        """Prepare an OPTIONS request. See `request`."""
         return self.request("OPTIONS", url, **arguments)
 
     def post(self, url: str | URL, **arguments: Any) -> RequestContext:
+        """Prepare a POST request. See `request`."""
         return self.request("POST", url, **arguments)
 
     def put(self, url: str | URL, **arguments: Any) -> RequestContext:
+        """Prepare a PUT request. See `request`."""
         return self.request("PUT", url, **arguments)
 
     def patch(self, url: str | URL, **arguments: Any) -> RequestContext:
+        """Prepare a PATCH request. See `request`."""
         return self.request("PATCH", url, **arguments)
 
     def delete(self, url: str | URL, **arguments: Any) -> RequestContext:
+        """Prepare a DELETE request. See `request`."""
         return self.request("DELETE", url, **arguments)
 
     def ws_connect(self, url: str | URL, **arguments: Any) -> WebSocketContext:
-        """A websocket: `async with` it, or await it. Its end point counts as busy with it until it is closed."""
+        """Open a WebSocket, with `async with` or `await`. It counts as a request in flight until it is closed."""
         return WebSocketContext(self, url, arguments)
 
     async def close(self) -> None:
-        """Closes its own aiohttp session; one that was given, and the pool, stay open."""
+        """Close the aiohttp session if this object created it. The pool and a session that was passed in stay open."""
         session, self._session = self._session, self._external_session
         if session is not None and session is not self._external_session:
             await session.close()
@@ -117,7 +135,7 @@ class BalancedSession:
         await self.close()
 
     async def send(self, method: str, given: str | URL, arguments: dict[str, Any]) -> tuple[aiohttp.ClientResponse, Lease | None]:
-        """The answer, its body unread, and the lease that must be closed with it; None: another host answered."""
+        """Internal: send a request. Return the unread response and its open lease, which is None if the pool was bypassed."""
         session = self.session
         url = self._absolute_url(given)
         if url is None or url.origin() != self._origin:
@@ -125,8 +143,8 @@ class BalancedSession:
         plan = self._plan(method, url, arguments)
         check = arguments.get("raise_for_status")
         check = session.raise_for_status if check is None else check
-        arguments = {**arguments, "raise_for_status": False}  # an answer is judged as one, and raised at the end
-        is_streamed = inspect.isasyncgen(arguments.get("data"))  # as it is sent, which happens once
+        arguments = {**arguments, "raise_for_status": False}  # classify the response first, and raise only for the final one
+        is_streamed = inspect.isasyncgen(arguments.get("data"))  # a generator can be sent only once
 
         async def send(lease: Lease) -> aiohttp.ClientResponse:
             upload = None
@@ -140,7 +158,7 @@ class BalancedSession:
                 if upload is not None:
                     upload.on_cancelled()
                 raise
-            except (ValueError, RuntimeError):  # a request that cannot be written, a session that is closed
+            except (ValueError, RuntimeError):  # an invalid request or a closed session
                 lease.given_up()
                 raise
             finally:
@@ -148,7 +166,7 @@ class BalancedSession:
 
         def classify(response: aiohttp.ClientResponse) -> Verdict:
             if response.history and response.url.origin() != self._origin:
-                return Verdict()  # redirected: another host's answer
+                return Verdict()  # redirected, so the response is from another host
             return verdict(response.status, response.headers, may_repeat=plan.idempotent)
 
         try:
@@ -167,7 +185,7 @@ class BalancedSession:
         return response, lease
 
     async def connect(self, given: str | URL, arguments: dict[str, Any]) -> aiohttp.ClientWebSocketResponse:
-        """The open websocket; its lease ends with its connection."""
+        """Internal: open a WebSocket whose lease ends when its connection closes."""
         url = self._absolute_url(given)
         if url is not None and url.scheme in WEBSOCKET:
             url = url.with_scheme(WEBSOCKET[url.scheme])
@@ -187,7 +205,7 @@ class BalancedSession:
         return opened.socket
 
     def _absolute_url(self, url: str | URL) -> URL | None:
-        """None: it is no URL, and aiohttp will say so."""
+        """Resolve `url` against the base URL. Return None if it is invalid, so that aiohttp reports the error."""
         try:
             return self._base.join(URL(url))
         except ValueError:
@@ -203,7 +221,7 @@ async def _discard(response: aiohttp.ClientResponse) -> None:
 
 
 def _translated(error: PoolError) -> aiohttp.ClientError:
-    """A pool's error as aiohttp's; the error of a try that the retry budget stopped is raised itself."""
+    """Convert a pool's error to aiohttp's. If the retry budget is exhausted, return the last attempt's own error."""
     if isinstance(error, BudgetExhaustedError) and isinstance(error.__cause__, aiohttp.ClientError):
         error.__cause__.add_note(str(error))
         return error.__cause__

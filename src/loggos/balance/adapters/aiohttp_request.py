@@ -1,6 +1,8 @@
-"""What a balanced session gives for a request: like aiohttp's, to be entered with `async with`, awaited, or made a task of.
+"""The objects that `BalancedSession`'s request methods return.
 
-Nothing is sent before. Must not know: pools.
+Like aiohttp's own, they support `async with`, `await` and `asyncio.create_task`. Nothing is sent before one of those.
+
+Must not know: pools.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ T = TypeVar("T")
 
 
 class LazyCoroutine(Coroutine[Any, Any, T]):
-    """Something that is not begun yet."""
+    """A coroutine that is created only when it is first run."""
 
     _running: Coroutine[Any, Any, T] | None = None
 
@@ -49,7 +51,7 @@ class LazyCoroutine(Coroutine[Any, Any, T]):
 
 
 class RequestContext(LazyCoroutine[aiohttp.ClientResponse]):
-    """Awaited, it gives the answer with its whole body."""
+    """A prepared request. `async with` streams the response, and `await` returns it with its body already read."""
 
     def __init__(self, session: BalancedSession, method: str, url: str | URL, arguments: dict[str, Any]) -> None:
         self._session = session
@@ -85,7 +87,7 @@ class RequestContext(LazyCoroutine[aiohttp.ClientResponse]):
 
 
 class WebSocketContext(LazyCoroutine[aiohttp.ClientWebSocketResponse]):
-    """A websocket."""
+    """A prepared WebSocket handshake. `async with` closes the socket at the end of the block."""
 
     def __init__(self, session: BalancedSession, url: str | URL, arguments: dict[str, Any]) -> None:
         self._session = session
@@ -105,9 +107,9 @@ class WebSocketContext(LazyCoroutine[aiohttp.ClientWebSocketResponse]):
 
 
 def _stream(body: bytes) -> aiohttp.StreamReader:
-    """The body once more, for those who read `response.content`."""
+    """Return a stream over a body that was already read, for callers that use `response.content`."""
     loop = asyncio.get_running_loop()
-    stream = aiohttp.StreamReader(BaseProtocol(loop), limit=len(body), loop=loop)  # so large that nothing waits for a reader
+    stream = aiohttp.StreamReader(BaseProtocol(loop), limit=len(body), loop=loop)  # large enough that flow control never pauses
     stream.feed_data(body)
     stream.feed_eof()
     return stream

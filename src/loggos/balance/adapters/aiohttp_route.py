@@ -1,8 +1,10 @@
-"""One try of an aiohttp session at one end point.
+"""Routes one attempt of an aiohttp request to one endpoint.
 
-The request keeps the service's URL, by which aiohttp finds cookies, credentials, the Host header and where a redirect leads. Only
-where it asks its connector for a connection to the service, the end point's address takes the place of the service's name; a
-certificate must still show the name. Must not know: pools, policies.
+The request keeps the service's URL, which aiohttp uses for cookies, credentials, the Host header and redirects. The endpoint's
+address replaces the service's name only while the connector is asked for a connection. The certificate must still match the
+service's name.
+
+Must not know: pools, policies.
 """
 
 from __future__ import annotations
@@ -23,8 +25,7 @@ if TYPE_CHECKING:
 
 
 def route_session(session: aiohttp.ClientSession, service: URL, lease: Lease) -> aiohttp.ClientSession:
-    """The session, for one request: it shares all with `session`, but connections to `service` go to the end point. To be
-    detached at the end."""
+    """Return a shallow copy of `session` whose connections to `service` go to the lease's endpoint. Detach it after use."""
     routed_session = copy.copy(session)
     if session.connector is not None:
         routed_session._connector = cast(aiohttp.BaseConnector, _RoutingConnector(session.connector, service, lease))
@@ -32,20 +33,20 @@ def route_session(session: aiohttp.ClientSession, service: URL, lease: Lease) ->
 
 
 def connection_of(routed_session: aiohttp.ClientSession) -> aiohttp.connector.Connection:
-    """The connection that a routed session had last."""
+    """Return the last connection that a routed session used."""
     connection: aiohttp.connector.Connection = cast(_RoutingConnector, routed_session.connector).connection
     return connection
 
 
 @lru_cache(POOL_ENDPOINTS_MAX)
 def _server(scheme: str, name: str) -> URL:
-    """The end point's own URL."""
+    """Return the URL of the endpoint `name`."""
     host, port = split_address(name)
     return URL.build(scheme=scheme, host=host, port=port)
 
 
 class _RoutingConnector:
-    """A connector, but for the way to the service."""
+    """Wraps a connector, and redirects connections for the service to the lease's endpoint."""
 
     def __init__(self, connector: aiohttp.BaseConnector, service: URL, lease: Lease) -> None:
         self._connector = connector
@@ -57,10 +58,10 @@ class _RoutingConnector:
         return getattr(self._connector, name)
 
     async def connect(self, req: aiohttp.ClientRequest, traces: list[Any], **limits: Any) -> Any:
-        """A connection for the request. One that waits for the connector's own limit has not met the end point."""
+        """Connect for `req`. A failure while waiting for the connector's own limit does not count against the endpoint."""
         url = req.url
         if url.origin() != self._service:
-            self._lease.succeeded()  # with a redirect; what comes of that is not its doing
+            self._lease.succeeded()  # the endpoint returned a redirect, and is not responsible for its target
             return await self._connector.connect(req, traces, **limits)
         server = _server(url.scheme, self._lease.endpoint.name)
         req.url = server if req.proxy is None else url.with_host(server.host or "").with_port(server.port)
@@ -76,12 +77,12 @@ class _RoutingConnector:
                 self._lease.given_up()
             raise
         finally:
-            if req.proxy is None:  # a proxy is told the address
+            if req.proxy is None:  # a proxy needs the endpoint's address in the URL
                 req.url = url
 
 
 class _QueueTrace:
-    """Hears, as aiohttp's traces do, whether a request waits for the connector's limit."""
+    """An aiohttp trace that records whether a request is waiting for the connector's connection limit."""
 
     waiting = False
 
@@ -96,4 +97,4 @@ class _QueueTrace:
 
 
 async def _ignore_event(*_: object) -> None:
-    """What else happens to a connection."""
+    """Ignore any other trace event."""

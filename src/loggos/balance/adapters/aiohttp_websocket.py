@@ -1,6 +1,6 @@
-"""One try to open a websocket at one end point. A refusal (an HTTP status) is an answer like any other, and judged as one.
+"""One attempt to open a WebSocket at one endpoint. A rejected handshake is classified like any other HTTP response.
 
-Must not know: how end points are chosen.
+Must not know: how endpoints are chosen.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class OpenWebSocket(NamedTuple):
-    """A websocket and what it runs on."""
+    """An open WebSocket and its underlying connection."""
 
     socket: aiohttp.ClientWebSocketResponse
     connection: aiohttp.connector.Connection
@@ -28,13 +28,13 @@ class OpenWebSocket(NamedTuple):
 async def open_socket(
     session: aiohttp.ClientSession, url: URL, arguments: dict[str, Any], lease: Lease
 ) -> OpenWebSocket | aiohttp.ClientResponseError:
-    """At the lease's end point; `url`: the service's. `arguments`: aiohttp's."""
+    """Open a WebSocket for the service's `url` at the lease's endpoint. A rejected handshake is returned, not raised."""
     routed_session = route_session(session, url.origin(), lease)
     try:
         return OpenWebSocket(await routed_session.ws_connect(url, **arguments), connection_of(routed_session))
     except aiohttp.ClientResponseError as rejection:
         return rejection
-    except (ValueError, RuntimeError):  # what cannot be sent, a session that is closed
+    except (ValueError, RuntimeError):  # an invalid request or a closed session
         lease.given_up()
         raise
     finally:
@@ -42,11 +42,11 @@ async def open_socket(
 
 
 def classify_handshake(result: OpenWebSocket | aiohttp.ClientResponseError) -> Verdict:
-    """What it says of the end point. Nothing was said yet that may not be said again."""
+    """Return the verdict on a handshake. It can always be retried, because no message has been sent yet."""
     return GOOD if isinstance(result, OpenWebSocket) else verdict(result.status, result.headers or {}, may_repeat=True)
 
 
 async def discard_handshake(result: OpenWebSocket | aiohttp.ClientResponseError) -> None:
-    """Lets go of one that is not used."""
+    """Close the WebSocket of an attempt whose result is not used."""
     if isinstance(result, OpenWebSocket):
         await result.socket.close()

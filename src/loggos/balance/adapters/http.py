@@ -1,9 +1,9 @@
-"""What HTTP says about end points and about sending again; shared by the adapters. Pure.
+"""The HTTP rules that the adapters share: which responses count as failures, and which requests may be retried.
 
-- A status of 500 and above speaks against the end point, a lower one does not.
-- 502, 503 and 504 mean that another end point may do better: such an answer is tried again where that is allowed.
-- `Retry-After` says how long not to send the request there again, in seconds or as a date (RFC 9110, section 10.2.3).
-- Methods that RFC 9110 calls idempotent may be sent again, others only if nothing of them was sent.
+- A status of 500 or above counts against the endpoint.
+- 502, 503 and 504 are retried at another endpoint, if the request may be repeated.
+- `Retry-After`, in seconds or as a date, delays a retry at the same endpoint (RFC 9110, section 10.2.3).
+- Idempotent methods may be repeated. Other requests are repeated only if nothing was sent.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from loggos.base.limits import HTTP_PLANS_KEPT
 
 IDEMPOTENT: Final = frozenset(("GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"))  # RFC 9110, section 9.2.2
 RETRIED: Final = frozenset((502, 503, 504))
-SECONDS_DIGITS_MAX: Final = 9  # of Retry-After: 30 years
+SECONDS_DIGITS_MAX: Final = 9  # for Retry-After: about 30 years
 MISSING: Final = "{library} is not installed, and {module} needs it: pip install 'loggos[balance]'"
 
 __all__ = ["HEADER", "IDEMPOTENT", "MISSING", "RETRIED", "planned", "verdict"]
@@ -29,16 +29,20 @@ __all__ = ["HEADER", "IDEMPOTENT", "MISSING", "RETRIED", "planned", "verdict"]
 
 @lru_cache(HTTP_PLANS_KEPT)
 def planned(plan: CallPlan, method: str, replayable: bool, unsent: tuple[type[BaseException], ...]) -> CallPlan:
-    """A pool's plan for one request: `idempotent` there is for every method, otherwise the method says it. What has a body that
-    cannot be read again is sent once. `unsent`: the client's errors that show that nothing was sent."""
+    """Return the pool's `plan` adapted to one HTTP request.
+
+    The request is idempotent if its `method` is, or if `plan.idempotent` says so for all methods. Unless its body is
+    `replayable`, it is sent only once. `unsent` lists the client's exceptions that prove that nothing was sent.
+    """
     idempotent = replayable and (plan.idempotent or method in IDEMPOTENT)
     return replace(plan, idempotent=idempotent, unsent=unsent if replayable else ())
 
 
 def verdict(status: int, headers: Mapping[str, str] | str | None = None, *, may_repeat: bool, load: str | None = None) -> Verdict:
-    """Judge an end point by its response. `headers` are looked up in lower case.
+    """Return the `Verdict` for an HTTP response: success, load report, and whether and when to retry.
 
-    In their place a caller may pass only the value of the header HEADER, or None, by position or as `load`.
+    `headers` is looked up with lower-case names. Instead, a caller may pass only the value of the load report header, or None, by
+    position or as `load`. `may_repeat` says whether the request may be sent again.
     """
     if headers is None or isinstance(headers, str):
         headers = {HEADER: value} if (value := headers or load) else {}
@@ -47,7 +51,7 @@ def verdict(status: int, headers: Mapping[str, str] | str | None = None, *, may_
 
 
 def _retry_after_s(headers: Mapping[str, str]) -> float:
-    """Seconds of `Retry-After`; 0: it is absent, over, or nonsense. A date is compared with the server's own `Date`."""
+    """Return `Retry-After` in seconds, or 0 if it is missing, past or invalid. A date is compared with the server's `Date`."""
     value = headers.get("retry-after", "").strip()
     if value.isascii() and value.isdigit():
         return float(value[:SECONDS_DIGITS_MAX])

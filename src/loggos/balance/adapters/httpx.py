@@ -1,14 +1,8 @@
-"""A pool beneath httpx: transports that send every request to the end point that the pool chooses.
+"""httpx transports that send each request to the endpoint that a pool chooses.
 
-    client = httpx.AsyncClient(transport=AsyncBalancedTransport(pool), base_url="http://users")
-    client = httpx.Client(transport=BalancedTransport(pool), base_url="http://users")
+The host in the URL is the service's name. It stays in the Host header and, with HTTPS, the certificate must match it. Requests
+and redirects for other hosts bypass the pool (httpx_service.py). A lease lasts until the response has been read or closed.
 
-The host of the URL is the service's name: it stays in the Host header and, with https, is what the certificate must show. Scheme
-and path are the request's. Redirects and URLs that lead to other hosts go there, past the pool (httpx_service.py). A lease lasts
-until the answer has been read or closed; deadlines of the plan hold until its head has come, httpx's own time-outs go on after
-that. Failed tries are repeated as adapters/http.py and the pool's plan say; a body that is a stream is sent once. Errors are
-httpx's, so that callers need not know of the pool: no end point is `ConnectError`, a deadline `PoolTimeout`, with the pool's own
-error as the cause.
 Must not know: policies.
 """
 
@@ -42,7 +36,7 @@ Key = Callable[[httpx.Request], bytes | None]
 
 
 class _BaseTransport:
-    """What both transports decide alike."""
+    """The logic that the synchronous and asynchronous transports share."""
 
     def __init__(self, pool: Pool, key: Key | None, service: str | None) -> None:
         self._pool = pool
@@ -58,7 +52,7 @@ class _BaseTransport:
         return lambda response: verdict(response.status_code, response.headers, may_repeat=plan.idempotent)
 
     def _addressed(self, request: httpx.Request, lease: Lease) -> httpx.Request:
-        """The same request to the end point."""
+        """Return a copy of `request` that is addressed to the lease's endpoint."""
         host, port = split_address(lease.endpoint.name)
         extensions = dict(request.extensions)
         if request.url.scheme == "https":
@@ -66,14 +60,14 @@ class _BaseTransport:
         return httpx.Request(
             request.method,
             request.url.copy_with(host=host, port=port),
-            headers=request.headers,  # Host among them: the service's name
+            headers=request.headers,  # includes Host, which stays the service's name
             stream=request.stream if isinstance(request.stream, httpx.ByteStream) else _Upload(request.stream, lease),
             extensions=extensions,
         )
 
 
 def _translated(error: PoolError, request: httpx.Request) -> httpx.TransportError:
-    """A pool's error as httpx's; the error of a try that the retry budget stopped is raised itself."""
+    """Convert a pool's error to httpx's. If the retry budget is exhausted, return the last attempt's own error."""
     if isinstance(error, BudgetExhaustedError) and isinstance(error.__cause__, httpx.TransportError):
         error.__cause__.add_note(str(error))
         return error.__cause__
@@ -83,7 +77,7 @@ def _translated(error: PoolError, request: httpx.Request) -> httpx.TransportErro
 
 
 class _Upload(httpx.AsyncByteStream, httpx.SyncByteStream):
-    """A body that the caller makes as it is sent."""
+    """A request body that the caller generates while it is being sent."""
 
     def __init__(self, stream: httpx.AsyncByteStream | httpx.SyncByteStream, lease: Lease) -> None:
         self._stream = stream
@@ -94,7 +88,7 @@ class _Upload(httpx.AsyncByteStream, httpx.SyncByteStream):
         try:
             async for chunk in self._upload.wrap(self._stream):
                 yield chunk
-        except asyncio.CancelledError:  # httpx reads no answer before the body was sent
+        except asyncio.CancelledError:  # httpx reads no response before the whole body is sent
             self._upload.on_cancelled()
             raise
 
@@ -104,7 +98,7 @@ class _Upload(httpx.AsyncByteStream, httpx.SyncByteStream):
 
 
 class _ProgressTrace:
-    """Hears httpx's trace of a request. Until there is any, the request waits for the client's own limit of connections."""
+    """An httpx trace callback. Before its first event, the request is waiting for the client's own connection limit."""
 
     def __init__(self, trace: Callable[[str, dict[str, Any]], Awaitable[None]] | None) -> None:
         self._trace = trace
@@ -117,10 +111,19 @@ class _ProgressTrace:
 
 
 class AsyncBalancedTransport(_BaseTransport, httpx.AsyncBaseTransport):
-    """For `httpx.AsyncClient`. `transport`: what sends (default: httpx's own); `key(request)`: for policies that hash; `service`:
-    scheme and name of what the pool stands for, such as "http://users" (default: what the first request names).
+    """A transport for `httpx.AsyncClient` that balances the requests for one service over a `Pool`.
 
-    Closing the client closes `transport`; the pool stays open, since others may share it.
+        client = httpx.AsyncClient(transport=AsyncBalancedTransport(pool), base_url="http://users")
+
+    - `pool`: the endpoints of the service. It stays open when the client is closed, so clients may share it.
+    - `transport`: the transport that sends, by default `httpx.AsyncHTTPTransport()`. Give TLS options and limits to it.
+    - `key`: a function `key(request)` that returns the hash key for hashing policies.
+    - `service`: the service's scheme and name, such as "http://users". By default it is taken from the first request. Requests
+      for other origins bypass the pool.
+
+    Failed requests are retried according to the pool's `CallPlan`, except that a streamed body is sent only once. The plan's
+    deadlines apply until the response headers arrive, and httpx's own timeouts also after that. Pool errors are raised as
+    httpx's, with the original as the cause: `PoolTimeout` for a deadline, otherwise `ConnectError`.
     """
 
     def __init__(
@@ -135,6 +138,7 @@ class AsyncBalancedTransport(_BaseTransport, httpx.AsyncBaseTransport):
         self._transport = transport if transport is not None else httpx.AsyncHTTPTransport()
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        """Send `request` to an endpoint of the pool, with retries, and return the response. httpx calls this."""
         if self._service.is_external(request):
             try:
                 return await self._transport.handle_async_request(request)
@@ -164,11 +168,12 @@ class AsyncBalancedTransport(_BaseTransport, httpx.AsyncBaseTransport):
         return response
 
     async def aclose(self) -> None:
+        """Close the underlying transport. The pool stays open."""
         await self._transport.aclose()
 
 
 class _AsyncBody(httpx.AsyncByteStream):
-    """The body of an answer; its end is the end of the lease."""
+    """A response body that ends its lease when it is closed or fails."""
 
     def __init__(self, stream: httpx.AsyncByteStream, lease: Lease) -> None:
         self._stream = stream
@@ -190,8 +195,11 @@ class _AsyncBody(httpx.AsyncByteStream):
 
 
 class BalancedTransport(_BaseTransport, httpx.BaseTransport):
-    """For `httpx.Client`; otherwise as `AsyncBalancedTransport`. The client's timeouts bound a try. ConfigError: the pool's plan
-    asks for what only asyncio can do."""
+    """A transport for `httpx.Client`. The arguments and behavior are those of `AsyncBalancedTransport`.
+
+    Only httpx's own timeouts limit an attempt. Raises `ConfigError` if the pool's plan has `try_timeout_s` or `hedge_after_s`,
+    which need asyncio.
+    """
 
     def __init__(
         self,
@@ -206,6 +214,7 @@ class BalancedTransport(_BaseTransport, httpx.BaseTransport):
         self._transport = transport if transport is not None else httpx.HTTPTransport()
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
+        """Send `request` to an endpoint of the pool, with retries, and return the response. httpx calls this."""
         if self._service.is_external(request):
             try:
                 return self._transport.handle_request(request)
@@ -226,11 +235,12 @@ class BalancedTransport(_BaseTransport, httpx.BaseTransport):
         return response
 
     def close(self) -> None:
+        """Close the underlying transport. The pool stays open."""
         self._transport.close()
 
 
 class _Body(httpx.SyncByteStream):
-    """The body of an answer; its end is the end of the lease."""
+    """A response body that ends its lease when it is closed or fails."""
 
     def __init__(self, stream: httpx.SyncByteStream, lease: Lease) -> None:
         self._stream = stream

@@ -1,11 +1,12 @@
-"""Which requests of an httpx client are for the service that a pool stands for; all others go where they point.
+"""Decides which requests of an httpx client go through the pool. All others are sent to the host in their URL.
 
-A transport sees one request after another, and not where it came from. But httpx hands a request's extensions on to the redirects
-that follow from it: a note there tells them from what the caller asked for.
+A transport cannot see whether a request is a redirect. But httpx copies a request's extensions to its redirects, so the original
+request is recorded there.
 
-- A redirect stays with the pool if scheme, host and port are the service's.
-- So does what the caller asks for, and names that exist nowhere else, unless the service was named by its owner.
-Must not know: how end points are chosen.
+- A request or redirect uses the pool if its scheme, host and port are the service's.
+- If no service was configured, a host name that the caller wrote and that DNS does not know also uses the pool.
+
+Must not know: how endpoints are chosen.
 """
 
 from __future__ import annotations
@@ -22,18 +23,21 @@ from loggos.base.errors import ConfigError
 if TYPE_CHECKING:
     from loggos.balance.pool.pool import Pool
 
-ORIGINAL_REQUEST: Final = "loggos.asked"  # the extension that holds the note
+ORIGINAL_REQUEST: Final = "loggos.asked"  # the name of the request extension
 
 
 class OriginalRequest(NamedTuple):
-    """What the caller asked for, and which service's requests go to the pool."""
+    """The URL that the caller requested, and the origin whose requests go through the pool."""
 
     url: httpx.URL
     service: str | None
 
 
 class ServiceMatcher:
-    """What `pool` stands for: `name`, such as "http://users", or what the first request names. ConfigError: no such name."""
+    """Recognizes requests for the service `name`, such as "http://users", or by default for the first request's origin.
+
+    Raises ConfigError if `name` is not an HTTP or HTTPS URL.
+    """
 
     def __init__(self, pool: Pool, name: str | None) -> None:
         self._pool = pool
@@ -41,7 +45,7 @@ class ServiceMatcher:
         self._origin = None if name is None else _origin(_checked(name))
 
     def is_external(self, request: httpx.Request) -> bool:
-        """Whether the request is for another server than the pool's."""
+        """Return whether the request is for another server than the pool's service."""
         original = request.extensions.get(ORIGINAL_REQUEST)
         if original is None:
             if self._origin is None and self._may_be_service(request.url):
@@ -50,7 +54,7 @@ class ServiceMatcher:
         return bool(_origin(request.url) != original.service)
 
     def adopts(self, request: httpx.Request, error: httpx.ConnectError) -> bool:
-        """Whether a host that could not be reached is another name of the service: the caller named it, and nobody knows it."""
+        """Return whether an unreachable host is another name for the service: the caller wrote it, and DNS does not know it."""
         original = request.extensions[ORIGINAL_REQUEST]
         if self._named or original.url != request.url or not _is_unknown_host(error):
             return False
@@ -58,7 +62,7 @@ class ServiceMatcher:
         return True
 
     def _may_be_service(self, url: httpx.URL) -> bool:
-        """Any name may be the service's. An address with a port means that very server, unless it is in the pool."""
+        """Return whether `url` can name the service. An IP address with a port means one server, unless that is in the pool."""
         members = self._pool.endpoints()
         if url.port is None or not _is_address(url.host) or not members:
             return True
@@ -86,7 +90,7 @@ def _is_address(host: str) -> bool:
 
 
 def _is_unknown_host(error: BaseException) -> bool:
-    """Whether the name service says that there is no such host. (That it cannot tell is another matter.)"""
+    """Return whether DNS reported that the host does not exist. A temporary DNS failure does not count."""
     cause: BaseException | None = error
     while cause is not None and not isinstance(cause, socket.gaierror):
         cause = cause.__cause__

@@ -1,4 +1,4 @@
-"""Bodies that a caller makes while they are sent. Where the caller fails at that, or is late, the end point has no part in it."""
+"""Streamed request bodies. If the caller's generator fails or is slow, that does not count against the endpoint."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ if TYPE_CHECKING:
 
 
 class StreamedBody:
-    """The parts of one body. An error in making one excuses the end point; `awaited`: the next one is not made yet."""
+    """Wraps the chunks of one request body, and abandons the lease if producing a chunk fails."""
 
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
         self.is_waiting_for_caller = False
 
     async def wrap(self, chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-        """The same parts."""
+        """Yield the same chunks, and record while the caller's generator is being awaited."""
         source = aiter(chunks)
         while True:
             self.is_waiting_for_caller = True
@@ -27,14 +27,15 @@ class StreamedBody:
                 self.is_waiting_for_caller = False
                 return
             except BaseException as error:
-                if isinstance(error, Exception):  # not where a client stops sending, since the server has answered or is gone
+                # not on cancellation, which also happens when the server has responded or is gone
+                if isinstance(error, Exception):
                     self._lease.given_up()
                 raise
             self.is_waiting_for_caller = False
             yield chunk
 
     def wrap_sync(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """The same, for threads."""
+        """Yield the same chunks from a synchronous generator."""
         source = iter(chunks)
         while True:
             try:
@@ -47,6 +48,6 @@ class StreamedBody:
             yield chunk
 
     def on_cancelled(self) -> None:
-        """The time for the request is over, or nobody wants it any more."""
+        """Handle a timeout or cancellation. If the caller's generator was being awaited, the endpoint is not at fault."""
         if self.is_waiting_for_caller:
             self._lease.given_up()

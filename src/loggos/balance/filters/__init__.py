@@ -1,11 +1,11 @@
-"""Who may be chosen now, and with which weight. Pure and composable: end points and a time in, end points out.
+"""Filters decide which endpoints are eligible, and with which weight. They do no I/O and can be chained.
 
-filter.py       the seam, and `FilterChain`
-health.py       marks of the owner; `PanicThreshold`: with too few healthy end points, health is ignored
-outliers.py     end points that fail more than others are left out for a while
-breakers.py     a circuit breaker for each end point
-slow_start.py   end points that are new get little at first
-zone.py         the local zone first, the rest by capacity
+filter.py       the `Filter` interface, and `FilterChain`
+health.py       health as set by the owner, and the panic threshold
+outliers.py     outlier ejection: excludes endpoints that fail more than the others
+breakers.py     a circuit breaker for each endpoint
+slow_start.py   lowers the weight of new endpoints
+zone.py         zone-aware routing
 """
 
 from loggos.balance.filters.breakers import Breakers

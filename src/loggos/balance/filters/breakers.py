@@ -1,6 +1,6 @@
-"""A circuit breaker for each end point: an open one is not chosen; half open, it gets a few requests to try.
+"""A filter with one circuit breaker per endpoint.
 
-Put after the panic threshold, not inside it: when every breaker is open there is nobody to send to, and callers fail at once.
+It is applied after the panic threshold, not within it, so that requests fail immediately when all breakers are open.
 """
 
 from __future__ import annotations
@@ -14,14 +14,17 @@ from loggos.balance.types import Endpoint
 
 
 class Breakers(Filter):
-    """Lets through whose breaker allows a request. `make` gives a closed breaker for a new end point."""
+    """Excludes each endpoint whose circuit breaker is open. Pass it as `Pool(breakers=Breakers())`.
+
+    `make` creates the breaker of a new endpoint, for example `lambda: Breaker(open_s=10)`.
+    """
 
     def __init__(self, make: Callable[[], Breaker] = Breaker) -> None:
         self._make = make
         self._breakers: dict[str, Breaker] = {}
 
     def state(self, name: str) -> BreakerState:
-        """Of one end point. KeyError: there is none of that name."""
+        """Return the state of an endpoint's breaker. Raises `KeyError` for an unknown endpoint."""
         return self._breakers[name].state
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:

@@ -1,9 +1,7 @@
-"""The seam of a filter, and filters in a row.
+"""The `Filter` interface, and a chain of filters.
 
-Rules:
-- The answer is a part of what came in, in its order; an end point may come out with another weight (slow start).
-- The owner asks again when something it told a filter returned True, when the end points changed, or at `changes_at_s`. Until
-  then the answer stands, so that a pick costs nothing here.
+A filter returns a subset of its input in the same order, possibly with other weights. The owner caches the result until the
+endpoints change, `started` or `finished` returns True, or `changes_at_s` is reached. So filters cost nothing per pick.
 """
 
 from __future__ import annotations
@@ -16,31 +14,33 @@ from loggos.balance.types import Endpoint
 
 
 class Filter(ABC):
-    """Lets some end points through."""
+    """Selects the endpoints that are eligible for requests."""
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:  # noqa: B027
-        """These are all end points from now on. What is known of those that stay is kept."""
+        """Replace the list of all endpoints, keeping the state of those that remain."""
 
     @abstractmethod
     def apply(self, endpoints: Sequence[Endpoint], now_s: float) -> tuple[Endpoint, ...]:
-        """Those of `endpoints` that may be chosen now."""
+        """Return those of `endpoints` that are eligible at `now_s`."""
 
     def changes_at_s(self) -> float:
-        """When the last answer may be out of date though nothing happens; infinity: never."""
+        """Return the time at which the last result of `apply` expires, or infinity if it does not."""
         return inf
 
     def started(self, name: str, now_s: float) -> bool:
-        """A request was sent there. True: the answer may be another one now."""
+        """Record that a request was sent to the endpoint `name`. Return True if the result of `apply` may have changed."""
         return False
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None) -> bool:
-        """It ended `latency_s` after it was sent, well or not; `ok` None: it was given up, which says nothing of the server.
-        True: the answer may be another one now."""
+        """Record that a request ended after `latency_s`. Return True if the result of `apply` may have changed.
+
+        `ok` is whether it succeeded, or None if it was abandoned.
+        """
         return False
 
 
 class FilterChain(Filter):
-    """Filters in a row, each on what the one before let through."""
+    """Applies several filters in order, each to the result of the previous one."""
 
     def __init__(self, filters: Sequence[Filter]) -> None:
         self._filters = tuple(filters)

@@ -1,10 +1,9 @@
-"""Health as its owner marks it, and the panic threshold.
+"""Endpoint health as set by the owner, and the panic threshold.
 
-Health checks, drains and maintenance are the owner's: it marks end points, nobody is ill by default. If few are left, sending
-everything to them would bring them down as well, and a check that is itself broken would empty the pool: below the panic
-threshold health is ignored.
+Endpoints are healthy until the owner marks them otherwise. If only a few are healthy, sending all traffic to them would overload
+them too, and a broken health check would empty the pool. So below the panic threshold, health is ignored.
 
-Source of the threshold: Envoy, "Panic threshold" (healthy_panic_threshold, 50 %).
+Source: Envoy, "Panic threshold" (healthy_panic_threshold, 50 %).
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from loggos.balance.types import Endpoint
 
 
 class HealthFilter(Filter):
-    """Lets through whoever is not marked ill."""
+    """Excludes the endpoints that are marked unhealthy."""
 
     def __init__(self) -> None:
         self._unhealthy: dict[str, None] = {}
 
     def set_health(self, name: str, healthy: bool) -> bool:
-        """True: that is news."""
+        """Set an endpoint's health, and return whether it changed."""
         if healthy == (name not in self._unhealthy):
             return False
         if healthy:
@@ -40,13 +39,13 @@ class HealthFilter(Filter):
 
 
 class PanicThreshold(FilterChain):
-    """What its filters let through; everybody, if that is less than `below` of them. 0: never everybody."""
+    """Applies its filters, but returns all endpoints if fewer than the fraction `below` would remain. 0 disables that."""
 
     def __init__(self, filters: Sequence[Filter], *, below: float = 0.5) -> None:
         check_between("below", below, 0, 1)
         super().__init__(filters)
         self._below = below
-        self.panicking = False  # as of the last answer
+        self.panicking = False  # as of the last `apply`
 
     def apply(self, endpoints: Sequence[Endpoint], now_s: float) -> tuple[Endpoint, ...]:
         eligible = super().apply(endpoints, now_s)

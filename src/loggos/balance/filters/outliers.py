@@ -1,9 +1,4 @@
-"""Outlier ejection: an end point that fails while others do not is left out for a while.
-
-Two signs: `consecutive` failures in a row, at once; and, every `interval_s`, a share of successes below mean - k × standard
-deviation of all end points that had `requests_min` requests in the interval, if there are `hosts_min` of them.
-An end point is out for `base_s` × the number of times it was ejected, `longest_s` at most; an interval without ejection takes one
-time off that number. Never more than `share_max` of all end points are out (rounded down), however bad they are.
+"""Outlier ejection: temporarily excludes an endpoint that fails while the others do not.
 
 Source: Envoy, "Outlier detection" (consecutive_5xx, success_rate_stdev_factor, base_ejection_time, max_ejection_percent).
 """
@@ -19,20 +14,32 @@ from loggos.balance.types import Endpoint
 
 
 class _EndpointStats:
-    """How one end point did."""
+    """The recent results and the ejection state of one endpoint."""
 
     __slots__ = ("ejected_until_s", "ejections", "failures_in_a_row", "requests", "successes")
 
     def __init__(self) -> None:
         self.failures_in_a_row = 0
-        self.requests = 0  # in this interval
+        self.requests = 0  # in the current interval
         self.successes = 0
-        self.ejections = 0  # the multiplier of the next ejection, less one
-        self.ejected_until_s = -inf  # -inf: not ejected
+        self.ejections = 0  # the multiplier of the next ejection time, minus one
+        self.ejected_until_s = -inf  # -inf while not ejected
 
 
 class OutlierEjection(Filter):
-    """Leaves out who fails more than others. Times in seconds."""
+    """Passive health checking: ejects endpoints that fail more than the others. A `Pool` uses it by default.
+
+    - `consecutive`: this many failures in a row eject an endpoint immediately.
+    - `interval_s`: how often success rates are compared, in seconds.
+    - `deviations`: an endpoint is ejected if its success rate is more than this many standard deviations below the mean.
+    - `requests_min` and `hosts_min`: only endpoints with `requests_min` requests in the interval are compared, and only if there
+      are at least `hosts_min` of them.
+    - `base_s` and `longest_s`: an ejection lasts `base_s` seconds times the endpoint's number of ejections, and at most
+      `longest_s`. Each interval without an ejection lowers that number by one.
+    - `share_max`: the largest fraction of the endpoints that may be ejected at once, rounded down.
+
+    Raises `ConfigError` if an argument is out of range.
+    """
 
     def __init__(
         self,
@@ -61,13 +68,13 @@ class OutlierEjection(Filter):
         self._sweep_at_s = -inf
 
     def ejected(self) -> tuple[str, ...]:
-        """Who is out."""
+        """Return the names of the ejected endpoints."""
         return tuple(name for name, record in self._records.items() if record.ejected_until_s > -inf)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         self._records = {endpoint.name: self._records.get(endpoint.name) or _EndpointStats() for endpoint in endpoints}
         out = sorted((self._records[name].ejected_until_s, name) for name in self.ejected())
-        for _, name in out[: max(0, len(out) - self._ejections_max())]:  # fewer end points: those back soonest are back now
+        for _, name in out[: max(0, len(out) - self._ejections_max())]:  # the pool shrank: end the ejections that expire first
             _uneject(self._records[name])
 
     def apply(self, endpoints: Sequence[Endpoint], now_s: float) -> tuple[Endpoint, ...]:
@@ -95,7 +102,7 @@ class OutlierEjection(Filter):
         return record.failures_in_a_row >= self._consecutive and self._eject(record, now_s)
 
     def _ejections_max(self) -> int:
-        """How many may be out."""
+        """Return how many endpoints may be ejected at once."""
         return int(self._share_max * len(self._records))
 
     def _eject(self, record: _EndpointStats, now_s: float) -> bool:
@@ -106,7 +113,7 @@ class OutlierEjection(Filter):
         return True
 
     def _sweep(self, now_s: float) -> None:
-        """The end of an interval: judge success rates, forgive, and begin to count anew."""
+        """End an interval: lower the ejection counts, eject success rate outliers, and reset the counters."""
         first = self._sweep_at_s == -inf
         self._sweep_at_s = now_s + self._interval_s
         if first:
@@ -120,7 +127,7 @@ class OutlierEjection(Filter):
             record.requests = record.successes = 0
 
     def _success_rate_outliers(self) -> list[_EndpointStats]:
-        """Whose success rate is below mean - k × deviation; the worst first."""
+        """Return the endpoints whose success rate is too far below the mean, worst first."""
         eligible = [record for record in self._records.values() if record.requests >= self._requests_min]
         if len(eligible) < self._hosts_min:
             return []

@@ -1,8 +1,6 @@
-"""Slow start: an end point that is new, or well again, gets a small weight at first, which grows to its full one in `window_s`.
+"""Slow start: the weight of a new or recovered endpoint grows gradually to its full value.
 
-weight × max(`least`, (age / window) ** (1 / `aggression`)): in a straight line with aggression 1, quicker at first above it. The
-end points of the first answer are taken for warm: it is the balancer that is new then, not they. Weights grow in `steps` steps,
-so that views stay the same for a while. Policies that ignore weights, and hashing ones that keep a table, ignore this.
+The weights change in steps, so that the policies' cached tables stay valid in between.
 
 Source: Envoy, "Slow start mode" (slow_start_window, aggression, min_weight_percent).
 """
@@ -19,7 +17,16 @@ from loggos.balance.types import Endpoint
 
 
 class SlowStart(Filter):
-    """Lets everybody through, the new ones with less weight."""
+    """Ramps up the weight of a new or recovered endpoint. Pass it as `Pool(slow_start=SlowStart(30.0))`.
+
+    - `window_s`: the seconds until the endpoint has its full weight.
+    - `aggression`: the weight is multiplied by (age / window_s) ** (1 / aggression). 1 is linear, and more starts faster.
+    - `least`: the smallest fraction of the full weight.
+    - `steps`: the number of steps in which the weight grows.
+
+    The pool's initial endpoints start at full weight. Slow start has no effect on policies that ignore weights or that hash into
+    a table. Raises `ConfigError` if an argument is out of range.
+    """
 
     def __init__(self, window_s: float, *, aggression: float = 1.0, least: float = 0.1, steps: int = 20) -> None:
         check_above("window_s", window_s, 0)
@@ -29,7 +36,7 @@ class SlowStart(Filter):
         check_integer("steps", steps, 1)
         self._window_s, self._power, self._least = window_s, 1 / aggression, least
         self._step_s = window_s / steps
-        self._since_s: dict[str, float] = {}  # of those in the last answer
+        self._since_s: dict[str, float] = {}  # since when each endpoint has been eligible
         self._changes_at_s = inf
 
     def apply(self, endpoints: Sequence[Endpoint], now_s: float) -> tuple[Endpoint, ...]:

@@ -1,11 +1,10 @@
-"""Zone awareness: requests stay in their zone as far as its end points can carry them; what is too much spills to the others.
+"""Zone-aware routing: requests stay in the client's zone as far as its capacity allows, and the rest spills over.
 
-A zone can carry its share of all weights. If that is at least its share of all clients, everything stays. If not, the part
-capacity / demand stays, and the rest goes to zones in proportion to what they can carry beyond their own clients. So no zone gets
-more than its share of the whole. Where the clients are is told (`clients`), or taken to be the same number in every zone.
-Below `endpoints_min` end points zones are ignored: too few to spread evenly.
+A zone's capacity is its share of the total weight, and its demand is its share of the clients. If capacity covers demand, all
+requests stay local. Otherwise the fraction capacity / demand stays, and the rest goes to other zones in proportion to their spare
+capacity. So no zone gets more than its share.
 
-The answer is a split, not a filter: which part a request goes to is a matter of chance, drawn per request by the owner.
+The result is a split rather than a subset: the owner draws one of its parts at random for each request.
 
 Source: Envoy, "Zone aware routing" (min_cluster_size, local and upstream percentages, residual capacity).
 """
@@ -18,21 +17,24 @@ from typing import Final, NamedTuple
 from loggos.balance.policies.validation import check_at_least, check_integer
 from loggos.balance.types import Endpoint
 
-ROUNDING: Final = 1e-9  # a zone that lacks less than this of its demand lacks nothing
+ROUNDING: Final = 1e-9  # a smaller shortfall of capacity is a rounding error
 
 
 class ZoneSplit(NamedTuple):
-    """This share of the requests goes to one of these end points."""
+    """A group of endpoints, and the fraction of the requests that goes to it."""
 
     share: float
     endpoints: tuple[Endpoint, ...]
 
 
 class ZoneAware:
-    """Splits end points for a client in `zone`.
+    """Prefers endpoints in the client's own zone, as far as their capacity allows. Pass it as `Pool(zones=ZoneAware("a"))`.
 
-    clients          how many clients (in any unit) each zone has; None: the same in each zone of the end points
-    endpoints_min    with fewer, zones are ignored
+    - `zone`: the client's zone, which is compared with `Endpoint.zone`.
+    - `clients`: the number of clients in each zone, in any unit. By default all zones that have endpoints count equally.
+    - `endpoints_min`: with fewer eligible endpoints than this, zones are ignored.
+
+    Raises `ConfigError` if a number is negative.
     """
 
     def __init__(self, zone: str, *, clients: Mapping[str, float] | None = None, endpoints_min: int = 6) -> None:
@@ -45,11 +47,13 @@ class ZoneAware:
         self._zones: tuple[str, ...] = ()
 
     def update(self, endpoints: Sequence[Endpoint]) -> None:
-        """These are all end points, well or not: their zones are where clients are, unless that was told."""
+        """Record the zones of all endpoints, healthy or not. Without `clients`, these are assumed to be the clients' zones."""
         self._zones = tuple(dict.fromkeys(endpoint.zone for endpoint in endpoints))
 
     def split(self, endpoints: Sequence[Endpoint]) -> tuple[ZoneSplit, ...]:
-        """Parts whose shares sum to 1, the local one first; one part of all end points where zones do not matter."""
+        """Split the eligible endpoints into groups whose shares sum to 1, the local one first. If zones do not apply, there is
+        one.
+        """
         members: dict[str, list[Endpoint]] = {}
         for endpoint in endpoints:
             members.setdefault(endpoint.zone, []).append(endpoint)
@@ -70,7 +74,7 @@ class ZoneAware:
         return (ZoneSplit(kept, tuple(local)), *spilled)
 
     def _demand(self, zone: str | None = None) -> float:
-        """The share of all clients that is in a zone; the local one by default."""
+        """Return the fraction of all clients that is in `zone`, by default the local zone."""
         zone = self._zone if zone is None else zone
         if self._clients is None:
             return (zone in self._zones) / max(1, len(self._zones))

@@ -1,10 +1,10 @@
-"""Whether a request may be sent, sent again, or sent twice. Pure: times are arguments, in seconds of any monotonic clock.
+"""Guards decide whether a request may be sent, retried or hedged. They do no I/O, and times are monotonic seconds.
 
-retry_budget.py        retries: a share of the requests, and a few per second
-breaker.py       closed, open, half open
-hedging.py       when a second copy is worth sending, within a budget
-concurrency.py   how many requests may be on their way at once, learnt from latency
-deadline.py      the time by which an answer must be there, carried down
+retry_budget.py   limits retries to a fraction of the requests
+breaker.py        the circuit breaker
+hedging.py        when to send a second copy of a slow request
+concurrency.py    adaptive limits on the requests in flight
+deadline.py       deadlines and their propagation
 """
 
 from loggos.balance.guards.breaker import Breaker

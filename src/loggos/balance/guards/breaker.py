@@ -1,14 +1,14 @@
-"""The circuit breaker: who fails too often is left alone for a while, then tried with a few requests.
+"""The circuit breaker: an endpoint that fails too often gets no requests for a while, and then a few trial requests.
 
-    CLOSED     → OPEN       the last `window` requests hold `share` failures or more, and there were `requests_min` at least
-    OPEN       → HALF_OPEN  at the first question after `open_s` (doubled with each opening in a row, up to `longest_s`)
-    HALF_OPEN  → CLOSED     all of `trials` requests succeeded
-    HALF_OPEN  → OPEN       one failed
+    CLOSED     → OPEN       at least `share` of the last `window` requests failed, and there were at least `requests_min`
+    OPEN       → HALF_OPEN  at the first `allows` after `open_s`, which doubles with each reopening up to `longest_s`
+    HALF_OPEN  → CLOSED     all `trials` requests succeeded
+    HALF_OPEN  → OPEN       one of them failed
 
-Half open, no more than `trials` requests are let through. A request that was sent before the breaker opened and ends later says
-nothing about the server of today: it is no trial. A trial that was given up frees its place.
+While half open, at most `trials` requests are allowed. A request that was sent before the breaker opened is not a trial, because
+it does not reflect the server's current state. An abandoned trial frees its slot.
 
-Sources: Nygard, "Release It!", chapter 5; states and names as in resilience4j's CircuitBreaker.
+Sources: Nygard, "Release It!", chapter 5; the states are those of resilience4j's CircuitBreaker.
 """
 
 from __future__ import annotations
@@ -21,13 +21,23 @@ from loggos.balance.policies.validation import check_above, check_at_least, chec
 
 
 class BreakerState(Enum):
+    """The state of a circuit breaker."""
+
     CLOSED = "closed"
     OPEN = "open"
     HALF_OPEN = "half open"
 
 
 class Breaker:
-    """One circuit breaker. Ask `allows`, tell `started` and `finished`."""
+    """A circuit breaker for one endpoint. `Breakers` creates one for each endpoint of a pool.
+
+    - `window`, `share` and `requests_min`: the breaker opens when at least the fraction `share` of the last `window` requests
+      failed, provided that there were at least `requests_min`.
+    - `open_s` and `longest_s`: it stays open for `open_s` seconds. The time doubles with each reopening, up to `longest_s`.
+    - `trials`: it then lets this many requests through, and closes if all of them succeed.
+
+    Raises `ConfigError` if an argument is out of range.
+    """
 
     def __init__(
         self,
@@ -50,14 +60,14 @@ class Breaker:
         self._open_s, self._longest_s = open_s, longest_s
         self._results: deque[bool] = deque(maxlen=window)
         self._failures = 0
-        self._openings = 0  # in a row
-        self._trial_from_s = inf  # requests sent from here on are trials
+        self._openings = 0  # since the breaker was last closed
+        self._trial_from_s = inf  # requests sent after this time are trials
         self._trials_started = self._trials_passed = 0
         self.state = BreakerState.CLOSED
-        self.opens_until_s = -inf  # while OPEN: when it may be tried again
+        self.opens_until_s = -inf  # while OPEN: when trials may start
 
     def allows(self, now_s: float) -> bool:
-        """Whether a request may be sent now. An open breaker whose time is over turns half open."""
+        """Return whether a request may be sent. An open breaker becomes half open once its time has passed."""
         if self.state is BreakerState.OPEN and now_s >= self.opens_until_s:
             self.state = BreakerState.HALF_OPEN
             self._trials_started = self._trials_passed = 0
@@ -66,15 +76,17 @@ class Breaker:
         return self.state is BreakerState.CLOSED
 
     def started(self, now_s: float) -> bool:
-        """A request was sent. True: `allows` may say something else now."""
+        """Record that a request was sent. Return True if the result of `allows` may have changed."""
         if self.state is not BreakerState.HALF_OPEN:
             return False
         self._trials_started += 1
         return True
 
     def finished(self, now_s: float, latency_s: float, ok: bool | None) -> bool:
-        """It ended, `latency_s` after it was sent; `ok` None: it was given up, which says nothing. True: `allows` may say
-        something else now."""
+        """Record that a request ended after `latency_s`. Return True if the result of `allows` may have changed.
+
+        `ok` is whether it succeeded, or None if it was abandoned.
+        """
         if self.state is BreakerState.CLOSED:
             return ok is not None and self._count(now_s, ok)
         if self.state is BreakerState.OPEN or now_s - latency_s < self._trial_from_s:
@@ -105,7 +117,8 @@ class Breaker:
         self._openings = min(self._openings + 1, 64)
         self.state = BreakerState.OPEN
         self.opens_until_s = now_s + stays_s
-        # Between any request sent before and any sent after: half way, so that no rounding of a subtraction confuses them.
+        # No request is sent while the breaker is open, so the midpoint separates old requests from trials despite rounding
+        # errors.
         self._trial_from_s = now_s + stays_s / 2
 
     def _close(self) -> None:

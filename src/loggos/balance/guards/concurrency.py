@@ -1,15 +1,9 @@
-"""How many requests may be on their way at once, learnt from what they take: too many only wait in queues.
+"""Adaptive concurrency limits. Beyond some number of requests in flight, further requests only wait in queues.
 
-- `AimdLimit`: one more for each good answer while the limit is nearly used, a tenth less for each failure or late answer.
-- `GradientLimit`: latency without queues is measured first, and again every `every_s`, by lowering the limit to `least` for
-  `quiet_samples` answers. From then on the limit is multiplied, window by window, by that latency over the present one, plus a
-  square root of it for a short queue. A long overload cannot teach it that queues are normal, as it does limits that follow an
-  average; the price is a short dip now and then.
+Neither limit grows while less than half of it is used, because latency then reveals nothing about the limit.
 
-While less than half of a limit is used it does not grow: latency says nothing about it then.
-
-Sources: AIMD as in Netflix concurrency-limits (AIMDLimit: decrease 0.9); Envoy, "Adaptive concurrency", gradient controller
-(buffer 25 %, windows of 100 ms, minRTT from 50 requests every 60 s at concurrency 3, gradient 0.5 to 2, headroom a square root).
+Sources: Netflix concurrency-limits (AIMDLimit, decrease 0.9); Envoy, "Adaptive concurrency", gradient controller (buffer 25 %,
+windows of 100 ms, minRTT from 50 requests every 60 s at concurrency 3, gradient 0.5 to 2, square root headroom).
 """
 
 from __future__ import annotations
@@ -22,7 +16,7 @@ from loggos.base import limits
 
 
 class ConcurrencyLimit(ABC):
-    """A bound on requests on their way."""
+    """A limit on the number of requests in flight, which stays between `least` and `most`."""
 
     def __init__(self, initial: int, least: int, most: int) -> None:
         check_integer("least", least, 1)
@@ -33,23 +27,28 @@ class ConcurrencyLimit(ABC):
 
     @property
     def limit(self) -> int:
-        """Requests that may be on their way now."""
+        """The number of requests that may currently be in flight."""
         return int(self._limit)
 
     def allows(self, in_flight: int) -> bool:
-        """Whether one more may be sent beside those on their way."""
+        """Return whether another request may be sent while `in_flight` are outstanding."""
         return in_flight < int(self._limit)
 
     @abstractmethod
     def finished(self, now_s: float, latency_s: float, ok: bool, in_flight: int) -> None:
-        """A request ended; `in_flight`: how many were on their way with it."""
+        """Adapt the limit to a request that ended after `latency_s`. `in_flight` includes that request."""
 
     def _set(self, limit: float) -> None:
         self._limit = min(max(limit, float(self._least)), float(self._most))
 
 
 class AimdLimit(ConcurrencyLimit):
-    """Additive increase, multiplicative decrease. `late_s`: an answer later than this counts as a failure."""
+    """A concurrency limit with additive increase and multiplicative decrease. Pass it as `Pool(limit=...)`.
+
+    Each success raises the limit by one while at least half of it is used. Each failure, and each response slower than `late_s`
+    seconds, multiplies it by `decrease`. It starts at `initial` and stays between `least` and `most`. Raises `ConfigError` if an
+    argument is out of range.
+    """
 
     def __init__(self, *, late_s: float, initial: int = 20, least: int = 1, most: int = 1_000, decrease: float = 0.9) -> None:
         check_above("late_s", late_s, 0)
@@ -65,13 +64,19 @@ class AimdLimit(ConcurrencyLimit):
 
 
 class GradientLimit(ConcurrencyLimit):
-    """Follows the ratio of latency without queues to present latency, both medians.
+    """A concurrency limit that follows the ratio of baseline latency to current latency. Pass it as `Pool(limit=...)`.
 
-    initial        where it begins once the first latency without queues is known
-    least          the limit while that is measured
-    buffer         latency may be this share longer before the limit falls
-    window_s, samples_min   a window ends after this time, with this many answers at least
-    every_s, quiet_samples  how often latency without queues is measured, and from how many answers
+    After each window the limit is multiplied by that ratio of medians, and its square root is added as headroom. The baseline is
+    measured periodically at low concurrency. That causes a brief dip in throughput, but unlike a moving average it does not drift
+    upward during a long overload.
+
+    - `initial`: the limit after the first baseline measurement.
+    - `least` and `most`: the bounds of the limit. The baseline is measured at `least`.
+    - `buffer`: the fraction by which latency may exceed the baseline before the limit falls.
+    - `window_s` and `samples_min`: a window lasts at least this many seconds and this many responses.
+    - `every_s` and `quiet_samples`: the baseline is measured every `every_s` seconds, from `quiet_samples` responses.
+
+    Raises `ConfigError` if an argument is out of range.
     """
 
     def __init__(
@@ -96,15 +101,15 @@ class GradientLimit(ConcurrencyLimit):
         self._every_s, self._quiet_samples = every_s, quiet_samples
         self._samples: list[float] = []
         self._window_ends_s = inf
-        self._baseline_s = 0.0  # latency without queues; 0: not known yet
+        self._baseline_s = 0.0  # the latency without queueing; 0 until it is measured
         self._measures_at_s = inf
-        self._measuring_since_s = -inf  # inf: not measuring
+        self._measuring_since_s = -inf  # inf while not measuring
         self._resumes_at = float(initial)
         self._limit = float(least)
 
     def finished(self, now_s: float, latency_s: float, ok: bool, in_flight: int) -> None:
         if not ok and latency_s <= self._baseline_s:
-            return  # a quick refusal says nothing of queues; a time-out does
+            return  # a fast failure says nothing about queueing, unlike a timeout
         if self._measuring_since_s < inf:
             self._measure_baseline(now_s, latency_s)
         elif now_s >= self._measures_at_s:
@@ -115,7 +120,7 @@ class GradientLimit(ConcurrencyLimit):
             self._adjust_limit(now_s, latency_s, in_flight)
 
     def _measure_baseline(self, now_s: float, latency_s: float) -> None:
-        """Takes answers to requests that were sent since the limit was lowered."""
+        """Sample the baseline latency, using only requests that were sent after the limit was lowered."""
         if now_s - latency_s < self._measuring_since_s:
             return
         self._samples.append(latency_s)

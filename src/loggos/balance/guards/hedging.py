@@ -1,10 +1,9 @@
-"""Hedging: a second copy of a request that is later than most, to another end point; the first answer counts.
+"""Hedging: a request that is slower than most is also sent to another endpoint, and the first response wins.
 
-The delay is a quantile of the latencies seen lately, so about 1 - quantile of the requests are late enough; the budget bounds the
-copies when suddenly all are. Only for requests that may be done twice. There is no delay, so no hedging, before `samples_min`
-latencies were seen.
+The delay is a quantile of recent latencies, so about 1 - quantile of the requests are hedged. A budget limits the copies when all
+requests suddenly become slow. Only idempotent requests may be hedged.
 
-Source: Dean, Barroso, "The tail at scale", CACM 2013, "Hedged requests".
+Source: Dean and Barroso, "The tail at scale", CACM 2013, "Hedged requests".
 """
 
 from __future__ import annotations
@@ -16,11 +15,14 @@ from loggos.base import limits
 
 
 class Hedging:
-    """When to send a second copy, and whether.
+    """The delay and budget for hedged requests. Pass it as `Pool(hedging=...)`, and enable hedging with `hedge_after_s`.
 
-    quantile      of the latencies of answers that were good
-    share         copies per request, at the most; `per_s_min` per second are allowed besides
-    delay_min_s   no copy is sent earlier
+    - `quantile`: with `hedge_after_s="auto"`, the delay is this quantile of the latencies of recent successful requests.
+    - `samples_min`: there is no automatic delay until this many latencies are known.
+    - `delay_min_s`: the smallest automatic delay, in seconds.
+    - `share` and `per_s_min`: the budget, in hedges per request plus hedges per second.
+
+    Raises `ConfigError` if an argument is out of range.
     """
 
     def __init__(
@@ -36,23 +38,23 @@ class Hedging:
         check_integer("samples_min", samples_min, 1, limits.LATENCIES_KEPT)
         check_at_least("delay_min_s", delay_min_s, 0)
         self._quantile, self._samples_min, self._delay_min_s = quantile, samples_min, delay_min_s
-        self.latencies = WindowQuantile(limits.LATENCIES_KEPT)  # of good answers; who has them anyway may add to it
+        self.latencies = WindowQuantile(limits.LATENCIES_KEPT)  # of successful requests; the balancer adds to it directly
         self._budget = RetryBudget(share=share, per_s_min=per_s_min)
 
     def request(self, now_s: float) -> None:
-        """A request was sent for the first time."""
+        """Record the first attempt of a request, which adds to the budget."""
         self._budget.request(now_s)
 
     def answered(self, latency_s: float) -> None:
-        """A good answer came."""
+        """Record the latency of a successful request, in seconds."""
         self.latencies.add(latency_s)
 
     def delay_s(self) -> float | None:
-        """How long to wait for an answer before the copy is sent; None: not known yet, send none."""
+        """Return how many seconds to wait before hedging, or None if there are too few samples."""
         if len(self.latencies) < self._samples_min:
             return None
         return max(self._delay_min_s, self.latencies.quantile(self._quantile))
 
     def take(self, now_s: float) -> bool:
-        """Takes one copy from the budget. False: send none."""
+        """Take one hedge from the budget, and return whether one was available."""
         return self._budget.take(now_s)

@@ -1,10 +1,10 @@
-"""The retry budget: retries are a share of the requests, plus a few per second so that quiet clients can retry at all.
+"""The retry budget: retries are limited to a fraction of the requests, plus a few per second for quiet clients.
 
-Retries per request (three each, say) multiply the load exactly when servers are overloaded; a budget adds `share` at the most. At
-every grant: retries in the last `window_s` <= share × requests in the last `window_s` + per_s_min × window_s. The window moves in
-tenths of itself.
+A fixed number of retries per request multiplies the load exactly when servers are overloaded. A budget bounds the increase.
+Whenever a retry is granted, retries <= share × requests + per_s_min × window_s holds for the last `window_s`. The window slides
+in tenths of its length.
 
-Source: Finagle, RetryBudget (percentCanRetry 0.2, minRetriesPerSec 10, ttl 10 s); Linkerd has the same.
+Source: Finagle's RetryBudget (percentCanRetry 0.2, minRetriesPerSec 10, ttl 10 s), which Linkerd also uses.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ SLICES: Final = 10
 
 
 class WindowCount:
-    """How many there were in the last `window_s`, in slices of a tenth."""
+    """Counts the events of the last `window_s` seconds, in ten slices."""
 
     def __init__(self, window_s: float) -> None:
         self._slice_s = window_s / SLICES
@@ -27,11 +27,13 @@ class WindowCount:
         self._slice = 0
 
     def add(self, now_s: float) -> None:
+        """Count one event."""
         self._advance(now_s)
         self._counts[self._slice % SLICES] += 1
         self._total += 1
 
     def total(self, now_s: float) -> int:
+        """Return the number of events in the window."""
         self._advance(now_s)
         return self._total
 
@@ -47,11 +49,13 @@ class WindowCount:
 
 
 class RetryBudget:
-    """What may be sent again.
+    """Limits retries, so that they cannot multiply the load on a failing service. A `Pool` has one by default.
 
-    share        retries per request
-    per_s_min    retries per second that are allowed besides
-    window_s     over which both are counted
+    - `share`: the number of retries allowed per request.
+    - `per_s_min`: the number of retries per second allowed in addition.
+    - `window_s`: the sliding window over which both are counted, in seconds.
+
+    Raises `ConfigError` if an argument is out of range.
     """
 
     def __init__(self, *, share: float = 0.2, per_s_min: float = 10.0, window_s: float = 10.0) -> None:
@@ -64,15 +68,15 @@ class RetryBudget:
         self._retries = WindowCount(window_s)
 
     def request(self, now_s: float) -> None:
-        """A request was sent for the first time."""
+        """Record the first attempt of a request, which adds to the budget."""
         self._requests.add(now_s)
 
     def left(self, now_s: float) -> float:
-        """Retries that would be granted now."""
+        """Return the number of retries that the budget currently allows."""
         return max(0.0, self._share * self._requests.total(now_s) + self._reserve - self._retries.total(now_s))
 
     def take(self, now_s: float) -> bool:
-        """Takes one retry. False: there is none, do not send again."""
+        """Take one retry from the budget, and return whether one was available."""
         if self.left(now_s) < 1:
             return False
         self._retries.add(now_s)

@@ -1,11 +1,13 @@
-"""What a server says of its own load: middleware for ASGI and WSGI applications.
+"""Middleware with which ASGI and WSGI servers report their load to clients.
 
-    meter.py      requests in flight, and how long requests take at that level; pure
-    header.py     a Report as the reply header `endpoint-load-metrics` (ORCA), and back; pure
-    asgi.py       `ReportLoadASGI`: measures, adds the header, answers probes without entering the application
-    wsgi.py       `ReportLoadWSGI`: the same for WSGI
+    meter.py    measures requests in flight and the expected latency
+    header.py   formats and parses the ORCA response header `endpoint-load-metrics`
+    asgi.py     `ReportLoadASGI`, which adds the header and answers probes
+    wsgi.py     `ReportLoadWSGI`, the same for WSGI
 
-The adapters of a pool read the header with every answer; a pool's prober asks the probe path. Must not know: pools, policies.
+A pool's adapters read the header from every response, and `HttpProbe` requests the probe path.
+
+Must not know: pools, policies.
 """
 
 from __future__ import annotations

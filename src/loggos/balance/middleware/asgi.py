@@ -1,12 +1,9 @@
-"""Load reports for an ASGI 3 application (Starlette, FastAPI, Django, Quart, …).
+"""Load reports for an ASGI 3 application, such as one built with Starlette, FastAPI, Django or Quart.
 
-    app = ReportLoadASGI(app)
+A request is in flight from its arrival until the application returns, fails or is cancelled. Time spent waiting for the client to
+send the body or to read the response does not count as latency.
 
-Every HTTP answer gets the header `endpoint-load-metrics` (header.py). GET and HEAD of the probe path are answered here, without
-entering the application and without being counted; everything that is not HTTP (lifespan, websocket) passes through uncounted.
-A request is in flight from its arrival until the application has returned from it, also when it fails or is cancelled. Time that
-the application waits for the client, to send the body or to take the answer, is no latency of the server.
-Must not know: pools, policies. Source: ASGI specification, HTTP connection scope.
+Must not know: pools, policies. Source: the ASGI specification, HTTP connection scope.
 """
 
 from __future__ import annotations
@@ -30,15 +27,22 @@ _HEADER: Final = HEADER.encode("ascii")
 
 
 def probe_body(report: Report) -> bytes:
-    """What a person or a monitoring system reads at the probe path."""
+    """Return the JSON body of the probe path, for people and monitoring systems."""
     return json.dumps({"in_flight": report.in_flight, "latency_s": round(report.latency_s, 9)}).encode("ascii") + b"\n"
 
 
 class ReportLoadASGI:
-    """`app` with load reports. `probe_path=None`: probes go to the application like everything else.
+    """ASGI middleware that adds the load report header `endpoint-load-metrics` to every HTTP response.
 
-    `drain()` makes probes answer 503 from now on, so that health checks of pools take this server out of rotation while it
-    finishes what it has.
+        app = ReportLoadASGI(app)
+
+    - `app`: the application to wrap.
+    - `probe_path`: GET and HEAD requests for this path are answered with the load report, without calling the application and
+      without being counted. None disables that.
+    - `meter`: the `LoadMeter` to use, by default a new one.
+    - `clock`: returns monotonic time in seconds.
+
+    Lifespan and WebSocket connections pass through and are not counted.
     """
 
     def __init__(
@@ -56,6 +60,7 @@ class ReportLoadASGI:
         self.draining = False
 
     def drain(self) -> None:
+        """Make the probe path return 503, so that health checks take this server out of rotation. Requests are still served."""
         self.draining = True
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -67,7 +72,7 @@ class ReportLoadASGI:
             await self._serve(scope, receive, send)
 
     def _is_probe(self, scope: Scope) -> bool:
-        """`path` holds the prefix that the application is served under, `root_path`; some servers leave it out."""
+        """Return whether the request is for the probe path. Only some servers include `root_path` in `path`."""
         path, root = scope["path"], scope.get("root_path", "").rstrip("/")
         return self._probe_path is not None and path in (self._probe_path, root + self._probe_path)
 
@@ -78,7 +83,7 @@ class ReportLoadASGI:
             nonlocal waited_s
             before_s = self._clock()
             message = await receive()
-            if message["type"] == "http.request":  # to hear that the client left, applications wait beside their work
+            if message["type"] == "http.request":  # a wait for `http.disconnect` runs concurrently with the real work
                 waited_s += self._clock() - before_s
             return message
 

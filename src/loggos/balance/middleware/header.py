@@ -1,12 +1,12 @@
-"""A Report as a reply header, and back: the text form of ORCA's load reports, which Envoy knows too.
+"""Formats and parses load reports in ORCA's text format, which Envoy also reads.
 
     endpoint-load-metrics: TEXT named_metrics.in_flight=3, named_metrics.latency_s=0.0125
 
-`in_flight`: requests the server is working on, without the one whose answer carries the header. `latency_s`: seconds it expects a
-request to take that arrives now. Metrics that others add to the header are skipped; the JSON form is read too. What cannot be
-read is no report, never an error: a server that says nonsense is still a server.
-Source: Open Request Cost Aggregation; Envoy's header `endpoint-load-metrics` with the prefixes TEXT and JSON, and the names of
-`OrcaLoadReport`.
+`in_flight` counts the server's requests, except the one whose response carries the header. `latency_s` is the expected latency of
+a request that arrives now. The parser also accepts the JSON format and ignores other metrics. A malformed header counts as no
+report and is never an error, because the response itself is still valid.
+
+Source: Open Request Cost Aggregation; Envoy's header `endpoint-load-metrics` and the field names of `OrcaLoadReport`.
 """
 
 from __future__ import annotations
@@ -20,19 +20,22 @@ from loggos.balance.types import Report
 from loggos.base.limits import LOAD_HEADER_BYTES_MAX
 
 HEADER: Final = "endpoint-load-metrics"
-PROBE_PATH: Final = "/-/load"  # what the middleware answers itself, unless told otherwise
+PROBE_PATH: Final = "/-/load"  # the default path at which the middleware answers probes
 _PREFIX: Final = "named_metrics."
 _IN_FLIGHT: Final = "in_flight"
 _LATENCY: Final = "latency_s"
 
 
 def render_report(report: Report) -> str:
-    """The header's value."""
+    """Return `report` as the value of the `endpoint-load-metrics` header."""
     return f"TEXT {_PREFIX}{_IN_FLIGHT}={report.in_flight}, {_PREFIX}{_LATENCY}={report.latency_s:.6g}"
 
 
 def parse_report(value: str | None) -> Report | None:
-    """The Report in a header's value; None where there is none that can be used (both metrics, finite, not negative)."""
+    """Return the `Report` in a value of the `endpoint-load-metrics` header, in the TEXT or JSON format.
+
+    Returns None, and never raises, unless both metrics are present, finite and not negative.
+    """
     if value is None or len(value) > LOAD_HEADER_BYTES_MAX:
         return None
     form, _, rest = value.strip().partition(" ")
@@ -46,7 +49,7 @@ def parse_report(value: str | None) -> Report | None:
 
 
 def _from_text(rest: str) -> dict[str, float]:
-    """`named_metrics.a=1, named_metrics.b=2`."""
+    """Parse `named_metrics.a=1, named_metrics.b=2`."""
     metrics = {}
     for pair in rest.split(","):
         name, _, number = pair.strip().partition("=")
@@ -59,7 +62,7 @@ def _from_text(rest: str) -> dict[str, float]:
 
 
 def _from_json(rest: str) -> dict[str, float]:
-    """`{"named_metrics": {"a": 1, "b": 2}}`."""
+    """Parse `{"named_metrics": {"a": 1, "b": 2}}`."""
     try:
         document = json.loads(rest)
     except (ValueError, RecursionError):

@@ -1,11 +1,9 @@
-"""A server's own load: requests in flight, and the latency that a request must expect that arrives now.
+"""Measures a server's own load: the requests in flight, and the expected latency of the next request.
 
-Every request is tagged with the number of others in flight when it arrived. When it ends, its latency is filed under that number.
-The estimate is the median of what was filed recently under the present number of requests in flight, or under the nearest number
-that has recent samples: it moves with the load at once, where an average over time would lag behind it.
+Each latency is recorded under the number of other requests that were in flight at its arrival. The estimate is the median of the
+recent samples for the current number, or for the nearest number that has any. So it follows a change of load immediately, whereas
+a moving average would lag. Memory is bounded by METER_LEVELS_MAX × METER_SAMPLES_MAX.
 
-Rules: pure, time is an argument (seconds of one monotonic clock); not thread-safe, its owner holds a lock where threads share it;
-memory is bounded (METER_LEVELS_MAX × METER_SAMPLES_MAX).
 Source: Wydrowski et al., "Load is not what you should balance: Introducing Prequal" (NSDI 2024), section 4.
 """
 
@@ -21,23 +19,27 @@ from loggos.base.limits import METER_LEVELS_MAX, METER_SAMPLES_MAX, METER_WINDOW
 class RequestTicket(NamedTuple):
     """One request in flight."""
 
-    level: int  # others in flight when it arrived
+    level: int  # the number of other requests in flight at its arrival
     started_s: float
 
     def without(self, waited_s: float, now_s: float) -> RequestTicket:
-        """As if it had arrived later: `waited_s` of its time until now were the client's."""
+        """Return a ticket whose latency excludes `waited_s` seconds that were spent waiting for the client."""
         return self._replace(started_s=min(self.started_s + waited_s, now_s))
 
 
 class LatencySample(NamedTuple):
-    """One request that ended."""
+    """The latency of one completed request."""
 
     ended_s: float
     latency_s: float
 
 
 class LoadMeter:
-    """`started` and `finished` around every request; `report` at any time."""
+    """Measures a server's load. Call `started` and `finished` around every request, and `report` at any time.
+
+    Samples expire after `window_s` seconds, and at most `samples` are kept per concurrency level. Times are seconds of one
+    monotonic clock. The meter is not thread-safe.
+    """
 
     def __init__(self, *, window_s: float = METER_WINDOW_S, samples: int = METER_SAMPLES_MAX) -> None:
         assert window_s > 0 and samples > 0
@@ -49,16 +51,17 @@ class LoadMeter:
 
     @property
     def in_flight(self) -> int:
+        """The number of requests in flight."""
         return self._in_flight
 
     def started(self, now_s: float) -> RequestTicket:
-        """A request has arrived. Hand the ticket to `finished` exactly once."""
+        """Record the arrival of a request. Return a ticket, which must be passed to `finished` exactly once."""
         ticket = RequestTicket(min(self._in_flight, METER_LEVELS_MAX), now_s)
         self._in_flight += 1
         return ticket
 
     def finished(self, ticket: RequestTicket, now_s: float) -> None:
-        """It has been answered, or has failed."""
+        """Record that the request with this ticket has completed or failed."""
         assert self._in_flight > 0, "a request ended that never started"
         self._in_flight -= 1
         self._latest = LatencySample(now_s, now_s - ticket.started_s)
@@ -68,9 +71,9 @@ class LoadMeter:
         level.append(self._latest)
 
     def report(self, now_s: float, *, besides: int = 0) -> Report:
-        """The load now, without `besides` of the requests in flight (1: the one whose answer carries the report).
+        """Return the current load. Its `latency_s` is 0.0 until a request has completed.
 
-        `latency_s` is 0.0 until a first request has ended.
+        `besides` requests are not counted. Pass 1 to exclude the request whose response carries the report.
         """
         in_flight = max(self._in_flight - besides, 0)
         return Report(in_flight, self._latency_s(in_flight, now_s))
@@ -81,7 +84,7 @@ class LoadMeter:
             del self._levels[number]
         if not self._levels:
             return self._latest.latency_s if self._latest is not None else 0.0
-        nearest = min(self._levels, key=lambda number: (abs(number - in_flight), -number))  # of two, the busier one
+        nearest = min(self._levels, key=lambda number: (abs(number - in_flight), -number))  # a tie goes to the higher level
         recent = sorted(sample.latency_s for sample in self._levels[nearest] if sample.ended_s >= oldest_s)
         middle = len(recent) // 2
         return recent[middle] if len(recent) % 2 else (recent[middle - 1] + recent[middle]) / 2

@@ -1,11 +1,8 @@
-"""Load reports for a WSGI application (Flask, Django, Pyramid, …).
+"""Load reports for a WSGI application, such as one built with Flask, Django or Pyramid.
 
-    app = ReportLoadWSGI(app)
+A request is in flight until the application raises or the server closes the response, which PEP 3333 requires even if the client
+has disconnected. The time spent sending the response does not count as latency.
 
-The same header and the same probe path as asgi.py. A request is in flight from its arrival until the server has closed the answer
-(PEP 3333: `close()` is called also when the client went away), or the application has raised. Its latency is the time that the
-application takes for it, not that of sending. Threads share one meter under a
-lock; processes do not: a server that forks workers reports the load of the worker that answers.
 Must not know: pools, policies. Source: PEP 3333.
 """
 
@@ -24,12 +21,18 @@ if TYPE_CHECKING:
     from types import TracebackType
     from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
-    OnClose = Callable[[float], None]  # told how many seconds the server spent on sending
+    OnClose = Callable[[float], None]  # receives the seconds that the server spent sending
     ExcInfo = tuple[type[BaseException], BaseException, TracebackType] | tuple[None, None, None] | None
 
 
 class ReportLoadWSGI:
-    """`app` with load reports; arguments and `drain` as in `ReportLoadASGI`."""
+    """WSGI middleware that adds the load report header `endpoint-load-metrics` to every response.
+
+        app = ReportLoadWSGI(app)
+
+    The arguments are those of `ReportLoadASGI`. Threads share one meter, but processes do not: a server with several worker
+    processes reports the load of the one that responds.
+    """
 
     def __init__(
         self,
@@ -47,11 +50,12 @@ class ReportLoadWSGI:
         self.draining = False
 
     def drain(self) -> None:
+        """Make the probe path return 503, so that health checks take this server out of rotation. Requests are still served."""
         self.draining = True
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
         method = environ.get("REQUEST_METHOD", "GET")
-        path = environ.get("PATH_INFO", "")  # below SCRIPT_NAME, the prefix that the application is served under
+        path = environ.get("PATH_INFO", "")  # excludes SCRIPT_NAME, the prefix under which the application is mounted
         if self._probe_path in (path, environ.get("SCRIPT_NAME", "") + path) and method in ("GET", "HEAD"):
             return self._answer_probe(method, start_response)
 
@@ -93,19 +97,22 @@ class ReportLoadWSGI:
 
 
 def _wrap_response(body: Iterable[bytes], file_wrapper: object, on_close: OnClose, clock: Callable[[], float]) -> Iterable[bytes]:
-    """The application's answer, which tells once that it is over: when the server closes it. It shows the server what the
-    application's own would: its length, where it has one, and a file as the very object that the server knows how to send."""
+    """Wrap the response so that `on_close` is called once, when the server closes it.
+
+    The server's optimizations keep working: a sized body keeps its length, and a file wrapper stays the same object.
+    """
     if hasattr(body, "read") or (isinstance(file_wrapper, type) and isinstance(body, file_wrapper)):
         try:
-            body.close = _CloseHook(body, on_close, clock).close  # type: ignore[attr-defined]  # as wsgiref's own wrapper has it
+            # wsgiref's own wrapper does the same
+            body.close = _CloseHook(body, on_close, clock).close  # type: ignore[attr-defined]
         except AttributeError:
-            on_close(0.0)  # an object that takes no attributes: its sending cannot be seen
+            on_close(0.0)  # the object accepts no attributes, so its closing cannot be observed
         return body
     return _SizedResponse(body, on_close, clock) if hasattr(body, "__len__") else _TimedResponse(body, on_close, clock)
 
 
 class _CloseHook:
-    """`close` of an answer, and the end of its request. From here on the server sends, and the application has no more to do."""
+    """Ends the request when the response is closed. All time since the application returned counts as sending."""
 
     def __init__(self, body: Iterable[bytes], on_close: OnClose, clock: Callable[[], float]) -> None:
         self._close: Callable[[], object] | None = getattr(body, "close", None)
@@ -128,7 +135,7 @@ class _CloseHook:
 
 
 class _TimedResponse(_CloseHook):
-    """An answer of unknown length, whose parts the application makes one after another."""
+    """A response that the application generates chunk by chunk. Only the time between chunks counts as sending."""
 
     def __init__(self, body: Iterable[bytes], on_close: OnClose, clock: Callable[[], float]) -> None:
         super().__init__(body, on_close, clock)
@@ -148,7 +155,7 @@ class _TimedResponse(_CloseHook):
 
 
 class _SizedResponse(_TimedResponse):
-    """A list, as a rule: of one part, its length is that of the answer."""
+    """A response with a length, usually a list. Servers derive Content-Length from a list of one chunk."""
 
     def __len__(self) -> int:
-        return len(self._body)  # type: ignore[arg-type]  # made for such bodies only
+        return len(self._body)  # type: ignore[arg-type]  # used only for sized bodies

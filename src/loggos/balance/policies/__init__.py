@@ -1,15 +1,15 @@
-"""Who gets the next request. Pure: time is an argument, chance comes from dice that are handed in.
+"""Load balancing policies, which choose the endpoint for each request. Time and randomness are passed in.
 
-    round_robin.py     round robin, smooth weighted round robin
-    random_choice.py     random, weighted random
-    least_load.py   power of d choices, least request
-    peak_ewma.py    peak EWMA
-    prequal.py      Prequal
-    hashing.py      stable hashes, bounded load; ring.py, maglev.py, rendezvous.py
-    subset.py       any of these among a subset of the end points
-    views.py        what policies keep per view and per end point; quantile.py, validation.py: small things they share
+    round_robin.py     round robin and smooth weighted round robin
+    random_choice.py   random and weighted random
+    least_load.py      power of two choices and least request
+    peak_ewma.py       peak EWMA
+    prequal.py         Prequal
+    hashing.py         stable hashes and bounded load, for ring.py, maglev.py and rendezvous.py
+    subset.py          restricts any policy to a subset of the endpoints
+    views.py           the caches and load counters that policies share; also quantile.py and validation.py
 
-`make` builds one by name; `POLICIES` says which there are.
+`POLICIES` maps names to classes, and `make` creates a policy by name.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ POLICIES: Final[dict[str, type[Policy]]] = {
 
 
 def options(name: str) -> dict[str, object]:
-    """The options of a policy, with their defaults. ConfigError: there is no such policy."""
+    """Return the options of the policy `name` with their default values. Raises `ConfigError` for an unknown policy."""
     if name not in POLICIES:
         raise ConfigError(f"no load balancing policy {name!r}: there is {', '.join(POLICIES)}")
     parameters = inspect.signature(POLICIES[name]).parameters.values()
@@ -52,7 +52,7 @@ def options(name: str) -> dict[str, object]:
 
 
 def make(name: str, rng: Dice, **chosen: object) -> Policy:
-    """A policy by its name. ConfigError: no such policy or option (with those there are), or a value out of its range."""
+    """Create the policy `name` with the given options. Raises ConfigError for an unknown name or option, or a bad value."""
     known = options(name)
     for option in chosen:
         if option not in known:

@@ -1,11 +1,11 @@
-"""Hashes that are the same in every process and on every machine, and what all hashing policies share.
+"""Hash functions that are stable across processes and hosts, and the base class of consistent hashing policies.
 
-A key goes to the same end point wherever it is asked, as long as the end points are the same; their order does not matter. A key
-whose end point may not be chosen now goes on along its own way (`_way`), so only the keys of that end point move, and spread.
+All clients with the same set of endpoints map a key to the same one, whatever the order of their lists. If a key's endpoint is
+not eligible, the key continues along its own probe order. So only that endpoint's keys move, and they spread over the others.
 
-Bounded load (`c`): an end point that would get more than c × its share of all requests on their way is passed over, so a hot key
-cannot drown its server. The bound is ceil(c × total × weight / all weights), the new request counted in the total: with equal
-weights ceil(c × mean). While every end point may be chosen there is always one below its bound.
+Bounded load keeps a hot key from overloading its server. An endpoint is skipped if it already has ceil(c × total × weight / total
+weight) requests in flight, where the total includes the new request. With equal weights that is ceil(c × mean). Some endpoint is
+always below its bound.
 
 Source: Mirrokni, Thorup, Zadimoghaddam, "Consistent hashing with bounded loads", SODA 2018 (arXiv 1608.01350).
 """
@@ -26,21 +26,21 @@ MASK: Final = (1 << 64) - 1
 
 
 def stable_hash(data: bytes) -> int:
-    """64 bits."""
+    """Return a 64-bit hash of `data` that is the same in every process."""
     return int.from_bytes(hashlib.blake2b(data, digest_size=8).digest(), "big")
 
 
 def mix(left: int, right: int) -> int:
-    """64 bits out of two hashes; cheap, since one is made for every pair of key and end point (multipliers: SplitMix64)."""
+    """Combine two hashes into 64 bits with SplitMix64's multipliers. It runs per key and endpoint, so it must be cheap."""
     value = ((left ^ right) * 0xBF58476D1CE4E5B9) & MASK
     value = ((value ^ (value >> 31)) * 0x94D049BB133111EB) & MASK
     return value ^ (value >> 32)
 
 
 class HashingPolicy(Policy):
-    """A key's way over the end points, and the bound on their load. Those who inherit say what the way is.
+    """Consistent hashing with bounded load. Subclasses define the order in which a key tries the endpoints.
 
-    Weights are those of the last `update`; a view that changes them (slow start) does not move keys.
+    Tables use the weights of the last `update`, so slow start does not move keys.
     """
 
     def __init__(self, rng: Dice, c: float | None) -> None:
@@ -55,12 +55,14 @@ class HashingPolicy(Policy):
 
     @abstractmethod
     def _build(self, endpoints: tuple[Endpoint, ...]) -> None:
-        """Makes the tables for `endpoints`, which are sorted by name and at least one. ConfigError: no table holds them; the old
-        one stays."""
+        """Build the tables for `endpoints`, which are sorted by name and not empty.
+
+        Raises ConfigError, and keeps the old tables, if the endpoints do not fit.
+        """
 
     @abstractmethod
     def _probe_order(self, key_hash: int) -> Iterable[int]:
-        """Places in `_endpoints`, the key's own first. Every place comes sooner or later, some again and again."""
+        """Yield indexes into `_endpoints`, starting with the key's owner. Every index appears eventually, and may repeat."""
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         ordered = tuple(sorted(endpoints, key=lambda endpoint: endpoint.name))

@@ -1,11 +1,12 @@
 """Policies that compare load: power of d choices, and least request.
 
-Power of d choices draws d end points and takes the less loaded: nearly as good as knowing everyone, and balancers that share
-servers do not all run to the same one. With weights, end points are drawn in proportion to them and compared by load per weight.
-Least request looks at everyone, and takes one of the least loaded by chance.
+Power of d choices samples d endpoints and takes the least loaded. That is almost as good as comparing all, and balancers that
+share servers do not all pick the same one. With weights, endpoints are sampled in proportion to their weight and compared by load
+per weight. Least request compares all endpoints and breaks ties at random.
 
-Load is what this balancer has on its way (`local`), or what the backend says of itself (`reported`), corrected by what this
-balancer sent and got back since. A report fades towards the local count, so that an end point that was busy once is tried again.
+Load is either this balancer's own requests in flight (`local`), or the server's report adjusted by the requests that this
+balancer has sent and completed since (`reported`). A report decays toward the local count, so an endpoint that was once busy is
+tried again.
 
 Sources: Mitzenmacher 2001 (the supermarket model); Envoy's least request balancer (active_request_bias, weights over load).
 """
@@ -26,7 +27,7 @@ View = tuple[list[AnyLoad], list[float] | None]
 
 
 class PowerOfChoices(Policy, Generic[AnyLoad]):
-    """Draws `d` end points, takes the one of the least cost per weight. What a cost is, is told by those who inherit."""
+    """Samples `d` endpoints and picks the one with the lowest cost per weight. Subclasses define the cost."""
 
     def __init__(self, rng: Dice, load_table: LoadTable[AnyLoad], d: int) -> None:
         check_choices(d)
@@ -37,7 +38,7 @@ class PowerOfChoices(Policy, Generic[AnyLoad]):
 
     @abstractmethod
     def _cost(self, load: AnyLoad, now_s: float) -> float:
-        """What a request costs that goes there now; more than 0 wherever end points of unequal weight are compared."""
+        """Return the cost of sending a request to this endpoint. It must be positive for weights to have an effect."""
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         self._loads.update(endpoints)
@@ -70,7 +71,7 @@ class PowerOfChoices(Policy, Generic[AnyLoad]):
 
 
 class ReportedLoad(Load):
-    """A load with what the backend said last, and what this balancer sent less what it got back since."""
+    """An endpoint's last reported load, and this balancer's net number of requests sent since then."""
 
     __slots__ = ("reported", "reported_at_s", "sent_since")
 
@@ -81,10 +82,11 @@ class ReportedLoad(Load):
         self.sent_since = 0
 
     def record_report(self, report: Report, now_s: float) -> None:
+        """Record a load report from the endpoint."""
         self.reported, self.reported_at_s, self.sent_since = report.in_flight, now_s, 0
 
     def estimate(self, now_s: float, fade_s: float) -> float:
-        """Requests that the backend has now: what it said and what was sent since, never less than this balancer's own."""
+        """Estimate the endpoint's requests in flight from its last report. The result is at least the local count."""
         own = self.in_flight
         reported = self.reported + self.sent_since
         if reported <= own:
@@ -93,11 +95,11 @@ class ReportedLoad(Load):
 
 
 class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
-    """Power of `d` choices, 2 unless said otherwise.
+    """Samples `d` endpoints and picks the least loaded.
 
-    load     "local": requests of this balancer on their way; "reported": the backend's own count, corrected (above)
-    fade_s   the time in which a report fades to 1/e of what it says beyond the local count
-    probe    with reported load: draw the end points of the next pick at once and ask for their reports
+    - `load`: "local" counts this balancer's requests in flight, and "reported" uses the servers' load reports.
+    - `fade_s`: the seconds in which a report's excess over the local count decays to 1/e.
+    - `probe`: with reported load, sample the next pick's endpoints in advance and probe them.
     """
 
     def __init__(self, rng: Dice, *, d: int = 2, load: str = "local", fade_s: float = 10.0, probe: bool = False) -> None:
@@ -145,9 +147,9 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
 
 
 class LeastRequest(Policy):
-    """The greatest weight / (requests on their way + 1) ** bias; ties are broken by chance. O(n) a pick.
+    """Picks the endpoint with the highest weight / (requests in flight + 1) ** bias, with random ties. A pick is O(n).
 
-    bias     how much load counts against weight (Envoy's active_request_bias): 1 is load in proportion to weight
+    `bias` is Envoy's active_request_bias: how much load counts relative to weight. At 1, load is proportional to weight.
     """
 
     def __init__(self, rng: Dice, *, bias: float = 1.0) -> None:
@@ -179,7 +181,7 @@ class LeastRequest(Policy):
         self._loads.finished(name)
 
     def _least(self, costs: list[float]) -> int:
-        """A place of the least cost, each with the same chance."""
+        """Return the index of the lowest cost, chosen uniformly among ties."""
         least = min(costs)
         ties = costs.count(least)
         index = costs.index(least)
@@ -188,7 +190,7 @@ class LeastRequest(Policy):
         return index
 
     def _view(self, among: Sequence[Endpoint]) -> View[Load]:
-        """Loads, and what to divide them by. (n + 1) ** bias / weight is least where (n + 1) / weight ** (1 / bias) is."""
+        """Return loads and divisors. Minimizing (n + 1) / weight ** (1 / bias) also minimizes (n + 1) ** bias / weight."""
         loads = [self._loads[endpoint.name] for endpoint in among]
         if not among or cumulative_weights(among) is None:
             return loads, None

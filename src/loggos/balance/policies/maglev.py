@@ -1,14 +1,14 @@
-"""Maglev: a table of M slots, filled by the end points in turn, each in its own pseudo-random order. One lookup per key.
+"""Maglev hashing: the endpoints take turns filling a table of M slots, each in its own pseudo-random order.
 
-Spread is near perfect (M=65537, 100 end points: the fullest has 1.001 times the mean), and a change of the end points moves
-little more than it must. The order of an end point is offset + i × skip (mod M), taken one step at a time: no permutation is
-stored. With weights an end point sits out turns, so that it fills slots in proportion.
+A key needs one lookup. The distribution is almost perfect: with M=65537 and 100 endpoints, the fullest has 1.001 times the mean.
+A change of endpoints moves little more than the minimum. An endpoint's order is offset + i × skip (mod M), computed step by step,
+so no permutation is stored. Endpoints with lower weights skip turns.
 
-The table is filled when end points come, go or change weight (about 0.1 s at M=65537). If one is merely not to be chosen now, its
-keys step on through the table (double hashing, so they spread) and everybody else's stay.
+The table is rebuilt when endpoints or weights change, which takes about 0.1 s at M=65537. If an endpoint is only temporarily
+ineligible, its keys probe further with double hashing, and all other keys stay.
 
-Sources: Eisenbud et al., "Maglev: a fast and reliable software network load balancer", NSDI 2016, section 3.4; weights as Envoy's
-Maglev; bounded load: see hashing.py.
+Sources: Eisenbud et al., "Maglev: a fast and reliable software network load balancer", NSDI 2016, section 3.4; Envoy's Maglev for
+weights; hashing.py for bounded load.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from loggos.base.errors import ConfigError
 
 
 class Maglev(HashingPolicy):
-    """Maglev hashing.
+    """Consistent hashing with a Maglev table.
 
-    size     slots: a prime, 100 times the end points or more, the same in all balancers
-    c        bounded load as in ring hash; None: no bound
+    - `size`: the number of slots. It must be a prime and the same in all clients, and should be 100 times the endpoints or more.
+    - `c`: no endpoint gets more than `c` times its share of the requests in flight. None disables the bound.
     """
 
     def __init__(self, rng: Dice, *, size: int = 65_537, c: float | None = None) -> None:
@@ -39,7 +39,7 @@ class Maglev(HashingPolicy):
         self._slots: array[int] = array("l")
 
     def slots(self) -> Sequence[str]:
-        """The name that owns each slot."""
+        """Return the name of the endpoint that owns each slot."""
         return [self._endpoints[owner].name for owner in self._slots]
 
     def _build(self, endpoints: tuple[Endpoint, ...]) -> None:
@@ -62,7 +62,7 @@ class Maglev(HashingPolicy):
         self._slots = slots
 
     def _turns(self, endpoints: tuple[Endpoint, ...]) -> Iterator[int]:
-        """Whose turn it is to take a slot, `size` times: in rounds, in which an end point sits out unless its share is due."""
+        """Yield, `size` times, the index of the endpoint that fills the next slot. In a round, only those with a share due do."""
         most = max(endpoint.weight for endpoint in endpoints)
         shares = [endpoint.weight / most for endpoint in endpoints]
         taken = [0] * len(shares)
@@ -88,4 +88,5 @@ class Maglev(HashingPolicy):
 
 
 def is_prime(number: int) -> bool:
+    """Return whether `number` is prime, by trial division."""
     return number >= 2 and all(number % divisor for divisor in range(2, int(number**0.5) + 1))

@@ -1,14 +1,14 @@
-"""Peak EWMA: latency that rises at once and falls slowly, times the requests on their way.
+"""Peak EWMA: an endpoint's cost is its latency estimate × (its requests in flight + 1).
 
-The cost of an end point is its latency × (its requests on their way + 1). Latency is a moving average that jumps to a sample
-above it and decays with time constant tau towards samples below it, so one slow answer counts at once. Two things besides:
-- The age of the oldest request on its way counts as latency. A server that is stuck gives no samples; its average would decay to
-  0 and attract load. Its oldest request cannot.
-- A request that failed never lowers the average: a server that refuses quickly is not a fast server.
-An end point not tried yet costs nothing until one request is on its way to it, and much from then on to the first answer.
-Choose tau well above the time between two requests of one balancer to one server; the average is noise otherwise.
+The estimate jumps to any higher sample and decays toward lower ones with the time constant tau, so one slow response counts
+immediately. In addition:
 
-Source: Finagle, `PeakEwma` load balancer (cost, decay, penalty). The age of the oldest request is ours.
+- The age of the oldest request in flight counts as latency. A stuck server produces no samples, so its estimate would otherwise
+  decay to 0 and attract load.
+- A failed request never lowers the estimate, because a server that fails fast is not a fast server.
+- An untried endpoint costs nothing until its first request is sent, and very much from then until the response.
+
+Source: Finagle's `PeakEwma` load balancer (cost, decay, penalty). The age of the oldest request is our addition.
 """
 
 from __future__ import annotations
@@ -22,21 +22,22 @@ from loggos.balance.policies.validation import check_above
 from loggos.balance.policies.views import Load, LoadTable
 from loggos.balance.types import Dice, Report
 
-UNTRIED_S: Final = 1e6  # latency assumed of an end point whose first answer is still awaited: it gets no second request meanwhile
+UNTRIED_S: Final = 1e6  # the assumed latency until the first response, which keeps a second request away
 
 
 class PeakLoad(Load):
-    """The latency of one end point, and when each of its requests on their way was sent."""
+    """One endpoint's latency estimate, and the send times of its requests in flight."""
 
     __slots__ = ("at_s", "latency_s", "sent_s")
 
     def __init__(self) -> None:
         super().__init__()
-        self.latency_s = -1.0  # the average as of `at_s`; below 0: nothing is known
+        self.latency_s = -1.0  # the estimate as of `at_s`; negative if unknown
         self.at_s = 0.0
         self.sent_s: list[float] = []  # ascending
 
     def sample(self, latency_s: float, now_s: float, tau_s: float) -> None:
+        """Update the estimate with one latency."""
         if latency_s >= self.latency_s:
             self.latency_s = latency_s
         else:
@@ -45,7 +46,7 @@ class PeakLoad(Load):
         self.at_s = now_s
 
     def forget(self, sent_s: float) -> None:
-        """The request that was sent then is over: the nearest one, since the time went through a subtraction."""
+        """Remove the send time that is nearest to `sent_s`, which may have a rounding error."""
         index = bisect_left(self.sent_s, sent_s)
         if index == len(self.sent_s) or (index > 0 and sent_s - self.sent_s[index - 1] < self.sent_s[index] - sent_s):
             index -= 1
@@ -53,9 +54,10 @@ class PeakLoad(Load):
 
 
 class PeakEwma(PowerOfChoices[PeakLoad]):
-    """The lowest of `d` costs.
+    """Samples `d` endpoints and picks the one with the lowest latency × (requests in flight + 1).
 
-    tau_s    time constant of the decay, in seconds
+    `tau_s` is the time constant of the latency's decay, in seconds. Set it well above the interval between this client's requests
+    to one server, or the estimate is noise.
     """
 
     def __init__(self, rng: Dice, *, tau_s: float = 10.0, d: int = 2) -> None:
@@ -66,7 +68,7 @@ class PeakEwma(PowerOfChoices[PeakLoad]):
     def started(self, name: str, now_s: float) -> None:
         sent_s = self._loads.started(name).sent_s
         if sent_s and now_s < sent_s[-1]:
-            now_s = sent_s[-1]  # a clock that went back
+            now_s = sent_s[-1]  # the clock went back
         sent_s.append(now_s)
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:

@@ -1,16 +1,15 @@
-"""Prequal: probes of requests in flight and latency, asked ahead of need, kept in a small pool and used more than once.
+"""Prequal: picks from a small pool of load probes, which are sent ahead of time and may be reused.
 
-Each pick asks `probes` random end points for a Report; answers join a pool of `pool` (the oldest makes room). A pick looks only
-at the pool, so no request waits for a probe. The rule is hot-cold lexicographic: a probe is hot if its requests in flight exceed
-the `q_rif` quantile of what was reported lately. Of cold ones the one of the lowest latency is chosen; if all are hot, the one of
-the fewest requests in flight.
-- A chosen probe stays, with one request in flight more, if probes come in more slowly than they are needed (`_reuse`, the paper's
-  b_reuse). None is used that is older than `age_s`.
-- After each pick `remove` probes go, by turns the worst (the hottest; else the slowest) and the oldest: without that the pool
-  would fill with the end points nobody wants.
-- A newer answer of an end point replaces the older one. Reports that come with answers count as probes if `use_reports`: for
-  pools that cannot probe.
-- With fewer than `pool_min` usable probes a random end point is chosen.
+Each pick probes `probes` random endpoints. The replies join the pool and displace the oldest. A pick uses only the pool, so no
+request waits for a probe. The selection rule is hot-cold lexicographic. A probe is hot if its requests in flight exceed the
+`q_rif` quantile of recent reports. The cold probe with the lowest latency wins or, if all are hot, the one with the fewest
+requests in flight.
+
+- If probes arrive more slowly than they are consumed, a chosen probe stays in the pool with one more request in flight (`_reuse`,
+  the paper's b_reuse).
+- Each pick removes `remove` probes, alternately the worst and the oldest. Otherwise the pool would fill with the endpoints that
+  are never chosen.
+- A newer reply from an endpoint replaces its older one.
 
 Source: Wydrowski, Kleinberg, Rumble, Archer, "Load is not what you should balance: Introducing Prequal", NSDI 2024, section 4.
 """
@@ -28,12 +27,12 @@ from loggos.balance.policies.views import ViewCache
 from loggos.balance.types import Dice, Endpoint, Policy, Report
 from loggos.base import limits
 
-USES_MAX: Final = 16.0  # of a probe, however slowly others come in: used without end it sends everyone to who was idle once
-POOL_SHARE: Final = 0.25  # of few end points the pool is to hold this share, not `pool`: a probe of everyone would be an old one
+USES_MAX: Final = 16.0  # per probe: unlimited reuse would send all requests to an endpoint that was idle once
+POOL_SHARE: Final = 0.25  # with few endpoints, aim to hold this fraction of them, since probes of all would be stale
 
 
 class _Probe:
-    """One answer in the pool."""
+    """One probe reply in the pool."""
 
     __slots__ = ("at_s", "in_flight", "latency_s", "name", "uses_left")
 
@@ -46,13 +45,16 @@ class _Probe:
 
 
 class Prequal(Policy):
-    """Hot-cold lexicographic choice from a pool of probes.
+    """Picks from a pool of recent load probes, by latency unless all probed endpoints are busy.
 
-    probes, remove   per pick; fractions are carried over to later picks
-    pool, pool_min   probes kept at most; probes needed for a choice that is not random
-    q_rif            quantile above which a probe is hot: 0 looks at requests in flight alone, 1 at latency alone
-    age_s            probes older than this are not used: many times the latency of a request, and of the time between two picks
-    slack            the paper's δ (1 there): probes are used (1 + slack) times as often as they must. Fresh ones choose better: 0
+    - `probes` and `remove`: how many probes each pick sends and discards. Fractions carry over to later picks.
+    - `pool`: the maximum number of probes kept.
+    - `pool_min`: with fewer usable probes than this, the pick is random.
+    - `q_rif`: the quantile of requests in flight above which a probe is hot. 0 uses only requests in flight, and 1 only latency.
+    - `age_s`: older probes are discarded. It should be many times the request latency and the interval between picks.
+    - `slack`: the paper's δ, which is 1 there. Probes are reused (1 + slack) times as often as necessary. Fresh probes choose
+      better.
+    - `use_reports`: treat the load reports in responses as probes, for pools that cannot probe.
     """
 
     def __init__(
@@ -76,7 +78,8 @@ class Prequal(Policy):
         check_above("age_s", age_s, 0)
         check_at_least("slack", slack, 0)
         self._rng = rng
-        self._rates = (probes, remove if probes > 0 else 0.0)  # reports alone come one per pick: each is used or replaced
+        # without probes, one report arrives per pick, so none needs removing
+        self._rates = (probes, remove if probes > 0 else 0.0)
         self._pool_max, self._pool_min = pool, pool_min
         self._q_rif, self._age_s, self._slack, self._use_reports = q_rif, age_s, slack, use_reports
         self._endpoints: Sequence[Endpoint] = ()
@@ -141,12 +144,12 @@ class Prequal(Policy):
         self._pool.append(_Probe(name, report, now_s, self._rounded(self._uses)))
 
     def _choose(self, by_name: dict[str, Endpoint]) -> tuple[_Probe | None, int]:
-        """The best probe of those that may be chosen, and how many there are of them."""
+        """Return the best probe of an eligible endpoint, and the number of such probes."""
         hot_above = self._hot_above()
         best: _Probe | None = None
         best_cost = (True, inf)
         usable = 0
-        for probe in reversed(self._pool):  # of equals the newest
+        for probe in reversed(self._pool):  # a tie goes to the newest
             if probe.name not in by_name:
                 continue
             usable += 1
@@ -183,8 +186,11 @@ class Prequal(Policy):
         )
 
     def _reuse(self, replicas: int) -> float:
-        """How often a probe may be used, so that as many come in as go with `wanted` of them in the pool: of `probes` answers a
-        pick the share (1 - wanted / replicas) is of end points that are not in it, and reports come one a pick. Once at least."""
+        """Return how often a probe may be used, at least once, so that the pool is in balance at `wanted` probes.
+
+        Of the `probes` replies per pick, the fraction 1 - wanted / replicas is from endpoints that are not in the pool yet.
+        Responses add one report per pick.
+        """
         if not replicas:
             return 1.0
         probes, remove = self._rates
@@ -193,6 +199,6 @@ class Prequal(Policy):
         return min(max(1.0, (1 + self._slack) / net), USES_MAX) if net > 0 else USES_MAX
 
     def _rounded(self, uses: float) -> float:
-        """A whole number of uses whose mean is `uses`."""
+        """Round `uses` up or down at random, so that the mean is `uses`."""
         whole_uses = int(uses)
         return whole_uses + (self._rng.random() < uses - whole_uses)

@@ -1,4 +1,4 @@
-"""An exact quantile of the last values seen: a window kept in order. Adding costs one memory move of the window."""
+"""Exact quantiles over a sliding window. The window is kept sorted, so adding a value moves part of an array."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ class WindowQuantile:
         assert size >= 1
         self._size = size
         self._recent: deque[float] = deque()
-        self._sorted = array("d")  # side by side in memory, since each step of a search goes elsewhere
+        self._sorted = array("d")  # contiguous, for the locality of binary searches
 
     def __len__(self) -> int:
         return len(self._sorted)
 
     def add(self, value: float) -> None:
+        """Add a value, dropping the oldest if the window is full."""
         if len(self._recent) == self._size:
             oldest = self._recent.popleft()
             del self._sorted[bisect_left(self._sorted, oldest)]
@@ -28,6 +29,6 @@ class WindowQuantile:
         insort(self._sorted, value)
 
     def quantile(self, share: float) -> float:
-        """The smallest value that is not below `share` of the window (nearest rank). The window must not be empty."""
+        """Return the quantile `share` by nearest rank. The window must not be empty."""
         assert self._sorted and 0 <= share <= 1
         return self._sorted[max(0, ceil(share * len(self._sorted)) - 1)]

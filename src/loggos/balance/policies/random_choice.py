@@ -1,6 +1,6 @@
-"""Chance, weighted or not: one end point, or a few different ones. A draw costs O(log n) with weights and O(1) without.
+"""Random policies, and sampling of one or several endpoints. A draw is O(log n) with weights and O(1) without.
 
-Uniform places come from `int(dice.random() * n)`: its bias is under n / 2**53, and it costs a quarter of `randrange`.
+Uniform indexes come from `int(rng.random() * n)`. Its bias is below n / 2**53, and it costs a quarter of `randrange`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from loggos.base import limits
 
 
 def cumulative_weights(among: Sequence[Endpoint]) -> list[float] | None:
-    """Running sums of the weights; None if all weights are the same, so that a uniform draw does."""
+    """Return the running sums of the weights, or None if all weights are equal."""
     first = among[0].weight
     if all(endpoint.weight == first for endpoint in among):
         return None
@@ -24,17 +24,17 @@ def cumulative_weights(among: Sequence[Endpoint]) -> list[float] | None:
 
 
 def draw_one(rng: Dice, count: int, cumulative: list[float] | None) -> int:
-    """A place in 0 … count - 1, in proportion to the weights."""
+    """Return a random index below `count`, weighted if `cumulative` is given."""
     if cumulative is None:
         return int(rng.random() * count)
     return min(bisect_right(cumulative, rng.random() * cumulative[-1]), count - 1)
 
 
 def draw_some(rng: Dice, count: int, wanted: int, cumulative: list[float] | None) -> Sequence[int]:
-    """`wanted` different places in random order, or all if there are no more than that.
+    """Return `wanted` distinct random indexes, or all indexes if there are not more than that.
 
-    With weights: drawn again where a place came twice, SAMPLE_TRIES_MAX times at the most, so that a view in which one end point
-    has nearly all weight gives fewer than `wanted` and not a long loop.
+    Duplicates are redrawn a limited number of times. If one endpoint has almost all the weight, the result may therefore be
+    shorter.
     """
     if wanted >= count:
         start = draw_one(rng, count, None)
@@ -56,7 +56,7 @@ def draw_some(rng: Dice, count: int, wanted: int, cumulative: list[float] | None
 
 
 class Random(Policy):
-    """Anyone, weights ignored: what every other policy is measured against."""
+    """Picks uniformly at random and ignores weights. It is the baseline for all other policies."""
 
     def __init__(self, rng: Dice) -> None:
         self._rng = rng
@@ -69,7 +69,7 @@ class Random(Policy):
 
 
 class WeightedRandom(Policy):
-    """Anyone, in proportion to the weights."""
+    """Picks at random, in proportion to the weights."""
 
     def __init__(self, rng: Dice) -> None:
         self._rng = rng
@@ -85,5 +85,5 @@ class WeightedRandom(Policy):
 
 
 def check_choices(d: int) -> None:
-    """ConfigError unless `d` is a sensible number of choices."""
+    """Raise ConfigError unless `d` is a valid number of choices."""
     check_integer("d", d, 1, limits.CHOICES_MAX)

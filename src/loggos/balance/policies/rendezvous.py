@@ -1,9 +1,9 @@
-"""Rendezvous hashing (highest random weight): every end point bids for every key, the highest bid wins.
+"""Rendezvous hashing (highest random weight): each endpoint gets a hash rank for the key, and the highest wins.
 
-No table, exact weights, and a change moves only the keys it must: those of the end point that left, or those the new one wins.
-O(n) a pick. Weights are those of the view, so keys come back one by one while an end point warms up.
+It needs no table, respects weights exactly, and moves the minimum of keys when endpoints change. A pick is O(n). It uses the
+current weights, so keys return gradually during slow start.
 
-Sources: Thaler, Ravishankar 1998; weights by -weight / ln(hash): Schindelhauer, Schomaker 2005.
+Sources: Thaler and Ravishankar 1998; Schindelhauer and Schomaker 2005 for the weighting -weight / ln(hash).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ SCALE = 2.0**-64
 
 
 class Rendezvous(Policy):
-    """Weighted highest random weight. Without a key, a random one."""
+    """Weighted rendezvous hashing. A request without a key gets a random one."""
 
     def __init__(self, rng: Dice) -> None:
         self._rng = rng
@@ -42,7 +42,7 @@ class Rendezvous(Policy):
 
 
 def score(rank: int, weight: float) -> float:
-    """A bid of 64 bits, weighted: the highest wins in proportion to the weights."""
+    """Weight a 64-bit hash, so that the chance of having the highest score is proportional to `weight`."""
     return -weight / log((rank + 0.5) * SCALE)
 
 

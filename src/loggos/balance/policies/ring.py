@@ -1,9 +1,9 @@
-"""Ring hash: every end point owns many points on a circle of 64-bit hashes; a key belongs to the next point clockwise.
+"""Ring hash: each endpoint owns many points on a ring of 64-bit hashes, and a key belongs to the next point clockwise.
 
-When an end point leaves, only its own keys move. Its cost is the spread: with 100 points each, the busiest of 100 end points has
-about 1.27 times the mean. Weights multiply the points.
+When an endpoint leaves, only its own keys move. The drawback is imbalance: with 100 points each, the busiest of 100 endpoints has
+about 1.27 times the mean. Weights multiply the number of points.
 
-Sources: Karger et al. 1997; bounded load: see hashing.py.
+Sources: Karger et al. 1997; hashing.py for bounded load.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ EIGHT: Final = Struct(">8Q")
 
 
 class RingHash(HashingPolicy):
-    """Consistent hashing with bounded load.
+    """Consistent hashing on a ring, with bounded load.
 
-    points   on the ring per unit of weight
-    c        no end point gets more than c × its share of the requests on their way; None: no bound
+    - `points`: the number of points on the ring per unit of weight.
+    - `c`: no endpoint gets more than `c` times its share of the requests in flight. None disables the bound.
     """
 
     def __init__(self, rng: Dice, *, points: int = 100, c: float | None = 1.25) -> None:
@@ -58,7 +58,7 @@ class RingHash(HashingPolicy):
 
 
 def points_of(name: bytes, count: int) -> list[int]:
-    """The first `count` points of an end point, 64 bits each; eight come from one hash."""
+    """Return the first `count` 64-bit points of an endpoint. Each hash yields eight."""
     points: list[int] = []
     for number in range(0, count, 8):
         digest = hashlib.blake2b(b"%d " % number + name, digest_size=64).digest()

@@ -1,10 +1,10 @@
-"""Policies that take turns: round robin, and nginx's smooth weighted round robin.
+"""Round robin, and nginx's smooth weighted round robin. Neither considers load.
 
-Neither knows load. Round robin is fair to one request within a view; it starts at a random place, so that many balancers that
-start together do not all begin with the same server. Smooth weighted round robin spreads the turns of a heavy end point evenly
-among those of the light ones (a=5, b=1, c=1 gives a a b a c a a) where plain weighted round robin would send bursts.
+Round robin is fair to within one request. It starts at a random endpoint, so that balancers that start together do not all begin
+with the same server. Smooth weighted round robin interleaves the turns of a heavy endpoint with those of the light ones instead
+of sending bursts: the weights a=5, b=1, c=1 give a a b a c a a.
 
-Source: nginx, commit 52327e0627f4 "Upstream: smooth weighted round-robin balancing" (its message has the algorithm).
+Source: nginx, commit 52327e0627f4, "Upstream: smooth weighted round-robin balancing", whose message describes the algorithm.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from loggos.balance.types import Dice, Endpoint, Policy
 
 
 class _Cursor:
-    """Whose turn is next in one view."""
+    """The index of the next endpoint in one view."""
 
     __slots__ = ("next",)
 
@@ -26,14 +26,17 @@ class _Cursor:
 
 
 class RoundRobin(Policy):
-    """Each in turn. Each view has its own turn, which begins after the end point that was chosen last: zones among which chance
-    decides are each served evenly."""
+    """Picks each endpoint in turn.
+
+    Each view has its own cursor, which starts after the last chosen endpoint. So every zone is served evenly even though requests
+    alternate between zones at random.
+    """
 
     def __init__(self, rng: Dice) -> None:
         self._rng = rng
         self._ranks: dict[str, int] = {}
-        self._last = ""  # who was chosen last
-        self._rank = -1  # where that is, should it have left
+        self._last = ""  # the name of the last chosen endpoint
+        self._rank = -1  # the position to continue from if that endpoint was removed
         self._turns = ViewCache(self._turn)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
@@ -60,7 +63,7 @@ class RoundRobin(Policy):
 
 
 class _Credit:
-    """How far behind its share an end point is, in units of weight."""
+    """How far an endpoint is behind its share, in units of weight."""
 
     __slots__ = ("current",)
 
@@ -69,7 +72,7 @@ class _Credit:
 
 
 class SmoothWeightedRoundRobin(Policy):
-    """Each pick everyone gains its weight, the richest is chosen and pays the sum. O(n) a pick."""
+    """Each pick adds every endpoint's weight to its credit, and the highest credit wins and pays the total. A pick is O(n)."""
 
     def __init__(self, rng: Dice) -> None:
         self._credits: dict[str, _Credit] = {}

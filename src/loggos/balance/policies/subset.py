@@ -1,9 +1,9 @@
-"""Subsetting: each client speaks to a few of many end points, so that connections do not grow as clients × end points.
+"""Subsetting: each client uses only a few of many endpoints, so that connections do not grow as clients × endpoints.
 
-- `deterministic_subset` gives clients numbered 0, 1, 2, … equal shares: end points are shuffled once per round of clients and cut
-  into subsets, so each is in the same number of subsets, to one. A change of the end points reshuffles much.
-- `rendezvous_subset` needs no numbers: each client takes the end points that bid highest for it. A change moves one of `size` at
-  the most; how many clients an end point has varies as chance has it.
+- `deterministic_subset` is for clients numbered 0, 1, 2 and so on. The endpoints are shuffled once per round of clients and cut
+  into subsets, so they are used almost equally. A change of endpoints reshuffles many subsets.
+- `rendezvous_subset` needs no numbering. Adding or removing an endpoint changes at most one member of a subset, but the number of
+  clients per endpoint varies at random.
 
 Source: Beyer et al., "Site Reliability Engineering", chapter 20, "A subset selection algorithm: deterministic subsetting".
 """
@@ -22,7 +22,7 @@ Subset = Callable[[Sequence[Endpoint]], tuple[Endpoint, ...]]
 
 
 def deterministic_subset(endpoints: Sequence[Endpoint], client: int, size: int) -> tuple[Endpoint, ...]:
-    """The `size` end points of client number `client`; all, if there are no more. Clients must agree on the end points."""
+    """Return the `size` endpoints of client number `client`, or all if there are not more. Clients must have the same set."""
     check_integer("client", client, 0)
     check_integer("size", size, 1)
     if size >= len(endpoints):
@@ -35,7 +35,7 @@ def deterministic_subset(endpoints: Sequence[Endpoint], client: int, size: int) 
 
 
 def rendezvous_subset(endpoints: Sequence[Endpoint], client: str, size: int) -> tuple[Endpoint, ...]:
-    """The `size` end points that bid highest for `client`, in the order of `endpoints`; all, if there are no more."""
+    """Return the `size` endpoints that rank highest for `client`, in their original order, or all if there are not more."""
     check_integer("size", size, 1)
     if size >= len(endpoints):
         return tuple(endpoints)
@@ -46,7 +46,7 @@ def rendezvous_subset(endpoints: Sequence[Endpoint], client: str, size: int) -> 
 
 
 class Subsetting(Policy):
-    """Another policy, among a subset. If the filters let nobody of the subset through, it chooses among all they do."""
+    """Restricts `policy` to a subset. If no endpoint of the subset is eligible, it picks among all eligible ones."""
 
     def __init__(self, policy: Policy, subset: Subset) -> None:
         self._policy = policy

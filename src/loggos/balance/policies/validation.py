@@ -1,4 +1,4 @@
-"""Options checked as they come in: a number out of its range is refused with its name, its value and the range."""
+"""Validation of options. Each error names the option, its value and the allowed range."""
 
 from __future__ import annotations
 
@@ -8,32 +8,32 @@ from loggos.base.errors import ConfigError
 
 
 def check_at_least(option: str, value: float, least: float) -> None:
-    """ConfigError unless `value` is a finite number, `least` or more."""
+    """Raise ConfigError unless `value` is a finite number of at least `least`."""
     if not (_is_number(value) and value >= least):
         raise ConfigError(f"{option} = {value!r}: give {least:g} or more")
 
 
 def check_above(option: str, value: float, bound: float) -> None:
-    """ConfigError unless `value` is a finite number greater than `bound`."""
+    """Raise ConfigError unless `value` is a finite number greater than `bound`."""
     if not (_is_number(value) and value > bound):
         raise ConfigError(f"{option} = {value!r}: give more than {bound:g}")
 
 
 def check_between(option: str, value: float, least: float, most: float) -> None:
-    """ConfigError unless `least` <= value <= `most`."""
+    """Raise ConfigError unless `least` <= `value` <= `most`."""
     if not (_is_number(value) and least <= value <= most):
         raise ConfigError(f"{option} = {value!r}: give a number from {least:g} to {most:g}")
 
 
 def check_integer(option: str, value: int, least: int, most: int | None = None) -> None:
-    """ConfigError unless `value` is a whole number in its range."""
+    """Raise ConfigError unless `value` is an integer of at least `least` and, if given, at most `most`."""
     if isinstance(value, bool) or not isinstance(value, int) or value < least or (most is not None and value > most):
         upper = "or more" if most is None else f"to {most}"
         raise ConfigError(f"{option} = {value!r}: give a whole number, {least} {upper}")
 
 
 def check_one_of(option: str, value: str, allowed: tuple[str, ...]) -> None:
-    """ConfigError unless `value` is one of `allowed`."""
+    """Raise ConfigError unless `value` is one of `allowed`."""
     if value not in allowed:
         raise ConfigError(f"{option} = {value!r}: there is {', '.join(allowed)}")
 

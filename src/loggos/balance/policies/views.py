@@ -1,9 +1,8 @@
-"""What policies keep: a table per view, and the load per end point.
+"""The state that policies keep: a cached table per view, and a load counter per endpoint.
 
-A view is the tuple of end points that the filters let through. It stays the same object until something changes, so what a policy
-computes for it (cumulative weights, an order, the loads in its order) is kept as long as the view is. Recognising it by `is` only
-saves work: a view that is equal and not the same finds the same table. What must survive a change of view (load, place in a
-rotation) belongs in a `Ledger`, or in the policy.
+A *view* is the tuple of eligible endpoints. It stays the same object until something changes, so a policy can cache what it
+computes for it, such as cumulative weights. The identity check is only a fast path: an equal view finds the same table. State
+that must survive a change of view belongs in a `LoadTable` or in the policy.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ Table = TypeVar("Table")
 
 
 class ViewCache(Generic[Table]):
-    """The table of each view seen lately, made when it is asked for first."""
+    """Caches the result of `make(view)` for the most recent views."""
 
     def __init__(self, make: Callable[[Sequence[Endpoint]], Table], kept: int = limits.BALANCE_VIEWS_MAX) -> None:
         assert kept >= 1
@@ -26,15 +25,16 @@ class ViewCache(Generic[Table]):
         self._kept = kept
         self._last: Sequence[Endpoint] | None = None
         self._table: Table
-        self._others: list[tuple[Sequence[Endpoint], Table]] = []  # oldest first; holds the last one, too
+        self._others: list[tuple[Sequence[Endpoint], Table]] = []  # oldest first, including the last view
 
     def of(self, among: Sequence[Endpoint]) -> Table:
+        """Return the table for the view `among`, building it if necessary."""
         if among is self._last:
             return self._table
         return self._find_or_build(among)
 
     def clear(self) -> None:
-        """The end points changed: every table is made anew."""
+        """Drop all tables, because the endpoints changed."""
         self._last = None
         self._others.clear()
 
@@ -49,7 +49,7 @@ class ViewCache(Generic[Table]):
                 return table
         table = self._make(among)
         if unchanging is not among:
-            return table  # a list: its owner may change it, and uses it once as a rule
+            return table  # a list may be mutated, and is usually used only once
         if len(self._others) >= self._kept:
             del self._others[0]
         self._others.append((among, table))
@@ -58,7 +58,7 @@ class ViewCache(Generic[Table]):
 
 
 class Load:
-    """What one balancer knows of its own requests to one end point."""
+    """One balancer's count of its own requests to one endpoint."""
 
     __slots__ = ("in_flight",)
 
@@ -70,7 +70,7 @@ AnyLoad = TypeVar("AnyLoad", bound=Load)
 
 
 class LoadTable(Generic[AnyLoad]):
-    """One load per end point, kept while the end point is there or a request to it is on its way."""
+    """One load record per endpoint. A removed endpoint's record is kept until its last request ends."""
 
     def __init__(self, make: Callable[[], AnyLoad]) -> None:
         self._make = make
@@ -78,19 +78,20 @@ class LoadTable(Generic[AnyLoad]):
         self._removed: dict[str, AnyLoad] = {}
 
     def __getitem__(self, name: str) -> AnyLoad:
-        """The load of an end point that is there. KeyError otherwise."""
+        """Return the load of a current endpoint. Raises KeyError for any other name."""
         return self._current[name]
 
     def __contains__(self, name: str) -> bool:
         return name in self._current
 
     def update(self, endpoints: Sequence[Endpoint]) -> None:
+        """Replace the current endpoints, keeping the loads of those that remain."""
         before = self._current | self._removed
         self._current = {endpoint.name: before.pop(endpoint.name, None) or self._make() for endpoint in endpoints}
         self._removed = {name: load for name, load in before.items() if load.in_flight > 0}
 
     def started(self, name: str) -> AnyLoad:
-        """Counts one request more, also to an end point that left between the choice and the sending."""
+        """Count a new request and return the load. The endpoint may have been removed since it was picked."""
         load = self._current.get(name)
         if load is None:
             load = self._removed.setdefault(name, self._make())
@@ -98,7 +99,7 @@ class LoadTable(Generic[AnyLoad]):
         return load
 
     def finished(self, name: str) -> AnyLoad:
-        """Counts one request less, also from an end point that has left."""
+        """Count a completed request and return the load. The endpoint may have been removed since it was picked."""
         load = self._current.get(name)
         if load is not None:
             assert load.in_flight > 0, f"a request to {name} finished that was not started"
@@ -111,5 +112,5 @@ class LoadTable(Generic[AnyLoad]):
         return load
 
     def in_flight(self) -> int:
-        """Requests on their way to all end points that are there."""
+        """Return the number of requests in flight to all current endpoints."""
         return sum(load.in_flight for load in self._current.values())

@@ -1,14 +1,14 @@
-"""`Pool`: load balancing inside a client.
+"""`Pool`: client-side load balancing for asyncio and threads.
 
-pool.py         what users hold
-lease.py        one request's hold on one end point
-error_attribution.py        which errors speak against an end point
-calls.py        retries, deadlines, hedging around a function
-core.py         members, health, leases under one lock; no I/O
-maintenance.py       the pool's own work: source, health checks, probes; background.py: where it runs
-health_checks.py       TCP and HTTP health checks, HTTP probes; http1.py: their client
-discovery.py      who is in a pool, checked
-errors.py       what a pool itself raises
+pool.py                the public class
+lease.py               one request's use of one endpoint
+calls.py               retries, deadlines and hedging
+error_attribution.py   which exceptions count against an endpoint
+core.py                the pool's state under one lock, without I/O
+discovery.py           validation and polling of endpoint lists
+health_checks.py       TCP and HTTP health checks and load probes; http1.py is their client
+maintenance.py         runs discovery, health checks and probes; background.py provides the event loop
+errors.py              the pool's own exceptions
 """
 
 from __future__ import annotations

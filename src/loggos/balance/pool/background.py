@@ -1,9 +1,9 @@
-"""Where a pool's own work runs (health checks, probes, asking for members): in the caller's event loop, or in a thread.
+"""Runs a pool's background tasks: discovery, health checks and probes.
 
-A pool that is used with `async with` works in that loop; one that is used from threads gets one daemon thread with a loop.
-Nothing starts until there is something to do. A pool that outlives its loop (a second `asyncio.run`) moves to the next one.
-Rules: every task is held here until it ends; an error that nobody expected is logged, it never ends in silence; `close` leaves
-no task and no thread behind.
+A pool that is used from asyncio runs them in the caller's loop. One that is used from threads gets a daemon thread with its own
+loop. Nothing starts until there is work. A pool that outlives its loop, as with a second `asyncio.run`, moves to the next one.
+
+Every task is referenced until it ends, unexpected exceptions are logged, and `close` leaves no task or thread behind.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ Work = Callable[[], Coroutine[Any, Any, None]]
 
 
 class BackgroundLoop:
-    """`start_*` as often as you like; `spawn` what is to be done; `close` or `aclose`."""
+    """The event loop and tasks of one pool. The `start_*` methods are idempotent."""
 
     def __init__(self, name: str, on_closed: Callable[[], None]) -> None:
-        """`on_closed` is called in the loop when all work has ended."""
+        """Create it without starting anything. `on_closed` is called in the loop after all tasks were cancelled."""
         self._name = name
         self._on_closed = on_closed
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
-        self._thread_id: int | None = None  # of the loop
+        self._thread_id: int | None = None  # the thread that runs the loop
         self._tasks: dict[asyncio.Task[None], None] = {}
 
     def start_in_loop(self) -> bool:
-        """From a coroutine. True: from now on work runs in its loop, where none ran before, or what ran is gone with its loop."""
+        """Adopt the running event loop unless there already is an open one. Return whether it was adopted."""
         if self._loop is not None and not self._loop.is_closed():
             return False
         with self._lock:
@@ -45,7 +45,7 @@ class BackgroundLoop:
             return True
 
     def start_in_thread(self) -> bool:
-        """From any thread. True: a thread was started."""
+        """Start a thread with its own loop unless there already is an open one. Return whether it was started."""
         if self._loop is not None and not self._loop.is_closed():
             return False
         with self._lock:
@@ -60,10 +60,11 @@ class BackgroundLoop:
 
     @property
     def running(self) -> bool:
+        """Whether there is an open event loop."""
         return self._loop is not None and not self._loop.is_closed()
 
     def spawn(self, work: Work) -> None:
-        """Start `work`, from any thread. Does nothing where nothing runs."""
+        """Start `work` as a task, from any thread. Does nothing without an open loop."""
         loop = self._loop
         if loop is None or loop.is_closed():
             return
@@ -72,7 +73,7 @@ class BackgroundLoop:
             return
         try:
             loop.call_soon_threadsafe(self._spawn, work)
-        except RuntimeError:  # it was closed just now
+        except RuntimeError:  # the loop has just been closed
             return
 
     def _spawn(self, work: Work) -> None:
@@ -86,7 +87,7 @@ class BackgroundLoop:
             log.error("pool %s: its background work failed", self._name, exc_info=error)
 
     async def aclose(self) -> None:
-        """Ends everything, from a coroutine."""
+        """Cancel all tasks and stop the thread, from a coroutine."""
         if self._loop is asyncio.get_running_loop():
             self._loop = None
             await self._cancel_all()
@@ -94,7 +95,7 @@ class BackgroundLoop:
             await asyncio.to_thread(self.close)
 
     def close(self) -> None:
-        """Ends everything, from a thread. Tasks in a loop that is not ours are cancelled there, not waited for."""
+        """Cancel all tasks and stop the thread. Tasks in the user's loop are cancelled but not awaited."""
         with self._lock:
             loop, self._loop = self._loop, None
             thread, self._thread = self._thread, None
@@ -121,7 +122,7 @@ class BackgroundLoop:
 
 
 def _run(loop: asyncio.AbstractEventLoop) -> None:
-    """The thread: a loop until it is stopped."""
+    """Run `loop` in this thread until it is stopped, then close it."""
     asyncio.set_event_loop(loop)
     try:
         loop.run_forever()

@@ -1,14 +1,14 @@
-"""`Pool.call`: a function called with one end point after another until it succeeds, or there is no time or no sense in going on.
+"""Implements `Pool.call`: retries, deadlines and hedging around a function of an endpoint.
 
-Rules:
-- Only what is idempotent is called twice, be it as a retry or as a hedge. The caller says so; nobody else can know.
-- A retry goes to another end point if there is one, after a pause that doubles and is drawn at random (full jitter), and only if
-  the retry budget allows: retries must not multiply the load of a service that is failing because of load.
-- The deadline is for everything together, the try timeout for each try. Time that is over is never waited for.
-- A hedge is a second try that starts while the first is still on its way; the first answer wins, the other try is cancelled.
-- An end point that asks for patience gets the request again after that time, if the time is as short as a pause; otherwise the
-  call ends with its answer once nobody else is left to ask.
-- What is raised is the last error as it came, with a note of all that was tried.
+- Only calls that the caller declares idempotent are retried or hedged, unless the error proves that nothing was sent.
+- A retry prefers another endpoint, and waits with exponential backoff and full jitter. It needs the retry budget, so that retries
+  cannot multiply the load on an overloaded service.
+- The deadline covers the whole call, and the try timeout each attempt. A backoff that would pass the deadline ends the call.
+- A hedge is a second attempt that starts while the first is in flight. The first good result wins, and the other is cancelled.
+- An endpoint that sent Retry-After is not tried again before that time. If no other endpoint is left and the time is longer than
+  the maximum backoff, the call ends with that response.
+- The last error is raised unchanged, with a note that lists the endpoints tried.
+
 Must not know: HTTP.
 """
 
@@ -34,12 +34,18 @@ T = TypeVar("T")
 
 
 class Verdict(NamedTuple):
-    """What a result says of the end point that gave it."""
+    """The classification of a result, as returned by the `judge` function of `Pool.call`.
+
+    - `ok`: False counts the request as a failure of the endpoint.
+    - `report`: the load report that came with the result, if any.
+    - `retry`: another endpoint may do better, as after a 503. An idempotent call is then retried.
+    - `not_before_s`: do not retry at this endpoint for this many seconds, as with Retry-After.
+    """
 
     ok: bool = True
     report: Report | None = None
-    retry: bool = False  # the result is a failure that another end point may not have (a 503)
-    not_before_s: float = 0.0  # it wants this request again after so many seconds, not sooner (Retry-After)
+    retry: bool = False
+    not_before_s: float = 0.0
 
 
 Classifier = Callable[[T], Verdict]
@@ -48,15 +54,18 @@ GOOD = Verdict()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallPlan:
-    """How a call may go. A pool has one as its default; every call may differ in some of it.
+    """The retry, deadline and hedging policy of a call. A pool has a default, and each call can override its fields.
 
-    idempotent     doing it twice is as good as doing it once: it may be retried and hedged
-    tries          at most, the first one included, hedges not
-    try_timeout_s  for one try (asyncio only: a thread cannot be interrupted)
-    deadline_s     for everything together; in threads: no try starts after it
-    hedge_after_s  a try of what is idempotent without an answer for this long gets company (asyncio only); "auto": for longer
-                   than most
-    unsent         errors that show that nothing was sent: retried also if not idempotent
+    - `key`: the hash key, for hashing policies.
+    - `idempotent`: whether the call may be retried and hedged.
+    - `tries`: the maximum number of attempts, from 1 to 10, including the first and excluding hedges.
+    - `try_timeout_s`: the timeout of each attempt, in seconds. It needs asyncio, because a thread cannot be interrupted.
+    - `deadline_s`: the timeout of the whole call, in seconds. In threads it only prevents further attempts.
+    - `hedge_after_s`: start a second attempt after this many seconds without a result. "auto" uses a quantile of recent latencies
+      (see `Hedging`). It needs asyncio and `idempotent`.
+    - `unsent`: exception types that prove that nothing was sent, so that even a call that is not idempotent is retried.
+
+    Raises `ConfigError` if a value is out of range.
     """
 
     key: bytes | None = None
@@ -80,7 +89,7 @@ class CallPlan:
 
 @dataclass(slots=True)
 class CallAttempt(Generic[T]):
-    """One try: it has a result and an open lease, or an error and a closed one, or was refused and has no end point."""
+    """One attempt. It has a result and an open lease, or an error and a closed lease, or the pool rejected it."""
 
     lease: Lease
     verdict: Verdict = GOOD
@@ -90,61 +99,64 @@ class CallAttempt(Generic[T]):
 
     @property
     def good(self) -> bool:
+        """Whether the attempt has a result that needs no retry."""
         return self.error is None and not self.verdict.retry
 
     @property
     def preference(self) -> int:
-        """What the caller would rather have."""
+        """The rank among hedged attempts: a good result, then any result, then an error, then a rejection."""
         return 3 if self.good else 2 if self.error is None else 0 if self.rejected else 1
 
     def classify(self, classify: Classifier[T] | None) -> None:
+        """Classify the result, and pass the verdict to the lease."""
         if classify is not None:
-            self.verdict = classify(self.result)  # type: ignore[arg-type]  # no error: there is a result, maybe None
+            self.verdict = classify(self.result)  # type: ignore[arg-type]  # without an error there is a result, possibly None
             self.lease.report(self.verdict.report)
             if not self.verdict.ok:
                 self.lease.failed()
 
     def outcome(self) -> tuple[T, Lease]:
-        return self.result, self.lease  # type: ignore[return-value]  # as above
+        """Return the result and its lease."""
+        return self.result, self.lease  # type: ignore[return-value]  # as in `classify`
 
 
 class RetryState:
-    """One call on its way: what was tried, how much time is left, whether to go on."""
+    """The state of one call: the endpoints tried, the remaining time, and the decision whether to retry."""
 
     def __init__(self, pool: Pool, plan: CallPlan) -> None:
         self._pool = pool
         self._plan = plan
         self._deadline = None if plan.deadline_s is None else Deadline.after(pool.core.clock(), plan.deadline_s)
         self.tried: list[str] = []
-        self._retry_after: dict[str, float] = {}  # end points that asked for it, and until when
+        self._retry_after: dict[str, float] = {}  # endpoint -> the time before which it must not be retried
         self._tries = 0
         self._begun = False
 
     def lease(self) -> Lease:
-        """For the next try; elsewhere than before if possible."""
+        """Return the lease for the next attempt, which prefers an endpoint that was not tried yet."""
         is_repeat, self._begun = self._begun, True
         avoid = self.tried if not self._retry_after or self._pool.core.has_other_endpoints(self.tried) else self._backing_off()
         return Lease(self._pool, self._plan.key, tuple(avoid), self._deadline, again=is_repeat)
 
     def note_retry_after(self, attempt: CallAttempt[Any]) -> None:
-        """A result came; it may ask for patience."""
+        """Record the Retry-After time in the attempt's verdict, if it has one."""
         if attempt.verdict.not_before_s > 0:
             self._retry_after[attempt.lease.endpoint.name] = self._pool.core.clock() + attempt.verdict.not_before_s
 
     def _backing_off(self) -> list[str]:
-        """Who must not be asked yet."""
+        """Return the endpoints whose Retry-After time has not passed."""
         now_s = self._pool.core.clock()
         return [name for name, until_s in self._retry_after.items() if until_s > now_s]
 
     def _retry_after_s(self) -> float:
-        """How long until somebody may be asked."""
+        """Return the seconds until some endpoint may be tried."""
         waiting = self._backing_off()
         if not waiting or self._pool.core.has_other_endpoints(waiting):
             return 0.0
         return min(self._retry_after[name] for name in waiting) - self._pool.core.clock()
 
     def left_s(self) -> float | None:
-        """DeadlineExceededError: the time for the call is over."""
+        """Return the seconds until the deadline, or None without one. Raises DeadlineExceededError if it has passed."""
         if self._deadline is None:
             return None
         left_s = self._deadline.left_s(self._pool.core.clock())
@@ -153,13 +165,14 @@ class RetryState:
         return left_s
 
     def limit_s(self) -> float | None:
-        """For the next try."""
+        """Return the timeout of the next attempt in seconds, or None. Raises DeadlineExceededError if no time is left."""
         left_s, try_s = self.left_s(), self._plan.try_timeout_s
         if left_s is None or try_s is None:
             return try_s if left_s is None else left_s
         return min(left_s, try_s)
 
     def deadline_error(self) -> DeadlineExceededError:
+        """Return the exception for a call whose deadline has passed."""
         tried = f" after {len(self.tried)} tries ({', '.join(self.tried)})" if self.tried else ""
         return DeadlineExceededError(
             f"pool {self._pool.name}: the call had {self._plan.deadline_s} s, and they are over{tried}: "
@@ -167,7 +180,7 @@ class RetryState:
         )
 
     def timeout_error(self, lease: Lease, limit_s: float | None, error: Exception) -> DeadlineExceededError:
-        """The time for one try is over."""
+        """Return the exception for an attempt that timed out."""
         name = lease.endpoint.name
         what = f"the request to {name} was not sent" if lease.excused else f"{name} did not answer"
         slow = DeadlineExceededError(f"pool {self._pool.name}: {what} within {limit_s or 0:.3g} s")
@@ -175,7 +188,7 @@ class RetryState:
         return slow
 
     def pause_s(self, attempt: CallAttempt[Any]) -> float | None:
-        """How long to wait before the next try; None: this one was the last. BudgetExhaustedError."""
+        """Return the backoff in seconds before the next attempt, or None if there is none. Raises BudgetExhaustedError."""
         self._tries += 1
         if attempt.rejected or self._tries >= self._plan.tries or not self._may_repeat(attempt):
             return None
@@ -196,6 +209,7 @@ class RetryState:
         return pause_s
 
     def may_hedge(self) -> bool:
+        """Take one hedge from the budget, and return whether that succeeded."""
         return self._pool.core.may_hedge(self._deadline)
 
     def _may_repeat(self, attempt: CallAttempt[Any]) -> bool:
@@ -207,7 +221,7 @@ class RetryState:
         return self._plan.idempotent and attempt.lease.blames(error)
 
     def annotate(self, error: Exception) -> Exception:
-        """The error, with what was tried."""
+        """Return `error`, with a note of the endpoints tried if there were several attempts."""
         if len(self.tried) > 1:
             error.add_note(f"pool {self._pool.name} tried {', '.join(self.tried)}")
         return error
@@ -217,9 +231,9 @@ class RetryState:
 
 
 class AsyncCall(Generic[T]):
-    """One call in an event loop. `run` gives the first good result, or the last one, with its lease still open.
+    """One call in an event loop.
 
-    `send` is called with an entered lease; `judge` says what a result means; `discard` lets go of a result that is not used.
+    `send` is called with an entered lease, `classify` returns the verdict on a result, and `discard` releases an unused result.
     """
 
     def __init__(
@@ -238,6 +252,7 @@ class AsyncCall(Generic[T]):
         self._retry_state = RetryState(pool, plan)
 
     async def run(self) -> tuple[T, Lease]:
+        """Return the first good result or else the last one, with its lease still open. Raises the last attempt's error."""
         while True:
             hedged = self._plan.idempotent and self._plan.hedge_after_s is not None
             attempt = await (self._hedge() if hedged else self._try())
@@ -268,7 +283,7 @@ class AsyncCall(Generic[T]):
                     attempt.result = await self._send(lease)
             attempt.classify(self._classify)
             self._retry_state.note_retry_after(attempt)
-        except Exception as error:  # the caller's function: its error is judged, and raised if it is the last
+        except Exception as error:  # from the caller's function: it is attributed, and raised if this is the last attempt
             attempt.error = (
                 self._retry_state.timeout_error(lease, limit_s, error) if timer is not None and timer.expired() else error
             )
@@ -279,7 +294,7 @@ class AsyncCall(Generic[T]):
         return attempt
 
     async def _hedge(self) -> CallAttempt[T]:
-        """Two tries, the second one late: the first good one, or the better of both. What is not used is cancelled."""
+        """Run an attempt, and a second one if it is slow. Return the first good one or else the better, and cancel the other."""
         tasks: list[asyncio.Task[CallAttempt[T]]] = []
         best: CallAttempt[T] | None = None
         try:
@@ -306,7 +321,7 @@ class AsyncCall(Generic[T]):
         return self._pool.core.hedge_delay_s() if after_s == "auto" else after_s
 
     async def _drop(self, attempt: CallAttempt[T]) -> None:
-        """Lets go of a result that another one replaces."""
+        """Discard the result of an attempt that is superseded, and close its lease."""
         try:
             if attempt.error is None and self._discard is not None:
                 await self._discard(attempt.outcome()[0])
@@ -315,7 +330,7 @@ class AsyncCall(Generic[T]):
 
 
 async def _first_good(tasks: list[asyncio.Task[CallAttempt[T]]]) -> CallAttempt[T]:
-    """The first good attempt; when all have ended without one, the best there is."""
+    """Return the first good attempt or, if all end without one, the best."""
     running = list(tasks)
     while running:
         await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
@@ -334,7 +349,7 @@ def _ended(tasks: list[asyncio.Task[CallAttempt[T]]]) -> list[CallAttempt[T]]:
 
 
 def check_for_threads(name: str, plan: CallPlan) -> None:
-    """ConfigError: the plan asks for what only asyncio can do."""
+    """Raise ConfigError if `plan` uses a feature that needs asyncio."""
     if plan.hedge_after_s is not None or plan.try_timeout_s is not None:
         raise ConfigError(
             f"pool {name}: a thread cannot be interrupted, so try_timeout_s and hedge_after_s are for asyncio: "
@@ -349,7 +364,7 @@ def run_in_thread(
     classify: Classifier[T] | None = None,
     discard: Callable[[T], None] | None = None,
 ) -> tuple[T, Lease]:
-    """`Call.run` for threads: no try is interrupted, none is hedged."""
+    """Run a call in the calling thread, like `AsyncCall.run` but without hedging or timeouts of single attempts."""
     check_for_threads(pool.name, plan)
     retry_state = RetryState(pool, plan)
     while True:
@@ -375,7 +390,7 @@ def _try_in_thread(retry_state: RetryState, send: Callable[[Lease], T], classify
         attempt.result = send(attempt.lease)
         attempt.classify(classify)
         retry_state.note_retry_after(attempt)
-    except Exception as error:  # as in `Call._try`
+    except Exception as error:  # as in `AsyncCall._try`
         attempt.error = error
         attempt.lease.close(error)
     except BaseException as error:

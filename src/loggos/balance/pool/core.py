@@ -1,10 +1,9 @@
-"""What a pool knows and decides, without I/O: a `Balancer` under one lock that is held for microseconds, and the books about it.
+"""A pool's state and decisions, without I/O: a `Balancer` and per-endpoint counters under one briefly held lock.
 
-Rules:
-- Every grant is settled exactly once, whatever happens to its request: the balancer hears `started` and `finished` in pairs.
-- Time comes from the clock that was handed in, chance from the balancer's dice: two cores with the same calls decide alike.
-- Errors say what happened, to which pool, and what to do.
-Must not know: event loops, sockets, how end points are chosen.
+Every assignment is settled exactly once, whatever happens to its request, so the balancer sees `started` and `finished` in pairs.
+The clock and the randomness are passed in, so equal calls lead to equal decisions.
+
+Must not know: event loops, sockets, how endpoints are chosen.
 """
 
 from __future__ import annotations
@@ -19,25 +18,25 @@ from loggos.balance.guards.deadline import Deadline
 from loggos.balance.pool.errors import DeadlineExceededError, LimitedError, NoEndpointError, PoolClosedError
 from loggos.balance.types import Endpoint, Report
 
-NAMED_IN_ERRORS = 3  # end points that an error names; the rest is counted
+NAMED_IN_ERRORS = 3  # an error message names this many endpoints and counts the rest
 
 
 @dataclass(slots=True)
 class EndpointCounters:
-    """What became of the requests to one end point since it joined, and the verdict of active checks on it."""
+    """One endpoint's request counts since it joined, and its state in active health checks."""
 
     in_flight: int = 0
     succeeded: int = 0
     failed: int = 0
     given_up: int = 0
-    healthy: bool = True  # until checks have said otherwise
-    opposing_checks: int = 0  # answers of checks in a row that contradict `well`
-    reason: str = ""  # what the last check found wrong
+    healthy: bool = True  # until health checks fail
+    opposing_checks: int = 0  # consecutive check results that disagree with `healthy`
+    reason: str = ""  # why the last check failed
 
 
 @dataclass(slots=True)
 class Assignment:
-    """One request: where it goes, and since when. `over` once it was settled."""
+    """The assignment of one request to an endpoint."""
 
     endpoint: Endpoint
     started_s: float
@@ -47,19 +46,25 @@ class Assignment:
 
 @dataclass(frozen=True, slots=True)
 class EndpointStatus:
-    """One end point as the pool sees it now."""
+    """A snapshot of one endpoint, as returned by `Pool.status`.
+
+    - `in_flight`, `succeeded` and `failed`: request counts since the endpoint joined the pool.
+    - `given_up`: requests that count as neither, such as cancelled ones and hedges that lost.
+    - `usable`: whether the endpoint is currently eligible, after health, ejection, circuit breakers and zones.
+    - `why`: the reason that its last health check failed, or "".
+    """
 
     endpoint: Endpoint
-    in_flight: int  # requests on their way
+    in_flight: int
     succeeded: int
     failed: int
-    given_up: int  # cancelled, or another copy won: no verdict
-    usable: bool  # it may be chosen now: neither unhealthy nor ejected nor behind an open breaker
-    why: str  # what its last health check found wrong; "": nothing
+    given_up: int
+    usable: bool
+    why: str
 
 
 class PoolCore:
-    """Thread-safe. The balancer is called under the lock only."""
+    """The thread-safe state of a pool. The balancer is only called under the lock."""
 
     def __init__(self, name: str, balancer: Balancer, clock: Callable[[], float]) -> None:
         self.name = name
@@ -72,10 +77,10 @@ class PoolCore:
         self._abandoned: deque[Assignment] = deque()
         self._closed = False
 
-    # --- members -----------------------------------------------------------------------------------------------------------
+    # --- endpoints --------------------------------------------------------------------------------------------------------------
 
     def replace(self, endpoints: Sequence[Endpoint]) -> None:
-        """These are the members from now on; what is known of those that stay is kept."""
+        """Replace the endpoints, keeping the state of those that remain."""
         with self._lock:
             self._endpoints = tuple(endpoints)
             self._by_name = {endpoint.name: endpoint for endpoint in endpoints}
@@ -83,15 +88,16 @@ class PoolCore:
             self._balancer.update(self._endpoints, self.clock())
 
     def members(self) -> tuple[Endpoint, ...]:
+        """Return all endpoints."""
         with self._lock:
             return self._endpoints
 
     def record_check(self, name: str, reason: str | None, *, rise: int, fall: int) -> bool:
-        """What an active check found; `why` not None: it failed. True: the verdict changed."""
+        """Record a health check, which failed unless `reason` is None. Return whether the endpoint's health changed."""
         with self._lock:
             counters = self._counters.get(name)
             if counters is None:
-                return False  # it left while it was asked
+                return False  # it was removed during the check
             healthy = reason is None
             counters.reason = reason or ""
             counters.opposing_checks = 0 if healthy == counters.healthy else counters.opposing_checks + 1
@@ -106,9 +112,9 @@ class PoolCore:
     def acquire(
         self, key: bytes | None, avoid: Collection[str] = (), deadline: Deadline | None = None, *, is_repeat: bool = False
     ) -> Assignment:
-        """An end point for one request; not one of `avoid` if there is any other. `again`: it was sent before.
+        """Assign an endpoint to one request, using those in `avoid` only as a last resort. `is_repeat` marks a retry or hedge.
 
-        NoEndpointError, LimitedError, DeadlineExceededError, PoolClosedError.
+        Raises NoEndpointError, LimitedError, DeadlineExceededError or PoolClosedError.
         """
         with self._lock:
             if self._closed:
@@ -127,15 +133,15 @@ class PoolCore:
             counters.in_flight += 1
             return Assignment(
                 self._by_name[endpoint.name], now_s, counters
-            )  # as it was given: a filter may have changed its weight
+            )  # the original, since a filter may have changed the weight
 
     def release(self, assignment: Assignment, ok: bool | None, report: Report | None) -> None:
-        """The request is over: well, not well, or (None) given up."""
+        """Settle an assignment as a success, as a failure, or with `ok` None as abandoned."""
         with self._lock:
             self._settle(assignment, self.clock(), ok, report)
 
     def keep_busy(self, assignment: Assignment, report: Report | None) -> Assignment:
-        """The request was served, and keeps the end point busy from now on: another grant, to be given back without a verdict."""
+        """Settle an assignment as a success, and return another that keeps the endpoint busy, as a WebSocket does."""
         with self._lock:
             now_s = self.clock()
             self._settle(assignment, now_s, True, report)
@@ -144,7 +150,10 @@ class PoolCore:
             return Assignment(assignment.endpoint, now_s, assignment.counters)
 
     def abandon(self, assignment: Assignment) -> None:
-        """The garbage collector found an open lease. It may run anywhere, also under the lock: the next `take` settles it."""
+        """Queue the assignment of a garbage-collected lease for the next `acquire` to settle.
+
+        It must not take the lock, because the collector may run while this thread holds it.
+        """
         self._abandoned.append(assignment)
 
     def _settle(self, assignment: Assignment, now_s: float, ok: bool | None, report: Report | None) -> None:
@@ -162,18 +171,19 @@ class PoolCore:
             counters.failed += 1
 
     def probes_wanted(self) -> list[Endpoint]:
-        """Whom to ask for a report now; once after each `take`."""
+        """Return the endpoints to probe. Call it once after each `acquire`."""
         with self._lock:
             return [self._by_name[name] for name in self._balancer.probes_wanted(self.clock()) if name in self._by_name]
 
     def probed(self, name: str, report: Report) -> None:
+        """Record the reply to a probe."""
         with self._lock:
             self._balancer.probed(name, self.clock(), report)
 
-    # --- the same request once more ----------------------------------------------------------------------------------------
+    # --- retries and hedging ----------------------------------------------------------------------------------------------------
 
     def may_retry(self, deadline: Deadline | None) -> bool | None:
-        """Takes one retry from the budget. False: there is none. None: it is too late, or too many are on their way already."""
+        """Take one retry from the budget and return whether that succeeded, or None if the deadline or the limit forbids it."""
         with self._lock:
             now_s = self.clock()
             if self._balancer.may_send(now_s, deadline) is not None:
@@ -181,32 +191,34 @@ class PoolCore:
             return self._balancer.may_retry(now_s, deadline)
 
     def has_other_endpoints(self, names: Collection[str]) -> bool:
-        """Whether anybody but these may be chosen now."""
+        """Return whether any endpoint other than `names` is eligible."""
         with self._lock:
             return any(name not in names for name in self._usable(self.clock()))
 
     def may_hedge(self, deadline: Deadline | None) -> bool:
-        """Takes one second copy from its budget. False: there is none."""
+        """Take one hedge from the budget, and return whether that succeeded."""
         with self._lock:
             return self._balancer.may_hedge(self.clock(), deadline)
 
     def hedge_delay_s(self) -> float | None:
-        """After how long most answers would have come; None: too few were seen."""
+        """Return the automatic hedging delay in seconds, or None if there are too few samples."""
         with self._lock:
             return self._balancer.hedge_delay_s()
 
-    # --- life --------------------------------------------------------------------------------------------------------------
+    # --- lifecycle and status ---------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
+        """Reject all further requests."""
         with self._lock:
             self._closed = True
 
     @property
     def closed(self) -> bool:
+        """Whether the pool is closed."""
         return self._closed
 
     def status(self) -> list[EndpointStatus]:
-        """Every end point, in order."""
+        """Return the status of every endpoint, in order."""
         with self._lock:
             usable = self._usable(self.clock())
             return [self._status(endpoint, endpoint.name in usable) for endpoint in self._endpoints]

@@ -1,7 +1,7 @@
-"""Who is in a pool: what users may hand over, checked and made into end points.
+"""Endpoint discovery: validates the lists of endpoints that users give to a pool, and polls their sources.
 
-A pool takes addresses ("host:port"), `Endpoint` objects (whose name may be anything unique), or a source of them that is asked
-again and again: a function, a coroutine function, or an asynchronous iterator that tells every change. Pure but for asking.
+A pool accepts addresses ("host:port"), `Endpoint` objects with any unique name, or a source of either. A source is a function, a
+coroutine function, or an asynchronous iterator that yields the list after every change.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ EndpointSource = EndpointList | PollSource | AsyncIterable[EndpointList]
 
 
 def split_address(name: str) -> tuple[str, int]:
-    """Host and port of "host:port" or "[v6]:port". ConfigError: it is neither."""
+    """Split "host:port" or "[v6]:port" into the host and the port. Raises `ConfigError` for anything else."""
     host, colon, port = name.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -33,7 +33,7 @@ def split_address(name: str) -> tuple[str, int]:
 
 
 def parse_endpoints(members: EndpointList) -> list[Endpoint]:
-    """End points, in the order given. ConfigError names the one that cannot be used."""
+    """Convert addresses and endpoints to a list of endpoints in the same order. Raises ConfigError for an invalid one."""
     if isinstance(members, (str, bytes)):
         raise ConfigError(f"end points are a list of addresses, not one text: write [{members!r}]")
     endpoints: dict[str, Endpoint] = {}
@@ -58,7 +58,7 @@ def parse_endpoints(members: EndpointList) -> list[Endpoint]:
 
 
 async def poll_source(source: PollSource) -> Sequence[Endpoint]:
-    """The members that the source names now. A plain function runs in a worker thread: it may block (DNS, a file)."""
+    """Return the source's current endpoints. A plain function runs in a worker thread, because it may block on DNS or a file."""
     if inspect.iscoroutinefunction(source) or inspect.iscoroutinefunction(type(source).__call__):
         result = source()
     else:

@@ -1,9 +1,6 @@
-"""Does an error speak against the end point? Only what a server did, or left undone, counts against it.
+"""Decides whether an exception counts against the endpoint. Only failures of the server do.
 
-Not the server's: the pool's own refusals, answers with a status below 500, cancellation, errors in the caller's code, a request
-that could not be written, a client's own connection limit, a machine without free ports, descriptors or name service.
-`ValueError` and `RuntimeError` do count: decoders raise them for broken answers. `Lease.given_up` excuses any error.
-Must not know: HTTP clients. They need not be installed, so their errors are told by name.
+HTTP clients are optional dependencies, so their exceptions are recognized by name.
 """
 
 from __future__ import annotations
@@ -16,14 +13,14 @@ from typing import Final
 from loggos.balance.pool.errors import PoolError
 from loggos.base.limits import ERROR_CAUSES_MAX
 
-PROGRAMMING_ERRORS: Final = (  # errors in a program, not in what it was answered
+PROGRAMMING_ERRORS: Final = (  # bugs in the caller's code, rather than bad responses
     ArithmeticError, AssertionError, AttributeError, BufferError, ImportError, LookupError, MemoryError, NameError,
     NotImplementedError, RecursionError, ReferenceError, SyntaxError, TypeError, UnicodeEncodeError,
 )  # fmt: skip
-LOCAL_ERRNOS: Final = frozenset(  # this machine's want of something
+LOCAL_ERRNOS: Final = frozenset(  # resource shortages on this host
     (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL, errno.ENETDOWN, socket.EAI_AGAIN)
 )
-CLIENT_ERRORS: Final = frozenset(  # package and class of errors that clients raise before anything is sent
+CLIENT_ERRORS: Final = frozenset(  # exceptions that are the client library's or the caller's fault
     f"{package}.{name}"
     for package, names in {
         "httpcore": "LocalProtocolError PoolTimeout UnsupportedProtocol",
@@ -40,8 +37,14 @@ CLIENT_ERRORS: Final = frozenset(  # package and class of errors that clients ra
 
 
 def blames(error: BaseException) -> bool:
-    """Whether `error` speaks against the end point that was asked. A status is looked for where aiohttp, httpx and requests have
-    it: `error.status`, `error.response.status_code`."""
+    """Return whether `error` counts as a failure of the endpoint. This is the default for `Pool(blame=...)`.
+
+    These do not count: cancellation, the pool's own errors except timeouts, an HTTP status below 500, bugs such as `TypeError` or
+    `KeyError`, an invalid request, the client's own connection limit, and a local shortage of ports, file descriptors or DNS.
+    `ValueError` and `RuntimeError` do count, because decoders raise them for malformed responses.
+
+    The status is read from `error.status` or `error.response.status_code`, which covers aiohttp, httpx and requests.
+    """
     if not isinstance(error, Exception):
         return False
     if isinstance(error, PoolError):
@@ -50,12 +53,13 @@ def blames(error: BaseException) -> bool:
     if status is None:
         status = getattr(getattr(error, "response", None), "status_code", None)
     if isinstance(status, int) and 100 <= status < 500:
-        return _is_a(error.__cause__, ("aiohttp.HttpProcessingError",))  # aiohttp's 400 for an answer that is not HTTP
+        # aiohttp reports a response that is not HTTP as status 400
+        return _is_a(error.__cause__, ("aiohttp.HttpProcessingError",))
     return not is_local_error(error)
 
 
 def is_local_error(error: BaseException) -> bool:
-    """Whether this side failed: the error itself says so, or one that it was raised from."""
+    """Return whether `error`, or one of its causes, shows that the failure was on the client's side."""
     if isinstance(error, PROGRAMMING_ERRORS) or _is_body_error(error):
         return True
     cause: BaseException | None = error
@@ -65,13 +69,13 @@ def is_local_error(error: BaseException) -> bool:
         if _is_a(cause, CLIENT_ERRORS):
             return True
         if isinstance(cause, OSError) and (cause.errno in LOCAL_ERRNOS or cause.filename is not None):
-            return True  # with a file's name: a file failed, no connection
+            return True  # an error with a file name comes from a file, not from a connection
         cause = cause.__cause__
     return False
 
 
 def _is_body_error(error: BaseException) -> bool:
-    """aiohttp reports a body that could not be made as a broken connection; the cause is the body's own error."""
+    """Return whether aiohttp failed to generate the request body, which it reports as a broken connection."""
     cause = error.__cause__
     return _name(type(error)) == "aiohttp.ClientConnectionError" and cause is not None and not isinstance(cause, OSError)
 

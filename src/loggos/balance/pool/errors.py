@@ -1,8 +1,4 @@
-"""What can go wrong with a pool itself, as opposed to what its end points do.
-
-Every message says what happened, to which pool, and what to do. Errors of the request itself (a refused connection, a broken
-answer) are raised as they came, with a note of what was tried.
-"""
+"""The exceptions of a pool itself. Exceptions of a request, such as a refused connection, are raised unchanged."""
 
 from __future__ import annotations
 
@@ -10,24 +6,24 @@ from loggos.base.errors import LoggosError
 
 
 class PoolError(LoggosError):
-    """The root of a pool's own errors."""
+    """The base class of a pool's own exceptions."""
 
 
 class NoEndpointError(PoolError):
-    """No end point can be chosen: there are none, or none may be used now."""
+    """The pool has no endpoints, or none is eligible. The message names the excluded endpoints and the reasons."""
 
 
 class BudgetExhaustedError(PoolError):
-    """A try failed and could have been repeated, but too many requests were retried lately. `__cause__` is why it failed."""
+    """A failed attempt was not retried because the retry budget is exhausted. `__cause__` is the attempt's exception."""
 
 
 class DeadlineExceededError(PoolError, TimeoutError):
-    """The time for a call, or for one try of it, is over. A `TimeoutError` too."""
+    """A call or one of its attempts timed out, or too little time is left to send it. This is also a `TimeoutError`."""
 
 
 class LimitedError(PoolError):
-    """So many requests are in flight that one more is not let in."""
+    """The request was not sent because the pool's concurrency limit is reached."""
 
 
 class PoolClosedError(PoolError):
-    """The pool was closed; nothing can be leased from it any more."""
+    """The pool is closed and accepts no more requests."""

@@ -1,11 +1,11 @@
-"""Asking end points how they are: health checks (does it answer?) and probes (how busy is it?).
+"""Active health checks, which test whether an endpoint responds, and probes, which ask for its load.
 
-    health=TcpCheck()                    a connection can be opened
-    health=HttpCheck("/healthz")         a GET answers with a status that is expected
-    probe=HttpProbe()                    a GET answers with the header `endpoint-load-metrics` (middleware/header.py)
-    probe=my_probe                       any `async def my_probe(endpoint) -> Report | None`
+    health=TcpCheck()              a connection can be opened
+    health=HttpCheck("/healthz")   a GET returns an expected status
+    probe=HttpProbe()              a GET returns the header `endpoint-load-metrics` (middleware/header.py)
+    probe=my_probe                 any `async def my_probe(endpoint) -> Report | None`
 
-They do I/O and nothing else: when to ask is the pool's business, and what follows from the answers the policy's.
+They only do the I/O. The pool decides when to run them and what their results mean.
 """
 
 from __future__ import annotations
@@ -27,12 +27,20 @@ Probe = Callable[[Endpoint], Awaitable[Report | None]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """How often to ask, how long to wait, and how many answers in a row change a verdict."""
+    """The base class of active health checks. Subclasses implement `ask`.
+
+    - `interval_s`: the seconds between two checks of an endpoint.
+    - `timeout_s`: the timeout of one check, in seconds.
+    - `fall`: this many consecutive failures make an endpoint unhealthy.
+    - `rise`: this many consecutive successes make it healthy again.
+
+    Raises `ConfigError` if a value is out of range.
+    """
 
     interval_s: float = HEALTH_INTERVAL_S
     timeout_s: float = HEALTH_TIMEOUT_S
-    fall: int = 2  # failures in a row until it is unhealthy
-    rise: int = 1  # successes in a row until it is healthy again
+    fall: int = 2
+    rise: int = 1
 
     def __post_init__(self) -> None:
         if not (self.interval_s > 0 and self.timeout_s > 0):
@@ -41,16 +49,16 @@ class Check:
             raise ConfigError(f"health check: fall {self.fall} and rise {self.rise} are counts of at least 1")
 
     async def ask(self, endpoint: Endpoint) -> None:
-        """Returns: it is well. OSError (TimeoutError among them): it is not, and why."""
+        """Check `endpoint` once. Return if it is healthy, and raise `OSError` or `TimeoutError` with the reason if it is not."""
         raise OSError("a Check alone asks nothing: use TcpCheck or HttpCheck")
 
     def close(self) -> None:
-        """Lets go of connections."""
+        """Close any connections that the check keeps open. The pool calls this when it is closed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TcpCheck(Check):
-    """Well if a connection can be opened."""
+    """A health check that passes if a TCP connection can be opened. The arguments are those of `Check`."""
 
     async def ask(self, endpoint: Endpoint) -> None:
         host, port = split_address(endpoint.name)
@@ -61,12 +69,15 @@ class TcpCheck(Check):
 
 @dataclass(frozen=True, slots=True)
 class HttpCheck(Check):
-    """Well if a GET of `path` answers with one of `statuses`."""
+    """A health check that passes if a GET of `path` returns one of `statuses`. It also takes the arguments of `Check`.
+
+    `tls` enables HTTPS. `host` is the name for the Host header and the certificate, by default the endpoint's address.
+    """
 
     path: str = PROBE_PATH
     statuses: Collection[int] = range(200, 400)
     tls: ssl.SSLContext | None = None
-    host: str | None = None  # the service's name, as Host header and in the certificate; by default the address
+    host: str | None = None
     _getter: HttpGetter = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -84,7 +95,11 @@ class HttpCheck(Check):
 
 
 class HttpProbe:
-    """Asks the probe path of the middleware for the load. None: the answer holds no report."""
+    """A probe that reads an endpoint's load from the middleware's probe path. Pass it as `Pool(probe=HttpProbe())`.
+
+    `timeout_s` is in seconds, and `tls` and `host` are as for `HttpCheck`. Calling it with an `Endpoint` returns the `Report`, or
+    None if the response has none.
+    """
 
     def __init__(
         self,
@@ -105,4 +120,5 @@ class HttpProbe:
         return parse_report(response.headers.get(HEADER))
 
     def close(self) -> None:
+        """Close the probe's idle connections. The pool calls this when it is closed."""
         self._getter.close()

@@ -1,6 +1,7 @@
-"""The least HTTP client that health checks and probes need: one GET at a time on connections that are kept open.
+"""A minimal HTTP/1.1 client on h11 for health checks and probes: GET requests on keep-alive connections.
 
-An answer is its status and its headers; a body is read (bounded by PROBE_BODY_BYTES_MAX) and dropped. Framing is h11's.
+Only the status and headers are returned. The body is read, up to PROBE_BODY_BYTES_MAX, and discarded.
+
 Must not know: pools, policies.
 """
 
@@ -19,14 +20,14 @@ from loggos.base.limits import PROBE_BODY_BYTES_MAX, PROBE_CONNECTIONS_KEPT_MAX,
 
 
 class ResponseHead(NamedTuple):
-    """The head of an answer; header names in small letters, the last of equal ones counts."""
+    """A response's status and headers. Header names are in lower case, and the last of duplicates wins."""
 
     status: int
     headers: Mapping[str, str]
 
 
 class BadResponseError(ConnectionError):
-    """What came back is not HTTP, or too long."""
+    """The response is not valid HTTP, is incomplete, or is too long."""
 
 
 class _Connection(NamedTuple):
@@ -36,8 +37,11 @@ class _Connection(NamedTuple):
 
 
 class HttpGetter:
-    """GETs of one path from any end point. `host`: the service's name, for the Host header and the certificate; by default each
-    end point's address. In one event loop at a time: connections of an earlier one are forgotten."""
+    """Sends GET requests for one path to any endpoint.
+
+    `host` is the name for the Host header and the certificate, by default the endpoint's address. It serves one event loop at a
+    time, and drops the connections of an earlier loop.
+    """
 
     def __init__(self, path: str, *, tls: ssl.SSLContext | None = None, host: str | None = None) -> None:
         self._path = path if path.startswith("/") else f"/{path}"
@@ -51,7 +55,7 @@ class HttpGetter:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def get(self, name: str) -> ResponseHead:
-        """The answer of end point `name` ("host:port"). OSError: none came. A kept connection that broke is replaced once."""
+        """Request the path from the endpoint `name` ("host:port"). Raises OSError. A stale idle connection is replaced once."""
         if self._loop is not asyncio.get_running_loop():
             self._loop, self._idle = asyncio.get_running_loop(), {}
         kept = self._idle.get(name)
@@ -63,11 +67,11 @@ class HttpGetter:
             try:
                 return await self._exchange(name, connection)
             except ConnectionError:
-                break  # closed by the other side while idle, as servers do
+                break  # the server closed the idle connection
         return await self._exchange(name, await self._connect(name))
 
     def close(self) -> None:
-        """In the loop of the GETs."""
+        """Close the idle connections. Call it in the loop that made the requests."""
         for connections in self._idle.values():
             for connection in connections:
                 connection.writer.close()
@@ -124,7 +128,7 @@ class HttpGetter:
 
 
 def _host(authority: str) -> str:
-    """The host of "host", "host:port", "[v6]" or "[v6]:port"."""
+    """Return the host part of "host", "host:port", "[v6]" or "[v6]:port"."""
     if authority.startswith("["):
         return authority[1:].partition("]")[0]
     return authority if authority.count(":") > 1 else authority.partition(":")[0]

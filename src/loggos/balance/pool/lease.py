@@ -1,11 +1,7 @@
-"""A lease: one request's hold on one end point, from choosing to the outcome.
+"""A lease: one request's use of one endpoint, from the pick to the outcome.
 
-    async with pool.lease() as endpoint: ...          with pool.lease() as endpoint: ...
-
-The outcome is what the block did: it ended (well), it raised (the end point failed, unless the error shows that it is not to
-blame: see error_attribution.py), it was cancelled (given up: no verdict). `failed`, `succeeded`, `given_up` and `report` say it explicitly.
-A lease is used once, by one task or thread, and is given back exactly once; one that is dropped while it is open is found by the
-garbage collector and given back without a verdict.
+A lease is used once, by one task or thread, and is released exactly once. One that is garbage-collected while open is released as
+abandoned.
 """
 
 from __future__ import annotations
@@ -23,10 +19,18 @@ if TYPE_CHECKING:
 
 
 class Lease:
-    """See the module. Made by `Pool.lease`."""
+    """One request's use of one endpoint. `Pool.lease` returns one, and entering it picks the `Endpoint`.
+
+        async with pool.lease() as endpoint:  # in threads: with pool.lease() as endpoint
+            await talk_to(endpoint.name)
+
+    A block that completes is a success. One that raises is a failure of the endpoint if `blames` says so. Any other, such as a
+    cancelled one, counts as neither. `failed`, `succeeded` and `given_up` override that. A lease can be entered only once.
+    """
 
     __slots__ = (
-        "__weakref__", "_is_repeat", "_avoid", "_deadline", "_assignment", "_key", "_ok", "_pool", "_report", "_abandoned", "_used", "unsent",
+        "__weakref__", "_abandoned", "_assignment", "_avoid", "_deadline", "_is_repeat", "_key", "_ok", "_pool", "_report",
+        "_used", "unsent",
     )  # fmt: skip
 
     def __init__(
@@ -42,58 +46,60 @@ class Lease:
         self._abandoned = False
         self._report: Report | None = None
         self._used = False
-        self.unsent = True  # an error that says that nothing was sent may be believed
+        self.unsent = True  # whether a connection error still proves that nothing was sent
 
-    # --- what the request found out ------------------------------------------------------------------------------------
+    # --- reporting the outcome --------------------------------------------------------------------------------------------------
 
     @property
     def endpoint(self) -> Endpoint:
-        """Where the request goes. PoolError: the lease was not entered."""
+        """The chosen endpoint. Raises `PoolError` if the lease has not been entered."""
         if self._assignment is None:
             raise PoolError(f"a lease of pool {self._pool.name} has no end point until it is entered: `with` or `async with`")
         return self._assignment.endpoint
 
     def report(self, report: Report | None) -> None:
-        """What the end point said of its load; None changes nothing."""
+        """Pass the endpoint's load report to the policy when the lease ends. None is ignored."""
         if report is not None:
             self._report = report
 
     def failed(self) -> None:
-        """The end point did not serve the request, although nothing was raised (a 503, an error in the reply)."""
+        """Count the request as a failure of the endpoint even if nothing is raised, for example after a 503."""
         self._ok = False
 
     def succeeded(self) -> None:
-        """The end point served the request, whatever is raised."""
+        """Count the request as a success even if an exception is raised."""
         self._ok = True
 
     def given_up(self) -> None:
-        """The end point had no part in the outcome, whatever is raised: no verdict."""
+        """Count the request as neither a success nor a failure, because the endpoint had no part in its outcome."""
         self._abandoned = True
 
     def stay(self) -> None:
-        """The request was served, and what it began (a websocket) keeps the end point busy until `close`. That time is not its
-        latency, and the end no outcome."""
+        """Count the request as a success now, but keep it in flight until `close`, as for a WebSocket.
+
+        The remaining time does not count as latency, and the way that it ends does not count as an outcome.
+        """
         assert self._assignment is not None and not self._assignment.is_settled
         self._assignment = self._pool.core.keep_busy(self._assignment, self._report)
         self._ok, self._abandoned = None, True
 
     def reached(self) -> None:
-        """The end point has had the request; where a redirect of it cannot be sent, it was sent nevertheless."""
+        """Record that the request reached the endpoint, so that a later connection error does not prove that it was unsent."""
         self.unsent = False
 
     @property
     def excused(self) -> bool:
-        """`succeeded` or `given_up` was said: what is raised has nothing to do with the end point."""
+        """Whether `succeeded` or `given_up` was called, so that an exception does not count against the endpoint."""
         return self._abandoned or self._ok is True
 
     def blames(self, error: BaseException) -> bool:
-        """Whether an error that ends the request speaks against the end point."""
+        """Return whether `error` would count as a failure of the endpoint."""
         return not self.excused and self._pool.blame(error)
 
-    # --- taking and giving back ----------------------------------------------------------------------------------------
+    # --- acquiring and releasing ------------------------------------------------------------------------------------------------
 
     def close(self, error: BaseException | None = None) -> None:
-        """The request is over, with this error or without. Calling it again does nothing."""
+        """End the request, with `error` if it raised one. Leaving the block calls this. Calling it again has no effect."""
         assignment = self._assignment
         if assignment is None or assignment.is_settled:
             return

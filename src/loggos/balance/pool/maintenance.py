@@ -1,7 +1,7 @@
-"""What a pool does on its own: asks its source for members, checks their health, sends the probes that its policy wants.
+"""A pool's background work: polling its source of endpoints, running health checks, and sending probes.
 
-It runs in the background (background.py) and only if there is any of it. What it finds it tells the core. Whatever the source or
-a probe raises is logged and tried again later: the members that are known stay, and requests go on.
+Results go to the core. An exception from a source or a probe is logged and the work is retried later. The known endpoints stay,
+and requests continue.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ log = logging.getLogger("loggos.balance")
 
 
 class PoolMaintenance:
-    """`begin` before every request, `send` the probes wanted after it, `close` once."""
+    """The background work of one pool. Call `begin` before each request, `send_probes` after its pick, and `close` once."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class PoolMaintenance:
         self._background = BackgroundLoop(core.name, self._close_checks)
         self._jitter = jitter
         self._probes = 0
-        self._source_error = ""  # why the source gave nothing last
+        self._source_error = ""  # why the source last returned no endpoints
         self._first_members: Future[None] = Future()
         self._poll: PollSource | None = None
         self._watch: AsyncIterable[object] | None = None
@@ -63,18 +63,22 @@ class PoolMaintenance:
         else:
             self.set(parse_endpoints(source))
         self._needs_background = check is not None or not self._first_members.done()
-        self.idle = not self._needs_background  # members are known and nothing runs: there is nothing to `begin`
+        self.idle = not self._needs_background  # if True, `begin` has nothing to do
 
     @property
     def members_known(self) -> bool:
+        """Whether requests no longer wait for the first endpoints."""
         return self._first_members.done()
 
     # --- before a request ----------------------------------------------------------------------------------------------
 
     async def begin(self) -> None:
-        """Sees that the background runs, in this loop unless it runs elsewhere, and that members are known. NoEndpointError."""
+        """Start the background work in this loop unless it runs elsewhere, and wait for the first endpoints.
+
+        Raises NoEndpointError if the source provides none in time.
+        """
         if self._core.closed:
-            return  # nothing is started for a request that will be refused
+            return  # the request will be rejected, so start nothing
         if self._needs_background and self._background.start_in_loop():
             self._start()
         if not self._first_members.done():
@@ -85,7 +89,7 @@ class PoolMaintenance:
                 raise self._no_members() from None
 
     def begin_in_thread(self) -> None:
-        """The same, from a thread."""
+        """Do the same as `begin` from a thread, with the background work in a thread of its own."""
         if self._core.closed:
             return
         if self._needs_background and self._background.start_in_thread():
@@ -103,7 +107,7 @@ class PoolMaintenance:
         )
 
     def _start(self) -> None:
-        """Where the background has just begun to run."""
+        """Spawn the long-running tasks in a loop that has just been started or adopted."""
         self._probes = 0
         if self._poll is not None:
             self._background.spawn(lambda: self._keep_asking())
@@ -112,28 +116,28 @@ class PoolMaintenance:
         if self._check is not None:
             self._background.spawn(lambda: self._keep_checking())
 
-    # --- members -------------------------------------------------------------------------------------------------------
+    # --- discovery --------------------------------------------------------------------------------------------------------------
 
     def set(self, endpoints: Sequence[Endpoint]) -> None:
-        """These are the members."""
+        """Replace the endpoints, and release the requests that wait for the first ones."""
         self._core.replace(endpoints)
         self._source_error = "" if endpoints else "it named none"
         if endpoints:
             self._release_waiters()
 
     def _release_waiters(self) -> None:
-        """Nobody waits for the first members any more."""
+        """Release the requests that wait for the first endpoints."""
         try:
             self._first_members.set_result(None)
         except InvalidStateError:
-            return  # nobody did
+            return  # already released
 
     async def _keep_asking(self) -> None:
         assert self._poll is not None
         while True:
             try:
                 self.set(await poll_source(self._poll))
-            except Exception as error:  # the user's source: whatever it raises, the members known so far stay
+            except Exception as error:  # from the user's source: the known endpoints stay
                 self._record_source_error(error)
             pause_s = self._refresh_s if self._first_members.done() else min(self._refresh_s, POOL_FIRST_RETRY_S)
             await asyncio.sleep(pause_s * self._jitter.uniform(0.9, 1.1))
@@ -143,8 +147,8 @@ class PoolMaintenance:
         while True:
             try:
                 async for members in self._watch:
-                    self.set(parse_endpoints(members))  # type: ignore[arg-type]  # what it is, `checked` finds out
-            except Exception as error:  # as above
+                    self.set(parse_endpoints(members))  # type: ignore[arg-type]  # `parse_endpoints` validates the type
+            except Exception as error:  # as in `_keep_asking`
                 self._record_source_error(error)
             await asyncio.sleep(self._refresh_s * self._jitter.uniform(0.9, 1.1))
 
@@ -184,7 +188,7 @@ class PoolMaintenance:
     # --- probes --------------------------------------------------------------------------------------------------------
 
     def send_probes(self, *, in_loop: bool) -> None:
-        """What the policy wants to know after a request was placed, from its loop or from its thread."""
+        """Send the probes that the policy wants after a pick. `in_loop` says whether the caller is a coroutine."""
         if self._probe is not None and (wanted := self._core.probes_wanted()):
             if self._background.start_in_loop() if in_loop else self._background.start_in_thread():
                 self._start()
@@ -194,14 +198,14 @@ class PoolMaintenance:
         for endpoint in wanted:
             if self._probes >= PROBES_IN_FLIGHT_MAX:
                 return
-            self._probes += 1  # a bound, not a count to rely on: threads may pass it by a few
+            self._probes += 1  # not locked, so threads may exceed the limit by a few
             self._background.spawn(lambda endpoint=endpoint: self._probe_one(endpoint))  # type: ignore[misc]
 
     async def _probe_one(self, endpoint: Endpoint) -> None:
         assert self._probe is not None
         try:
             report = await self._probe(endpoint)
-        except Exception as error:  # the user's probe, or an end point in trouble: no report
+        except Exception as error:  # from the user's probe or a failing endpoint: there is no report
             log.debug("pool %s: the probe of %s failed: %r", self._core.name, endpoint.name, error)
             return
         finally:
@@ -209,13 +213,15 @@ class PoolMaintenance:
         if report is not None:
             self._core.probed(endpoint.name, report)
 
-    # --- life ----------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
+        """Stop the background work, and release waiting requests."""
         self._release_waiters()
         self._background.close()
 
     async def aclose(self) -> None:
+        """Do the same as `close` from a coroutine."""
         self._release_waiters()
         await self._background.aclose()
 

@@ -1,14 +1,9 @@
-"""`Pool`: load balancing inside a client, for asyncio and for threads.
+"""`Pool`: client-side load balancing for asyncio and threads.
 
-    pool = Pool(["10.0.0.1:8000", "10.0.0.2:8000"], "p2c")
-    async with pool.lease() as endpoint:          # or, in threads, `with`
-        ...                                       # talk to endpoint.name
-    answer = await pool.call(fetch, idempotent=True, deadline_s=2.0)    # retries, deadlines, hedging: calls.py
+Decisions are made in core.py under one lock. Background work (maintenance.py) runs only if the pool has a source, health checks
+or probes, and starts on first use.
 
-A pool decides in core.py, under one lock, so tasks and threads may share it. What it does on its own (asking a source for
-members, health checks, probes: maintenance.py) runs only if there is any. Nothing is started before the first use; `async with pool:`,
-`with pool:`, `aclose` or `close` end it. After a fork make a new one.
-Must not know: HTTP clients (adapters/ do), how policies choose.
+Must not know: HTTP clients (see adapters/), how policies choose.
 """
 
 from __future__ import annotations
@@ -45,21 +40,30 @@ T = TypeVar("T")
 
 
 class Pool:
-    """End points, and which of them gets the next request.
+    """A set of endpoints and a policy that chooses one for each request. Tasks and threads may share a pool.
 
-    endpoints   addresses, `Endpoint`s, or a source of them (discovery.py)
-    policy      the name of a policy (loggos.balance.policies.POLICIES), or a Policy that nobody else uses
-    options     of the policy, where it is given by name
-    plan        what calls do unless told otherwise (`CallPlan`)
-    retry_budget, hedging, limit                  how many calls may be sent again, or twice, or at once (balance/guards)
-    outliers, breakers, slow_start, zones         who may be chosen (balance/filters); True: ejection with its defaults
-    panic_below                                   with fewer end points well than this share, health is ignored; 0: never
-    health      active checks: `TcpCheck()`, `HttpCheck(path)`; none by default
-    probe       how to ask an end point for its load, for policies that want to know: `HttpProbe()`, or a coroutine function
-    refresh_s   how often a source is asked for members
-    blame       whether an error speaks against the end point (default: `blames`)
-    seed        makes the choices repeatable
-    ConfigError: something of this cannot be used, and why.
+        pool = Pool(["10.0.0.1:8000", "10.0.0.2:8000"], "p2c")
+        result = await pool.call(fetch, idempotent=True, deadline_s=2.0)
+
+    - `endpoints`: a list of "host:port" addresses or `Endpoint` objects. It may also be a function or coroutine function that
+      returns such a list, or an asynchronous iterator that yields one after every change.
+    - `policy`: a name in `loggos.balance.policies.POLICIES`, or a `Policy` that no other pool uses.
+    - `options`: the options of a policy that is given by name.
+    - `plan`: the default `CallPlan`, which sets retries, deadlines and hedging.
+    - `retry_budget` and `hedging`: a `RetryBudget` and a `Hedging` to replace the default ones.
+    - `limit`: an adaptive concurrency limit, `AimdLimit` or `GradientLimit`. By default there is none.
+    - `outliers`: an `OutlierEjection`, True for one with default settings, or False for none.
+    - `breakers`, `slow_start` and `zones`: the optional filters `Breakers`, `SlowStart` and `ZoneAware`.
+    - `panic_below`: health is ignored if less than this fraction of the endpoints is healthy. 0 disables that.
+    - `health`: an active health check, `TcpCheck` or `HttpCheck`. By default there is none.
+    - `probe`: an `HttpProbe` or a coroutine function that returns an endpoint's load, for policies that probe.
+    - `refresh_s`: the seconds between two calls of an `endpoints` function.
+    - `blame`: a function that returns whether an exception counts against the endpoint.
+    - `name`: identifies the pool in errors and logs.
+    - `seed` and `clock`: the random seed and the monotonic clock, for reproducible tests.
+
+    Close a pool that has a source, health checks or probes, or use it in `with` or `async with`. Create a new pool after a fork.
+    Raises `ConfigError` if an argument is invalid.
     """
 
     def __init__(
@@ -115,20 +119,23 @@ class Pool:
     # --- requests ------------------------------------------------------------------------------------------------------
 
     def lease(self, *, key: bytes | None = None, avoid: Sequence[str] = ()) -> Lease:
-        """One request's hold on an end point: `async with`, or in threads `with`, gives the `Endpoint`.
+        """Return a `Lease` for one request, without retries. Enter it with `async with` or `with` to get the `Endpoint`.
 
-        `key`: what requests of one kind share, for policies that hash. `avoid`: names that are chosen only if there is no other.
-        Entering it raises NoEndpointError, PoolClosedError.
+        `key` is the hash key for hashing policies. The endpoints named in `avoid` are chosen only if no other is eligible.
+        Entering the lease raises `NoEndpointError`, `LimitedError` or `PoolClosedError`.
         """
         return Lease(self, key, tuple(avoid))
 
     async def call(
         self, send: Callable[[Endpoint], Awaitable[T]], *, judge: Classifier[T] | None = None, **differences: Any
     ) -> T:
-        """What `send(endpoint)` gives, tried as the plan says; `differences` from the pool's plan are fields of `CallPlan`.
+        """Await `send(endpoint)` with retries, deadlines and hedging, and return its result.
 
-        `judge(result)` says what a result means for its end point. Raises the last error, or NoEndpointError,
-        BudgetExhaustedError, LimitedError, DeadlineExceededError, PoolClosedError.
+        `differences` override fields of the pool's `CallPlan`, for example `idempotent=True`. `judge(result)` returns a
+        `Verdict`, which can mark a result as a failure or ask for a retry. By default every result is a success.
+
+        Raises the last attempt's exception, or `NoEndpointError`, `BudgetExhaustedError`, `LimitedError`, `DeadlineExceededError`
+        or `PoolClosedError`. Raises `ConfigError` if hedging is requested for a call that is not idempotent.
         """
         plan = replace(self.plan, **differences) if differences else self.plan
         if differences.get("hedge_after_s") is not None and not plan.idempotent:
@@ -140,34 +147,42 @@ class Pool:
         return result
 
     def call_in_thread(self, send: Callable[[Endpoint], T], *, judge: Classifier[T] | None = None, **differences: Any) -> T:
-        """`call` for threads. A thread cannot be interrupted: give your client its own timeout for a try."""
+        """Call `send(endpoint)` in the calling thread, with retries as in `call`, and return its result.
+
+        A thread cannot be interrupted, so give your client its own timeout. `try_timeout_s` and `hedge_after_s` raise
+        `ConfigError`.
+        """
         plan = replace(self.plan, **differences) if differences else self.plan
         result, lease = run_in_thread(self, lambda lease: send(lease.endpoint), plan, judge)
         lease.close()
         return result
 
-    # --- members -------------------------------------------------------------------------------------------------------
+    # --- endpoints --------------------------------------------------------------------------------------------------------------
 
     def replace(self, endpoints: EndpointList) -> None:
-        """These are the end points from now on. Requests on their way are not disturbed. ConfigError."""
+        """Replace the endpoints, without affecting requests in flight. Raises `ConfigError` if one is invalid."""
         self.upkeep.set(parse_endpoints(endpoints))
 
     def endpoints(self) -> tuple[Endpoint, ...]:
+        """Return all current endpoints, whether or not they are healthy."""
         return self.core.members()
 
     def status(self) -> list[EndpointStatus]:
-        """Every end point with its counts and its health, in order."""
+        """Return the request counts and health of every endpoint, in order."""
         return self.core.status()
 
-    # --- life ----------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """No lease is granted any more; those that are out may end. Stops checks, probes and the source. Again: nothing."""
+        """Reject further requests, and stop discovery, health checks and probes.
+
+        Requests in flight can finish. Calling it again has no effect.
+        """
         self.core.close()
         self.upkeep.close()
 
     async def aclose(self) -> None:
-        """`close`, from a coroutine."""
+        """Close the pool as `close` does, without blocking the event loop."""
         self.core.close()
         await self.upkeep.aclose()
 
@@ -193,7 +208,7 @@ class Pool:
 
 
 def check_probe(name: str, policy: str, options: Mapping[str, object], probe: Probe | None) -> None:
-    """ConfigError: the policy lives on probes, and the pool was not told how to probe. It would choose at random, in silence."""
+    """Raise ConfigError if the policy needs probes but the pool has none. It would otherwise silently pick at random."""
     needed = not options.get("use_reports") if policy == "prequal" else bool(options.get("probe"))
     if needed and probe is None:
         instead = ", or options={'use_reports': True} to live on what comes with answers" if policy == "prequal" else ""

@@ -1,12 +1,13 @@
-"""A simulated farm: unequal servers that fail, balancers that see only what they may, and the real policies between them.
+"""A simulated server farm for comparing the real policies: unequal servers that fail, and independent balancers.
 
-    scenario.py     servers, failures, load, probes: what is simulated, checked
-    meter.py        what a simulated server knows of its own load
-    chooser.py         what is asked of a balancer, and one that is a policy alone
-    farm.py         `run`: a scenario under a policy
-    result.py       latencies with their intervals, utilisation, what failed
-    supermarket.py  one balancer and very many equal servers, in a loop of its own; its theory
+    scenario.py      what is simulated: servers, failures, load and probes
+    farm.py          `run`, which simulates a scenario under a policy
+    chooser.py       the interface of a simulated balancer, and an adapter for a plain policy
+    meter.py         how a simulated server measures its own load
+    result.py        latencies with confidence intervals, utilization and failures
+    supermarket.py   the supermarket model and its theory: one balancer and many equal servers
 
-Time and chance are arguments: a run is a function of scenario, policy and streams, and two policies meet the same requests.
-Must not know: real clocks, sockets, which policy it drives.
+A run is a function of the scenario, the policy and the random streams, so two policies get the same requests.
+
+Must not know: real clocks, sockets, which policy it runs.
 """

@@ -1,6 +1,6 @@
-"""What a farm asks of a balancer, and the balancer that has nothing but a policy.
+"""The interface that the simulation needs from a balancer.
 
-`loggos.balance.balancer.Balancer`, with its filters and guards, is a `Chooser`; `PolicyChooser` makes one of a policy.
+`loggos.balance.balancer.Balancer` implements it with filters and guards. `PolicyChooser` implements it for a plain policy.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from loggos.balance.types import Endpoint, Policy, Report
 
 
 class Chooser(Protocol):
-    """One balancer as its owner sees it: see `Balancer` for what each call means."""
+    """The subset of `Balancer` that the simulation calls. The methods are documented there."""
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None: ...
 
@@ -34,7 +34,7 @@ class Chooser(Protocol):
 
 
 class PolicyChooser:
-    """A `Chooser` of a policy alone: whoever is not marked down may be chosen, everything may be sent, nothing is tried again."""
+    """A `Chooser` for a plain policy: every healthy endpoint is eligible, and there are no limits and no retries."""
 
     __slots__ = ("_among", "_down", "_endpoints", "_policy", "probed", "probes_wanted")
 

@@ -1,11 +1,10 @@
-"""Runs a scenario under a policy.
+"""Simulates a scenario under a policy.
 
-Every balancer is an object of its own, a policy alone or with filters and guards around it, and sees nothing of the others. A
-request arrives at one of them by chance, which picks, sends, asks for the probes that its policy wants, and hears of the end with
-the server's report, or of the failure; then it may try another server.
-Networks take no time; what servers and probes take is in the scenario.
+Each balancer is a separate object that knows nothing of the others. A request arrives at a random balancer, which picks a server,
+sends the request and the probes that its policy wants, and receives the response with a load report. After a failure it may retry
+at another server. The network has no latency; the scenario defines the times of servers and probes.
 
-Streams of chance: `arrivals`, `works`, `balancers`, `keys`, and `balancer 0`, `balancer 1`, … for what each of them draws.
+The random streams are `arrivals`, `works`, `balancers`, `keys`, and `balancer 0`, `balancer 1` and so on for the policies.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ ChooserFactory: TypeAlias = Callable[[Dice], Policy | Chooser]
 
 
 class _Host:
-    """A server of the farm while it runs."""
+    """The runtime state of one simulated server."""
 
     __slots__ = ("busy_before_s", "endpoint", "meter", "sent", "server", "station")
 
@@ -40,36 +39,36 @@ class _Host:
         self.station = station
         self.meter = meter
         self.sent = 0
-        self.busy_before_s = 0.0  # in the warm-up
+        self.busy_before_s = 0.0  # its busy time during the warm-up
 
 
 class _Attempt:
-    """A request on its way to one server."""
+    """One attempt of a request at one server."""
 
     __slots__ = ("arrived_s", "chooser", "host", "is_open", "key", "number", "sent_s", "ticket", "timer", "tried", "work_s")
 
     def __init__(self, number: int, chooser: Chooser, arrived_s: float, work_s: float, key: bytes | None) -> None:
         self.number = number
         self.chooser = chooser
-        self.arrived_s = arrived_s  # at the balancer
+        self.arrived_s = arrived_s  # when the request reached the balancer
         self.work_s = work_s
         self.key = key
-        self.tried: tuple[str, ...] = ()  # servers that failed it before
+        self.tried: tuple[str, ...] = ()  # the servers at which earlier attempts failed
         self.host: _Host
         self.sent_s = arrived_s
         self.ticket: object = None
         self.timer: Timer | None = None
-        self.is_open = False  # its balancer waits for the answer
+        self.is_open = False  # whether the balancer is waiting for the response
 
     def next_attempt(self) -> _Attempt:
-        """The next try, elsewhere."""
+        """Return the next attempt of the same request."""
         other = _Attempt(self.number, self.chooser, self.arrived_s, self.work_s, self.key)
         other.tried = (*self.tried, self.host.endpoint.name)
         return other
 
 
 class Farm:
-    """One run of a scenario. `meter`: what servers measure their own load with."""
+    """One run of a scenario. `meter` creates the load meter of each server."""
 
     def __init__(
         self, scenario: FarmScenario, make: ChooserFactory, streams: RandomStreams, *, meter: Callable[[], Meter] = SimulatedMeter
@@ -94,7 +93,7 @@ class Farm:
         self._busy_s: list[float] = []
 
     def run(self) -> FarmResult:
-        """Runs to the end of the last request."""
+        """Run until no event is left, and return the result."""
         for failure in self._scenario.failures:
             self._kernel.at(failure.at_s, self._start_failure, failure)
             if failure.until_s < math.inf:
@@ -159,21 +158,21 @@ class Farm:
         for target in chooser.probes_wanted(now_s):
             self._probe(chooser, target)
         if not is_up:
-            self._fail(request)  # refused at once
+            self._fail(request)  # connection refused
 
     def _served(self, request: _Attempt | None) -> None:
         if request is None:
-            return  # the work of a probe
+            return  # this was the work of a probe
         now_s, host = self._kernel.now_s, request.host
         host.meter.finished(request.ticket, now_s)
-        if request.is_open:  # otherwise it was given up
+        if request.is_open:  # otherwise the balancer has timed it out
             self._close(request)
             self._latencies_s[request.number] = now_s - request.arrived_s
             report = host.meter.report(now_s)
             request.chooser.finished(host.endpoint.name, now_s, now_s - request.sent_s, True, report)
 
     def _fail(self, request: _Attempt) -> None:
-        """It was refused, lost or takes too long: once more elsewhere, if that is allowed."""
+        """Handle an attempt that was refused, lost or timed out, and retry it elsewhere if that is allowed."""
         now_s, chooser = self._kernel.now_s, request.chooser
         self._close(request)
         chooser.finished(request.host.endpoint.name, now_s, now_s - request.sent_s, False)
@@ -205,7 +204,7 @@ class Farm:
     def _answer_probe(self, target: tuple[Chooser, _Host]) -> None:
         chooser, host = target
         if not host.station.is_up or host.station.speed == 0.0:
-            return  # no answer
+            return  # a dead or stalled server does not reply
         now_s = self._kernel.now_s
         report = host.meter.report(now_s)
         if self._scenario.probe_work_s:
@@ -239,7 +238,7 @@ class Farm:
         self._schedule_detection(failure)
 
     def _schedule_detection(self, failure: ServerFailure) -> None:
-        """Whoever answers slowly still answers: only death and silence are noticed."""
+        """Schedule the health check that notices a change. A slow server still responds, so it is never marked unhealthy."""
         if failure.kind is not FailureKind.SLOWS and self._scenario.noticed_after_s < math.inf:
             self._kernel.after(self._scenario.noticed_after_s, self._update_health, self._hosts[failure.server])
 
@@ -247,7 +246,7 @@ class Farm:
         for chooser in self._choosers:
             chooser.set_health(host.endpoint.name, host.station.is_up and host.station.speed > 0.0)
 
-    # --- measuring -------------------------------------------------------------------------------------------------------
+    # --- measurement ------------------------------------------------------------------------------------------------------------
 
     def _warmed_up(self, now_s: float) -> None:
         self._warm_s = now_s
@@ -280,10 +279,10 @@ def _chooser(made: Policy | Chooser) -> Chooser:
 def run(
     scenario: FarmScenario, make: ChooserFactory, streams: RandomStreams, *, meter: Callable[[], Meter] = SimulatedMeter
 ) -> FarmResult:
-    """What a scenario shows under a policy: a function of its arguments, the same every time.
+    """Simulate `scenario` and return the result. Equal arguments give equal results.
 
-    make     gives a balancer its policy, or the whole `Balancer`, with a stream of chance of its own; called in their order
-    streams  the stream for a purpose: `lambda purpose: random.Random(f"{seed} {purpose}")`
-    meter    what servers measure their own load with
+    - `make`: returns a policy or a whole `Balancer` for a random stream. It is called once per balancer, in order.
+    - `streams`: returns the random stream for a purpose, such as `lambda purpose: random.Random(f"{seed} {purpose}")`.
+    - `meter`: creates the load meter of each server.
     """
     return Farm(scenario, make, streams, meter=meter).run()

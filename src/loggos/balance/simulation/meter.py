@@ -1,8 +1,9 @@
-"""What a simulated server knows of its own load: requests in flight, and the latency that one must expect that arrives now.
+"""The load meter of a simulated server: requests in flight, and the expected latency of the next request.
 
-The estimate is that of the middleware's meter, with samples that do not age: the median of the last latencies of requests that
-found as many others in flight as there are now, or the nearest number that has any (of two, the busier one). It is kept in order
-as samples come, because a farm asks for it a million times. A test holds the two against each other.
+The estimate matches the middleware's `LoadMeter`, except that samples do not expire. It is the median latency of recent requests
+that arrived at the current concurrency, or else at the nearest one with samples, preferring the higher. Samples are kept sorted,
+because a simulation asks for the median millions of times. A test compares the two meters.
+
 Source: Wydrowski et al., "Load is not what you should balance: Introducing Prequal" (NSDI 2024), section 4.
 """
 
@@ -17,23 +18,23 @@ from loggos.base.limits import METER_LEVELS_MAX, METER_SAMPLES_MAX
 
 
 class Meter(Protocol):
-    """What a server measures its load with. A ticket belongs to the meter; `finished` takes it back exactly once."""
+    """The interface of a server's load meter."""
 
     def started(self, now_s: float) -> Any:
-        """A request has arrived."""
+        """Record the arrival of a request. Return a ticket, which must be passed to `finished` exactly once."""
         ...
 
     def finished(self, ticket: Any, now_s: float) -> None:
-        """It has been answered, or has failed."""
+        """Record that a request has completed or failed."""
         ...
 
     def report(self, now_s: float) -> Report:
-        """The load now."""
+        """Return the current load."""
         ...
 
 
 class _Level:
-    """The last latencies under one number of requests in flight, and their median."""
+    """The latest latencies at one concurrency level, and their median."""
 
     __slots__ = ("in_order", "latest", "median_s")
 

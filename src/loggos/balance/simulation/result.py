@@ -1,4 +1,4 @@
-"""What a run of a farm showed. Latencies are in mean service times of a server of speed 1, and come with their intervals."""
+"""The result of a simulation. Latencies are in units of the mean service time of a server with speed 1."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ QUANTILES = (0.5, 0.99, 0.999)
 
 @dataclass(frozen=True, slots=True)
 class FarmResult:
-    """One run, after its warm-up.
+    """The measurements of one run, after its warm-up unless stated otherwise.
 
-    latencies    of the requests that were answered well, in the order of their arrival
-    arrived_s    when each of these arrived, in seconds of the run
-    utilisation  by server: the part of the time, from the end of the warm-up to the last arrival, in which a worker was busy
-    sent         by server: requests it was sent
-    failed       requests refused, lost or given up
-    unanswered   requests still waiting when nothing moved any more (their server never came back; warm-up included)
-    probes       asked by all balancers (warm-up included)
-    events       of the kernel
+    - `latencies`: of the successful requests, in order of arrival.
+    - `arrived_s`: the arrival time of each of those requests, in seconds.
+    - `utilisation`: for each server, the fraction of time that its workers were busy, up to the last arrival.
+    - `sent`: for each server, the number of requests that it was sent, including the warm-up.
+    - `failed`: the number of requests that were refused, lost or timed out.
+    - `unanswered`: the number of requests that still waited for a server at the end, including the warm-up.
+    - `probes`: the number of probes from all balancers, including the warm-up.
+    - `events`: the number of simulation events.
     """
 
     latencies: array[float]
@@ -48,21 +48,21 @@ class FarmResult:
 
     @property
     def mean(self) -> Estimate:
-        """The mean latency, with its interval."""
+        """The mean latency, with its confidence interval."""
         return batch_estimate(self._answered())
 
     def quantile(self, share: float) -> Estimate:
-        """A quantile of the latency, with its interval. The parts from which it is known are long enough to hold it."""
+        """Return a latency quantile with its confidence interval. High quantiles use fewer, longer sections."""
         values = self._answered()
         sections = max(2, min(SECTIONS, int(len(values) * (1.0 - share) / 10)))
         return batch_estimate(values, quantile_of(share), sections=sections)
 
     def during(self, from_s: float, until_s: float) -> array[float]:
-        """The latencies of the requests that arrived in [from_s, until_s): before, during or after a failure, say."""
+        """Return the latencies of the requests that arrived in [from_s, until_s), for example during a failure."""
         return self.latencies[bisect_left(self.arrived_s, from_s) : bisect_left(self.arrived_s, until_s)]
 
     def row(self) -> tuple[float, float, float, float]:
-        """Mean, p50, p99 and p99.9 without their intervals: of one run among several (`summary`)."""
+        """Return the mean, p50, p99 and p99.9 without confidence intervals, as input for `summary`."""
         values = sorted(self._answered())
         return mean(values), quantile(values, 0.5), quantile(values, 0.99), quantile(values, 0.999)
 
@@ -88,7 +88,7 @@ class LatencySummary:
 
 
 def summary(results: Sequence[FarmResult], confidence: float = CONFIDENCE) -> LatencySummary:
-    """What several runs with streams of their own agree on. Raises InputError for fewer than two."""
+    """Combine runs with independent random streams. Raises InputError for fewer than two runs."""
     columns = zip(*(result.row() for result in results), strict=True)
     estimates = [replication_estimate(column, confidence) for column in columns]
     return LatencySummary(*estimates) if estimates else LatencySummary(*(replication_estimate(()),) * 4)
@@ -97,6 +97,6 @@ def summary(results: Sequence[FarmResult], confidence: float = CONFIDENCE) -> La
 def successful_requests(
     arrived_s: array[float], latencies_s: array[float], warm_up: int, unit_s: float
 ) -> tuple[array[float], array[float]]:
-    """Arrivals in seconds and latencies in units of `unit_s`, of those after the warm-up whose latency is a number."""
+    """Return the arrival times, and the latencies in units of `unit_s`, of the successful requests after the warm-up."""
     kept = [index for index in range(warm_up, len(latencies_s)) if not math.isnan(latencies_s[index])]
     return array("d", [arrived_s[index] for index in kept]), array("d", [latencies_s[index] / unit_s for index in kept])

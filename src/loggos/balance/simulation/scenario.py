@@ -1,7 +1,7 @@
-"""What a farm simulates: a value, checked when it is made.
+"""The description of a simulation, validated on construction.
 
-Latencies are told in mean service times; seconds matter where a policy has times of its own (an age of probes, a decay). So the
-law of the work says how long a mean request is on a server of speed 1: 0.1 s, unless another law is given.
+Latencies are reported in mean service times, but seconds matter for policies with their own time constants, such as the age of
+probes. By default a request takes 0.1 s on average on a server with speed 1.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from loggos.base.errors import InputError
 from loggos.base.limits import FARM_BALANCERS_MAX, FARM_SERVERS_MAX
 from loggos.lib.event_simulation.distributions import Distribution, exponential
 
-WORK: Final = exponential(0.1)  # of a request, on a server of speed 1
+WORK: Final = exponential(0.1)  # the service time on a server with speed 1
 
 
 @dataclass(frozen=True, slots=True)
 class FarmServer:
-    """A server: `workers` of `speed` each, first come first served, or all requests at once if `is_sharing`."""
+    """A server with `workers` workers of the given `speed`. It serves FIFO, or by processor sharing if `is_sharing` is set."""
 
     name: str
     speed: float = 1.0
@@ -40,25 +40,26 @@ class FarmServer:
 
     @property
     def capacity(self) -> float:
-        """Seconds of work a second."""
+        """The seconds of work that the server completes per second."""
         return self.speed * self.workers
 
     @property
     def endpoint(self) -> Endpoint:
+        """The server as a balancer sees it."""
         return Endpoint(self.name, self.weight, self.zone)
 
 
 class FailureKind(Enum):
     """How a server fails."""
 
-    DIES = "dies"  # what it has is lost and answered with an error; it refuses all else, until it returns, empty
-    STALLS = "stalls"  # it takes requests and does nothing; then goes on
-    SLOWS = "slows"  # it works at a part of its speed
+    DIES = "dies"  # its requests fail, and it refuses new ones until it returns with an empty queue
+    STALLS = "stalls"  # it accepts requests but makes no progress until it resumes
+    SLOWS = "slows"  # it runs at a fraction of its speed
 
 
 @dataclass(frozen=True, slots=True)
 class ServerFailure:
-    """A failure of one server, from `at_s` up to `until_s`. `factor`: what is left of the speed of one that slows."""
+    """A failure of one server from `at_s` to `until_s`. For a slowdown, `factor` is the remaining fraction of its speed."""
 
     server: str
     kind: FailureKind
@@ -76,7 +77,7 @@ class ServerFailure:
 def zone_failure(
     servers: Sequence[FarmServer], zone: str, kind: FailureKind, at_s: float, until_s: float = math.inf, factor: float = 0.1
 ) -> tuple[ServerFailure, ...]:
-    """All servers of a zone fail together. InputError: there is none in it."""
+    """Return simultaneous failures of all servers in `zone`. Raises InputError if the zone has no servers."""
     failures = tuple(ServerFailure(server.name, kind, at_s, until_s, factor) for server in servers if server.zone == zone)
     if not failures:
         raise InputError(f"failure of zone {zone!r}: no server is in it; there is {sorted({server.zone for server in servers})}")
@@ -85,7 +86,7 @@ def zone_failure(
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    """Arrivals as recorded, in seconds, and the work of each; without the works, they are drawn from the scenario's law."""
+    """Recorded arrival times and service times, in seconds. Without `works_s`, service times are drawn from the scenario."""
 
     arrivals_s: tuple[float, ...]
     works_s: tuple[float, ...] = ()
@@ -102,18 +103,18 @@ class Recording:
 
 @dataclass(frozen=True, slots=True)
 class FarmScenario:
-    """A farm and its load.
+    """A server farm and its load.
 
-    load             offered work over the capacity of all servers, in a Poisson process; 1 and more is allowed, and grows
-    work             the law of the work of a request
-    requests         how many arrive; the first `warm_up` of them are not counted
-    recording        replaces load and requests
-    probe_delay_s    from asking for a report to having it; the server looks at its load halfway
-    probe_work_s     what answering a probe costs the server, in its queue
-    timeout_s        a balancer gives a try up after so long; the server does not learn of it
-    noticed_after_s  so long after it died or stalled a server is marked down, so long after it returned it is marked well
-    tries            how often a request is sent at most; again only where its balancer has a budget for it
-    keys             how many different keys requests have, equally likely, for policies that hash; 0: none
+    - `load`: the offered work as a fraction of total capacity, with Poisson arrivals. At 1 or more the queues grow without limit.
+    - `work`: the distribution of service times.
+    - `requests`: the number of arrivals. The first `warm_up` of them are not measured.
+    - `recording`: recorded arrivals, which replace `load` and `requests`.
+    - `probe_delay_s`: the round-trip time of a probe. The server reads its load halfway through.
+    - `probe_work_s`: the work that a probe adds to the server's queue.
+    - `timeout_s`: when a balancer abandons an attempt. The server is not notified.
+    - `noticed_after_s`: how long it takes to mark a dead or stalled server unhealthy, and a recovered one healthy.
+    - `tries`: the maximum number of attempts per request. Retries also need a balancer with a retry budget.
+    - `keys`: the number of equally likely hash keys, or 0 for none.
     """
 
     servers: tuple[FarmServer, ...]
@@ -165,27 +166,27 @@ class FarmScenario:
 
     @property
     def arrivals(self) -> int:
-        """How many requests arrive."""
+        """The number of requests that arrive."""
         return self.requests if self.recording is None else len(self.recording.arrivals_s)
 
     @property
     def capacity(self) -> float:
-        """Seconds of work a second, of all servers."""
+        """The seconds of work that all servers together complete per second."""
         return math.fsum(server.capacity for server in self.servers)
 
     @property
     def rate_per_s(self) -> float:
-        """Requests a second that make the load."""
+        """The arrival rate that produces `load`, in requests per second."""
         return self.load * self.capacity / self.work.mean_s
 
 
 def equal_servers(count: int, speed: float = 1.0, first: int = 0) -> tuple[FarmServer, ...]:
-    """`count` servers of one speed, s0, s1, …"""
+    """Return `count` servers of equal speed, named s0, s1 and so on, starting at the number `first`."""
     return tuple(FarmServer(f"s{number}", speed) for number in range(first, first + count))
 
 
 def unequal_servers(*, oracle_weights: bool = False) -> tuple[FarmServer, ...]:
-    """15 servers of speed 1.0 and 5 of 0.4, as old and new machines stand side by side; weighted by speed, or all alike."""
+    """Return 15 servers with speed 1.0 and 5 with speed 0.4. With `oracle_weights`, their weights equal their speeds."""
     servers = equal_servers(15) + equal_servers(5, 0.4, first=15)
     if not oracle_weights:
         return servers

@@ -1,12 +1,13 @@
-"""The supermarket model: one balancer that sees everything, very many equal servers, Poisson arrivals, exponential work.
+"""The supermarket model: one balancer with full knowledge, many equal servers, Poisson arrivals and exponential service.
 
-Each request goes to the shortest of d queues drawn by chance. With ever more servers, the share of them that have k requests
-or more comes to rest at λ^((d^k - 1) / (d - 1)), and a request takes T_d = Σ_i λ^((d^i - d) / (d - 1)) service times: the theory
-that a policy of d choices is held against. The loop here is the farm's, without what this model has not (other balancers,
-unequal servers, failures, probes): where queues are first come first served, a request's end is known when it arrives.
+Each request joins the shortest of d random queues. As the number of servers grows, the fraction with at least k requests
+converges to λ^((d^k - 1) / (d - 1)), and the mean latency to T_d = Σ_i λ^((d^i - d) / (d - 1)) service times. Policies with d
+choices are tested against this theory. The simulation loop is simpler than farm.py, because with FIFO queues and no failures a
+request's completion time is known on arrival.
 
-Starting empty, heavy load takes long to build up: `equilibrium` starts at the theory's fixed point instead, where the policy of
-the theory stays, and any other one leaves at once.
+From an empty start, heavy load takes long to build up. `equilibrium` starts at the theory's fixed point instead. A policy that
+matches the theory stays there, and any other moves away quickly.
+
 Sources: Mitzenmacher, The power of two choices in randomized load balancing (2001); Vvedenskaya, Dobrushin, Karpelevich (1996).
 """
 
@@ -24,14 +25,14 @@ SMALLEST_TERM = 1e-12
 
 
 def tail(load: float, d: int, at_least: int) -> float:
-    """The share of servers with `at_least` requests or more, at the fixed point. InputError unless 0 < load < 1 and d ≥ 1."""
+    """Return the fraction of servers with `at_least` requests or more at the fixed point. Requires 0 < load < 1 and d ≥ 1."""
     _check(load, d)
     exponent = at_least if d == 1 else (d**at_least - 1) // (d - 1)
     return math.exp(exponent * math.log(load)) if exponent < 1e9 else 0.0
 
 
 def theory(load: float, d: int) -> float:
-    """The mean time of a request in service times. InputError unless 0 < load < 1 and d ≥ 1."""
+    """Return the theoretical mean latency in service times. Raises InputError unless 0 < load < 1 and d ≥ 1."""
     _check(load, d)
     if d == 1:
         return 1.0 / (1.0 - load)
@@ -45,11 +46,11 @@ def theory(load: float, d: int) -> float:
 def supermarket(
     policy: Policy, *, servers: int, load: float, requests: int, arrivals: Dice, works: Dice, equilibrium: int = 0
 ) -> array[float]:
-    """The time that each request takes, in service times, in the order of arrival.
+    """Simulate the model, and return each request's latency in service times, in order of arrival.
 
-    policy       any policy that needs no reports
-    arrivals     chance for the arrivals; `works`: for the work
-    equilibrium  start at the fixed point of so many choices; 0: start empty
+    - `policy`: any policy that does not need load reports.
+    - `arrivals` and `works`: the random streams for arrival times and service times.
+    - `equilibrium`: start at the fixed point for this many choices, or with empty queues if it is 0.
     """
     _check(load, max(equilibrium, 1))
     if not 1 <= servers <= FARM_SERVERS_MAX or requests < 1:
@@ -80,7 +81,7 @@ def supermarket(
 
 
 def _fixed_point(servers: int, load: float, d: int) -> list[int]:
-    """How many requests each server has, the longest queue first: the shares of `tail`, rounded to whole servers."""
+    """Return each server's queue length at the fixed point, longest first, with `tail` rounded to whole servers."""
     queues = [0] * servers
     length = 1
     while (holders := round(tail(load, d, length) * servers)) > 0:
@@ -93,7 +94,7 @@ def _fixed_point(servers: int, load: float, d: int) -> list[int]:
 def _fill(
     policy: Policy, endpoints: tuple[Endpoint, ...], queues: list[int], works: Dice, free_at: list[float]
 ) -> list[tuple[float, int, float]]:
-    """Gives every server its requests at time 0; their ends, as a heap."""
+    """Start the initial requests of every server at time 0, and return their completions as a heap."""
     ends = []
     for index, length in enumerate(queues):
         for _ in range(length):

@@ -1,1 +1,1 @@
-"""The session with a server, and how a request becomes a step of a recipe, for threads and for asyncio."""
+"""The ZooKeeper session, its failover and retries, and the drivers that run recipes in threads or in asyncio."""

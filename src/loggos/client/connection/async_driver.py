@@ -1,8 +1,9 @@
-"""Steps on an event loop: kazoo's own asynchronous calls, and one bridge that brings their answers over from its threads.
+"""The asyncio driver: it sends requests with kazoo's asynchronous methods and passes the replies to the event loop.
 
-Rules: no thread waits for a call; what kazoo's threads report is put in one box, and the loop is woken once for all that lies in
-it. An answer that nobody waits for any more (the task was cancelled) is dropped: the recipe knows that its request may have been
-carried out. Must not know: recipes.
+No thread waits for a request. kazoo's threads put callbacks into one inbox, and the loop is woken once for all of them. The reply
+to a cancelled task is dropped, so a recipe must assume that a cancelled request may have been applied.
+
+Must not know: recipes.
 """
 
 from __future__ import annotations
@@ -22,28 +23,28 @@ T = TypeVar("T")
 
 
 class AsyncDriver:
-    """Steps that suspend. For one running loop; everything but `post` is called on it."""
+    """A `Driver` that suspends the calling task. It serves one event loop; only `post` and `call_soon` are thread-safe."""
 
     def __init__(self, session: ClientSession, loop: asyncio.AbstractEventLoop) -> None:
         self.session, self.loop = session, loop
         self._inbox: deque[Callable[[], object]] = deque()
-        self._woken = False  # the loop was told of what lies in the box
-        self._waiting: dict[asyncio.Future[None], None] = {}  # for a change of the session
+        self._woken = False  # whether the loop has been asked to drain the inbox
+        self._waiting: dict[asyncio.Future[None], None] = {}  # futures to resolve when the session changes its state
         session.listeners.add(self._session_changed)
 
     def post(self, callback: Callable[[], object]) -> None:
-        """Call it on the loop soon, from any thread. Nothing happens if the loop is gone."""
+        """Schedule an internal callback on the loop, from any thread. Does nothing if the loop is closed."""
         self._inbox.append(callback)
         if self._woken:
             return
         self._woken = True
         try:
             self.loop.call_soon_threadsafe(self._drain_inbox)
-        except RuntimeError:  # the loop was closed: nobody is left who could wait
+        except RuntimeError:  # the loop is closed, so no task is waiting
             self._inbox.clear()
 
     def call_soon(self, callback: Callable[[], object]) -> None:
-        """Run a user's callback on the loop, from any thread. What it raises goes to the loop's exception handler."""
+        """Schedule a user's callback on the loop, from any thread. Its exceptions go to the loop's exception handler."""
         self.post(lambda: self.loop.call_soon(callback))
 
     async def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -87,7 +88,7 @@ class AsyncDriver:
         self.session.check_usable()
 
     async def _wait_or_state_change(self, future: asyncio.Future[None], deadline_s: float | None) -> bool:
-        """Until the future is done, or the session changes its state, which makes it done. False when the deadline passed."""
+        """Wait until `future` is done or the session changes its state. Return False if the deadline passes first."""
         self._waiting[future] = None
         try:
             return await _wait_done(future, deadline_s)
@@ -127,7 +128,7 @@ class _AsyncWakeup:
 
 
 async def _wait_done(future: asyncio.Future[None], deadline_s: float | None) -> bool:
-    """Is the future done by then? It is not cancelled when it is not, nor when the waiting task is."""
+    """Wait for `future` until the deadline, and return whether it is done. Never cancels the future."""
     if not future.done():
         await asyncio.wait((future,), timeout=None if deadline_s is None else max(deadline_s - now_s(), 0.0))
     return future.done()

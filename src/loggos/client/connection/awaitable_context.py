@@ -1,6 +1,6 @@
-"""Things of asyncio that take time to open and are closed again: `await` for the thing itself, `async with` to have it closed.
+"""A result that can be awaited or used with `async with`, like that of aiohttp's `session.get()`.
 
-It is a coroutine, as callers expect of what they await: `asyncio.create_task(lock.acquire())` takes nothing else.
+It implements the whole coroutine protocol, because `asyncio.create_task(lock.acquire())` accepts nothing less.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeVar
 
 
 class AsyncContext(Protocol):
-    """What is entered as itself."""
+    """An asynchronous context manager whose `__aenter__` result is not needed."""
 
     async def __aenter__(self) -> object: ...
 
@@ -24,7 +24,10 @@ C = TypeVar("C", bound=AsyncContext)
 
 
 class AwaitableContext(Coroutine[Any, Any, C]):
-    """`held = await lock.acquire()`, or `async with lock.acquire() as held:`. Once."""
+    """Wraps a coroutine that returns a context manager. It can be used once.
+
+    Write `held = await lock.acquire()`, or `async with lock.acquire() as held:` to exit the result automatically.
+    """
 
     def __init__(self, coroutine: Coroutine[Any, Any, C]) -> None:
         self._coroutine = coroutine

@@ -1,8 +1,8 @@
-"""Where a Cluster's own work runs, such as following settings: in the user's event loop with asyncio, else in one daemon thread
-with a loop of its own, started when there is something to do.
+"""Runs a cluster's background tasks, such as refreshing watched settings.
 
-Rules: work ends with its Cluster; an error that nobody expected is logged, it never ends in silence. Users' callbacks do not run
-here.
+With asyncio they run in the user's event loop. Otherwise they run in one daemon thread with its own loop, which starts with the
+first task. Tasks end when the cluster is closed, and unexpected exceptions are logged. With threads, user callbacks run on the
+watchdog's thread instead.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ _LOGGER = logging.getLogger("loggos.client")
 
 
 class BackgroundTasks:
-    """`spawn` from any thread; `close` after the session."""
+    """The background tasks of one cluster. Call `spawn` from any thread, and `close` after the session was closed."""
 
     def __init__(self, session: ClientSession, driver: AsyncDriver | None = None) -> None:
-        """`steps`: of the user's loop; None: a thread of our own."""
+        """Run tasks in the loop of `driver`, or in a dedicated thread if it is None."""
         self._session = session
         self._driver = driver
         self._start_lock = threading.Lock()
@@ -33,8 +33,8 @@ class BackgroundTasks:
         self._tasks: set[Future[None]] = set()
 
     def driver(self) -> AsyncDriver:
-        """The steps of the loop in which work runs."""
-        self._session.check_usable()  # before the lock: after a fork it may be held by a thread that is not there
+        """Return the driver of the loop that runs the tasks, starting the thread if necessary."""
+        self._session.check_usable()  # first, because after a fork the lock may be held by a thread that does not exist
         with self._start_lock:
             if self._driver is None:
                 started: Future[AsyncDriver] = Future()
@@ -44,12 +44,13 @@ class BackgroundTasks:
             return self._driver
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Start a coroutine as a background task. Thread-safe."""
         running = asyncio.run_coroutine_threadsafe(work, self.driver().loop)
         self._tasks.add(running)
         running.add_done_callback(self._on_task_done)
 
     def close(self) -> None:
-        """End all work. A thread of our own is waited for; in the user's loop it ends at its next turn."""
+        """Cancel all tasks. Waits for the dedicated thread, but not for tasks in the user's loop."""
         for running in tuple(self._tasks):
             running.cancel()
         if self._thread is not None and self._thread is not threading.current_thread():

@@ -1,11 +1,12 @@
-"""One logic for threads and for asyncio.
+"""The `Driver` interface, which lets one implementation of a recipe serve both threads and asyncio.
 
-A recipe is written once, as coroutines that await nothing but *steps*: a request, a connection, a bell. `ThreadDriver` carries a step
-out by blocking the calling thread, so that a coroutine over it never suspends, and `run` calls it like a function: one stack, one
-traceback, and a KeyboardInterrupt arrives where it would in any function. `AsyncDriver` (async_driver.py) suspends on the event loop.
-Rules: whoever waits for a watch makes a bell, hands `bell.ring` to kazoo, and looks again after `wait`: kazoo rings for an event,
-and when the connection that held the watch breaks. Clean-up stands in `except BaseException` or `finally`: cancellation and
-interrupts go the same way.
+A recipe is a coroutine that awaits only its driver: for a reply, a connection or a wakeup. `ThreadDriver` blocks the calling
+thread, so such a coroutine never suspends and `run_sync` can call it like a function. That keeps one stack and one traceback, and
+KeyboardInterrupt behaves as usual. `AsyncDriver` (async_driver.py) suspends on the event loop instead.
+
+To wait for a watch, a recipe creates a `Wakeup`, passes its `notify` to kazoo, and reads the state again after `wait`. kazoo
+calls the watcher for an event, and also when the connection is lost. Cleanup belongs in `except BaseException` or `finally`, so
+that it covers both cancellation and interrupts.
 """
 
 from __future__ import annotations
@@ -23,66 +24,68 @@ T = TypeVar("T")
 
 
 class Wakeup(Protocol):
-    """Wakes one waiter, also when the connection comes or goes. A ring that nobody waited for is kept until `clear`."""
+    """An event for one waiter, which also fires when the session changes its state. It stays set until `clear`."""
 
     def notify(self, *_: object) -> None:
-        """From any thread; as a watch it ignores the event."""
+        """Set the event, from any thread. Arguments are ignored, so that this method can be a kazoo watcher."""
         ...
 
-    def clear(self) -> None: ...
+    def clear(self) -> None:
+        """Reset the event."""
 
     async def wait(self, deadline_s: float | None) -> bool:
-        """Until it rings: True; False when the deadline passed first. ConnectError when the connection was closed for good."""
+        """Wait for the event. Return False if the deadline passes first. Raises ConnectError if the session is closed."""
         ...
 
 
 class Driver(Protocol):
-    """What can take time. Deadlines are on the clock of `now_s`."""
+    """The operations of a recipe that may wait. Deadlines are on the clock of `now_s`, and None means no deadline."""
 
     @property
     def session(self) -> ClientSession: ...
 
     async def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """The answer to an asynchronous kazoo method; errors as `Session.call` has them."""
+        """Call an asynchronous kazoo method and return its result. Raises as `ClientSession.call` does."""
         ...
 
     async def wait_for_reply(self, pending: Any) -> Any:
-        """The same for a call that was started already: several can be on their way at once."""
+        """Return the result of a request that was already sent, which allows pipelining. Raises as `call` does."""
         ...
 
     async def wait_connected(self, deadline_s: float | None) -> bool:
-        """Wait until connected. False when the deadline passed first; ConnectError when it never will be."""
+        """Wait until connected. Return False if the deadline passes first. Raises ConnectError if the session is unusable."""
         ...
 
     async def run_blocking(self, function: Callable[[], T]) -> T:
-        """What a function gives that blocks; for what is asked once, not for each call."""
+        """Return the result of a blocking function. With asyncio this takes a thread, so use it only for rare work."""
         ...
 
-    def new_wakeup(self) -> Wakeup: ...
+    def new_wakeup(self) -> Wakeup:
+        """Create a `Wakeup` for this kind of driver."""
 
     def new_mutex(self) -> AbstractAsyncContextManager[object]:
-        """For a block that one thread or task after another may enter."""
+        """Create a mutex that admits one thread or task at a time."""
         ...
 
     def caller(self) -> Hashable:
-        """Who calls (ownership.py)."""
+        """Return the calling thread, pool job or task (see ownership.py)."""
         ...
 
 
 class ChangeNotifier:
-    """A change that others wait for. `tell` and `until` from any thread."""
+    """A condition variable for any number of waiters. It can be notified from any thread."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._wakeups: set[Wakeup] = set()
 
     def notify_all(self) -> None:
-        """Something changed: whoever waits looks again."""
+        """Make all waiters evaluate their conditions again."""
         for wakeup in tuple(self._wakeups):
             wakeup.notify()
 
     async def wait_for(self, condition: Callable[[], bool], deadline_s: float | None) -> bool:
-        """Wait for the condition. False when the deadline passed first."""
+        """Wait until `condition()` is true. Return False if the deadline passes first."""
         wakeup = self._driver.new_wakeup()
         self._wakeups.add(wakeup)
         try:
@@ -96,7 +99,7 @@ class ChangeNotifier:
 
 
 def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Carry out steps over `ThreadDriver` in this thread, and give what they return."""
+    """Run a coroutine that awaits only a `ThreadDriver` to completion in this thread, and return its result."""
     try:
         coroutine.send(None)
     except StopIteration as done:
@@ -107,7 +110,7 @@ def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class ThreadDriver:
-    """Steps that block the calling thread. Threads may share one."""
+    """A `Driver` that blocks the calling thread. Threads may share one."""
 
     def __init__(self, session: ClientSession) -> None:
         self.session = session

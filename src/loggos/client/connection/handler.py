@@ -1,16 +1,19 @@
-"""The connection beneath a session, and how long a server may leave it without an answer.
+"""A kazoo handler that fails over quickly when a server hangs.
 
-A server that hangs (stopped, or its machine dead) breaks no connection. kazoo leaves it after two thirds of the session timeout,
-and takes up to a whole one to see that it cannot be reached: too late for a lock, which must be confirmed within two thirds.
+A server that is paused, or whose host has died, does not close its connections. kazoo gives up on it after two thirds of the
+session timeout, and may need a whole timeout to find that it is unreachable. That is too late for a lock, which must be confirmed
+within two thirds of the timeout. So:
 
-Rules
-- A server that has left a question open for a share of the session timeout is asked what it is, on a connection of its own: a
-  slow one answers that at once, and is kept, since leaving it would make the outcome of every open write unknown.
-- One that answers nothing is left for another; it is the last to be tried again.
-- The first tries after a loss are short, so that there is time for several servers; later ones are patient.
-- In a forked child nothing here does anything: the connection is the parent's.
-Must not know: sessions' contents, locks. Source: kazoo 2.11 `protocol/connection.py` and `handlers/threading.py`, whose calls
-of `select` and `create_connection` are all made by its connection's thread, but for four-letter words.
+- If a request has no reply after a fraction of the session timeout, the server is probed with `srvr` on a separate connection. A
+  server that is merely slow answers the probe and is kept, because disconnecting would make the outcome of every pending write
+  unknown.
+- A server that does not answer the probe is disconnected, and tried last on reconnection.
+- The first connection attempts after a loss have short timeouts, so that several servers can be tried in time. Later attempts
+  wait longer.
+- In a forked child `stop` does nothing, because the connection belongs to the parent.
+
+Must not know: locks. Source: kazoo 2.11 `protocol/connection.py` and `handlers/threading.py`. kazoo calls `select` and
+`create_connection` only from its connection thread, except for four-letter words.
 """
 
 from __future__ import annotations
@@ -26,66 +29,69 @@ from kazoo.handlers.threading import SequentialThreadingHandler
 from loggos.base.limits import CONNECT_TRIES_SHORT
 from loggos.client.timeouts import now_s
 
-PROBE_SHARE = 1 / 12  # of the session timeout: an open question is followed by `srvr` after it, which has the same time
-CONNECT_SHARE = 1 / 6  # of the session timeout: to reach a server, and again to be taken back by it
-_CONNECT_S_MAX = 5.0  # however long they are: no server in reach needs longer
-_COMMAND_S = 3.0  # for the answer to a four-letter word: a cold server on a busy machine takes a second
-_PROBE_S_MIN = 0.5  # for the same from a server that is in doubt, however short the sessions are
+PROBE_SHARE = 1 / 12  # of the session timeout: the wait before a `srvr` probe, and also the probe's timeout
+CONNECT_SHARE = 1 / 6  # of the session timeout: for connecting to a server, and again for resuming the session
+_CONNECT_S_MAX = 5.0  # the cap for long session timeouts: a reachable server does not need more
+_COMMAND_S = 3.0  # the timeout of a four-letter word: a cold server on a busy host takes a second
+_PROBE_S_MIN = 0.5  # the least timeout of a probe, however short the session timeout is
 
 
 F = TypeVar("F", bound=Callable[..., object])
 
 
 def inline_watcher(watcher: F) -> F:
-    """Mark a watcher that is quick: it hears of its event before any later answer, whatever other watchers do meanwhile."""
+    """Mark a watcher to run directly on kazoo's connection thread. The watcher must not block.
+
+    It then sees its event before any later reply is delivered, even while other watchers are slow.
+    """
     watcher.__dict__[inline_watcher.__name__] = True
     return watcher
 
 
 class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazoo has no types
-    """kazoo's handler of threads and sockets, with less patience."""
+    """kazoo's threading handler, with shorter connection timeouts and a record of when the server last sent data."""
 
     def __init__(self, timeout_s: float) -> None:
         super().__init__()
-        self.timeout_s = timeout_s  # of the session
-        self.resuming = False  # is there a session that a server only has to take back?
-        self.received_s = now_s()  # when the server last sent anything
+        self.timeout_s = timeout_s  # the session timeout
+        self.resuming = False  # whether there is a session to resume
+        self.received_s = now_s()  # when the server last sent data
         self._process = os.getpid()
         self._socket: Any = None
-        self._established: Any = None  # the socket whose server has taken the session
-        self._failures = 0  # tries since the last of them
+        self._established: Any = None  # the socket on which the session was last established
+        self._failures = 0  # connection attempts since the session was last established
         self._hung_address: tuple[str, int] | None = None
         self._close_deadline_s: float | None = None
-        self._command_timeout = threading.local()  # how long this thread waits for the answer to one
+        self._command_timeout = threading.local()  # each thread's timeout for four-letter words
 
     def silence_s(self, sent_s: float) -> float:
-        """For how long nothing at all has come, nor lies unread, although a question has been open since then."""
+        """Return for how many seconds since `sent_s` the server has sent nothing. Returns 0 if unread data is waiting."""
         connection = self._socket
         if connection is None or connection.fileno() < 0 or super().select([connection], [], [], 0)[0]:
             return 0.0
         return now_s() - max(sent_s, self.received_s)
 
     def use_probe_timeout(self) -> None:
-        """The four-letter words of this thread are to be answered soon."""
+        """Give the four-letter words of the calling thread the short timeout of a probe."""
         self._command_timeout.seconds = max(self.timeout_s * PROBE_SHARE, _PROBE_S_MIN)
 
     def disconnect(self) -> None:
-        """Break the connection, and try its server last."""
+        """Shut down the connection, and make kazoo skip this server once when it reconnects."""
         connection = self._socket
         try:
             self._hung_address = connection.getpeername()[:2]
-            socket.socket.shutdown(connection, socket.SHUT_RDWR)  # wakes the thread that waits for it
+            socket.socket.shutdown(connection, socket.SHUT_RDWR)  # wakes kazoo's thread from `select`
         except (OSError, AttributeError):
-            pass  # gone already
+            pass  # already disconnected
 
     def set_close_deadline(self, seconds: float) -> None:
-        """No wait from here on lasts longer: the session is being closed."""
+        """Make all further socket waits end within `seconds`, because the session is being closed."""
         self._close_deadline_s = now_s() + seconds
 
-    # --- what kazoo calls -------------------------------------------------------------------------------------------------
+    # --- called by kazoo --------------------------------------------------------------------------------------------------------
 
     def create_connection(self, *args: Any, **options: Any) -> Any:
-        if "address" not in options:  # a four-letter word, on a connection of its own
+        if "address" not in options:  # a four-letter word, which uses a separate connection
             options["timeout"] = getattr(self._command_timeout, "seconds", _COMMAND_S)
             return super().create_connection(*args, **options)
         self._failures += 1
@@ -97,7 +103,7 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
 
     def select(self, readers: list[Any], writers: list[Any], others: list[Any], timeout: float | None = None) -> Any:
         self._socket = (readers or writers)[0]
-        if len(readers) > 1:  # kazoo's main loop: the session stands
+        if len(readers) > 1:  # only kazoo's main loop has several readers, so the session is established
             self._established, self._failures = self._socket, 0
         elif self._socket is not self._established and self.resuming:
             timeout = self._connect_timeout_s(timeout)
@@ -117,7 +123,7 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
             super().stop()
 
     def _connect_timeout_s(self, timeout: float | None) -> float:
-        """How long one try may take, of the time that kazoo would give it."""
+        """Return the timeout of one connection attempt, which is at most kazoo's own `timeout`."""
         short = self._failures <= CONNECT_TRIES_SHORT
         seconds = min(self.timeout_s * CONNECT_SHARE, _CONNECT_S_MAX) if short else self.timeout_s / 2
         return seconds if timeout is None else min(timeout, seconds)

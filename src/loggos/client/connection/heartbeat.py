@@ -1,9 +1,10 @@
-"""One question to the cluster confirms everything that a session holds, be it one lock or thousands.
+"""The session heartbeat: one round trip confirms all locks that a session holds.
 
-How: the question is a `sync` and a look at one of the held nodes, so its answer proves, on the leader's word, that the session
-was alive when it was sent. Every other node of the session stood, too, if it has been seen on the same connection: it has a watch
-there, and news of its end comes before the answer.
-Must not know: what is done when it is not confirmed.
+A heartbeat is a `sync` followed by an `exists` on one held node. Its reply proves, through the leader, that the session was alive
+when the heartbeat was sent. It also covers every other node that was seen on the same connection: each of those has a watch, and
+a deletion event would have arrived before the reply.
+
+Must not know: what happens to a lock that is not confirmed.
 """
 
 from __future__ import annotations
@@ -13,32 +14,32 @@ from typing import Any, Protocol
 from loggos.client.connection.handler import PROBE_SHARE
 from loggos.client.connection.session import ClientSession
 
-CONFIRM_SHARE = 1 / 6  # of the session timeout: how often is asked
+CONFIRM_SHARE = 1 / 6  # of the session timeout: the heartbeat interval
 
 
 class HeldNode(Protocol):
-    """What is held."""
+    """A held lock node, which a heartbeat can read."""
 
     @property
     def path(self) -> str: ...
 
     def is_there(self, answer: Any) -> bool:
-        """Does kazoo's answer to `exists` show its node as it was made?"""
+        """Return whether kazoo's reply to `exists` shows the node unchanged since its creation."""
         ...
 
 
 class SessionHeartbeat:
-    """Whoever holds something calls `beat` when it is looked after."""
+    """The heartbeat of one session. Each held lock calls `tick` when the watchdog checks it."""
 
     def __init__(self, session: ClientSession) -> None:
         self._session = session
-        self._sent_s: float | None = None  # a question is open since then
+        self._sent_s: float | None = None  # when the pending heartbeat was sent
         self._probed_s = 0.0
-        # of the last two connections (by the breaks before each): when the last question was sent that was answered
+        # For the last two connections: the session's disconnect count, and when the last confirmed heartbeat was sent.
         self._confirmations = ((-1, 0.0), (-1, 0.0))
 
     def tick(self, time_s: float, node: HeldNode) -> float:
-        """Ask when it is time, or see what keeps the answer; seconds after which to come again."""
+        """Send a heartbeat if one is due, or check for a hung server if one is pending. Return seconds to the next tick."""
         session = self._session
         if self._sent_s is None:
             if session.connected and time_s - self._confirmations[0][1] >= session.timeout_s * CONFIRM_SHARE:
@@ -50,7 +51,7 @@ class SessionHeartbeat:
         return session.timeout_s * PROBE_SHARE
 
     def confirmed_s(self, connection: int) -> float:
-        """Until when it is certain that what was seen on this connection stood there."""
+        """Return the latest time at which the nodes seen on `connection` are known to have existed, or 0."""
         return max(sent_s for proven, sent_s in (*self._confirmations, (connection, 0.0)) if proven == connection)
 
     def _send(self, time_s: float, node: HeldNode) -> None:

@@ -1,6 +1,7 @@
-"""What a program's log is told of the connection: an outage when it lasts, with its reason, and its end.
+"""Logs connection outages without flooding the log.
 
-kazoo warns at every try. Each try comes by here: the first of its reasons are kept, and put into one line now and then.
+kazoo logs a warning for every connection attempt. This logger suppresses those warnings and keeps the latest reason. It reports
+an outage once it has lasted a while, then at growing intervals, and when it ends.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Any
 from loggos.base.limits import OUTAGE_LOG_FACTOR, OUTAGE_LOG_S
 from loggos.client.timeouts import now_s
 
-# of kazoo's connection: said at every try, or at every fail-over
+# The messages that kazoo logs for every connection attempt or failover.
 _PER_ATTEMPT_MESSAGES = (
     "Connection dropped",
     "Connection time-out",
@@ -24,16 +25,16 @@ _REASONS = ("Connection dropped", "Connection time-out", "Cannot resolve")
 
 
 class SessionLogger(logging.Logger):
-    """kazoo's logger, which also hears the session timeout that the server granted (kazoo tells it nowhere else)."""
+    """The logger that kazoo writes to. It also captures the negotiated session timeout, which kazoo exposes nowhere else."""
 
     def __init__(self, name: str, clock: Callable[[], float] = now_s) -> None:
         super().__init__(name, logging.WARNING)
         self._clock = clock
         self.parent = logging.getLogger("loggos.client")
         self.negotiated_ms: int | None = None
-        self.reason = ""  # why the last try failed
+        self.reason = ""  # why the last connection attempt failed
         self.servers = "the cluster"
-        self._down_s: float | None = None  # since when; None while connected, and before the first connection
+        self._down_s: float | None = None  # the start of the outage; None while connected and before the first connection
         self._log_after_s = OUTAGE_LOG_S
 
     def log(self, level: int, msg: object, *args: Any, **kwargs: Any) -> None:
@@ -51,11 +52,12 @@ class SessionLogger(logging.Logger):
         self._log_when_due()
 
     def lost(self) -> None:
-        """The connection broke."""
+        """Record the start of an outage, unless one is in progress."""
         if self._down_s is None:
             self._down_s, self._log_after_s = self._clock(), OUTAGE_LOG_S
 
     def connected(self) -> None:
+        """Record the end of an outage, and log it if the outage itself was logged."""
         if self._down_s is not None and self._log_after_s > OUTAGE_LOG_S:
             self._warn(f"connected again to {self.servers}, after {self._clock() - self._down_s:.0f} s")
         self._down_s, self.reason = None, ""

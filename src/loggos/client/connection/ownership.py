@@ -1,8 +1,8 @@
-"""Who calls, and what that means for what it holds.
+"""Identifies the owner of a lock: a thread, an asyncio task, or a job in a thread pool.
 
-Rules: a thread or task owns what it acquired. The workers of a thread pool do anybody's jobs, so there the job counts, not the
-thread: a web framework enters the `with` block of a request in one worker and leaves it in another, which has done another
-request's job meanwhile. What a job acquired may outlive it, as what a thread or task did that has ended: then it is anybody's.
+In a thread pool the owner is the job, not the worker. A web framework may enter a request's `with` block in one worker and leave
+it in another, while the first worker already serves another request. A lock can outlive its owner. Any caller may release a lock
+that was acquired by a pool job, or by a thread or task that has ended.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _THREAD_POOL_MODULES = ("concurrent.futures.thread", "anyio._backends._asyncio",
 
 
 def current_caller() -> Caller:
-    """The thread; in a worker of a pool the job, known by its outermost frame."""
+    """Return the current thread or, in a worker of a thread pool, the outermost frame of the current job."""
     thread = threading.current_thread()
     if thread is threading.main_thread():
         return thread
@@ -31,7 +31,7 @@ def current_caller() -> Caller:
 
 
 def is_unowned(caller: Hashable) -> bool:
-    """May others release what this caller acquired?"""
+    """Return whether other callers may release a lock that `caller` acquired."""
     if isinstance(caller, threading.Thread):
         return not caller.is_alive()
     if isinstance(caller, asyncio.Future):

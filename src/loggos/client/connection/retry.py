@@ -1,4 +1,4 @@
-"""Requests that may be sent again after a lost answer, because the second time changes nothing."""
+"""Retries idempotent requests after a lost reply."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ T = TypeVar("T")
 
 
 async def with_retry(driver: Driver, path: str, request: Callable[[], Awaitable[T]], failure: str) -> T:
-    """What `ask` gives, as soon as a server answers; it works at `path`.
+    """Return the result of the idempotent `request`, retrying it while its outcome is unknown.
 
-    ConnectError, which begins with `failure`: none did for as long as one answer may take. Refused, which does so too: one did.
+    Raises ConnectError if no server replies within the operation timeout, and Refused if the server rejects the request at
+    `path`. Both messages start with `failure`.
     """
     seconds = driver.session.operation_timeout_s
     end_s = now_s() + seconds
@@ -34,5 +35,5 @@ async def with_retry(driver: Driver, path: str, request: Callable[[], Awaitable[
 
 
 async def read_with_retry(driver: Driver, read: Callable[[], Awaitable[T]], path: str) -> T:
-    """What `read` finds at a path."""
+    """Return the result of `read` at `path`. Retries and raises as `with_retry` does."""
     return await with_retry(driver, path, read, f"{path} could not be read")

@@ -1,4 +1,4 @@
-"""Why the server refused a node, in words: its own errors are bare numbers."""
+"""Turns ZooKeeper's error codes into exceptions that name the cause and a fix."""
 
 from __future__ import annotations
 
@@ -26,18 +26,22 @@ _EXPLANATIONS: dict[type[KazooException], str] = {
     NotReadOnlyCallError: "it takes no writes now, as a rule for want of room on the disks: `loggos status` says why",
     NoChildrenForEphemeralsError: "the folder is an ephemeral node, which can have no children: use another path",
 }
-_ILLEGAL_CHARACTER = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff\U00010000-\U0010ffff]")  # PathUtils.java
+# the characters that ZooKeeper's PathUtils.java rejects
+_ILLEGAL_CHARACTER = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff\U00010000-\U0010ffff]")
 
 
 def check_path_characters(path: str) -> None:
-    """ClientError for a path that no server takes: kazoo's connection would end for good of one that is no UTF-8, as a file's
-    name may be."""
+    """Raise ClientError if `path` contains a character that ZooKeeper does not allow.
+
+    This cannot be left to the server: a path that is not valid UTF-8, as a file name may be, would end kazoo's connection
+    permanently.
+    """
     if illegal := _ILLEGAL_CHARACTER.search(path):
         raise ClientError(f"{path!r} is no path for this: servers take no {illegal[0]!r} in one")
 
 
 async def explain_lock_error(driver: Driver, path: str, error: KazooException) -> LockRefused:
-    """What to raise when no node could be made in the queue at `path`, or it could not be looked at."""
+    """Return the exception to raise when a lock node could not be created or listed under `path`."""
     if isinstance(error, LockRefused):
         return error
     return combined_error(
@@ -46,12 +50,12 @@ async def explain_lock_error(driver: Driver, path: str, error: KazooException) -
 
 
 async def explain_write_error(driver: Driver, path: str, error: KazooException) -> Refused:
-    """What to raise when the node at `path` could not be changed, or none be made below it."""
+    """Return the exception to raise when the znode at `path` could not be changed, or a child could not be created."""
     return await explain_error(driver, path, error, f"the server refused a change at {path}")
 
 
 async def explain_error(driver: Driver, path: str, error: KazooException, failure: str) -> Refused:
-    """What to raise, beginning with `failure`, when a server refuses what is done at `path`. It may be in words already."""
+    """Return a Refused whose message starts with `failure`, or `error` itself if it already is a Refused."""
     if isinstance(error, Refused):
         return error
     return combined_error(Refused, type(error), f"{failure}: {await _reason(driver, path, error)}")
@@ -66,7 +70,7 @@ async def _reason(driver: Driver, path: str, error: KazooException) -> str:
 
 
 async def _describe_limit(driver: Driver, path: str) -> str:
-    """The nearest folder that exists is the one that took no further node, unless it is the session's own limit."""
+    """Describe the quota that was exceeded: the child limit of the nearest existing ancestor, or the session's node limit."""
     parent = path
     try:
         while (stat := await driver.call(driver.session.client.exists_async, parent or "/")) is None and parent:

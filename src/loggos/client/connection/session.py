@@ -1,9 +1,11 @@
-"""One ZooKeeper session on kazoo: its state, and calls that always end.
+"""One ZooKeeper session on top of kazoo: its state, and requests that always time out.
 
-Rules: no call may wait without a bound (kazoo's own `get()` does, while it reconnects); a call whose outcome cannot be known
-raises OutcomeUnknown and nothing else; `epoch` moves whenever a session ended, so what was made in an older session can be told
-apart. Time is the clock that also counts while the machine sleeps, because the server's does.
-Must not know: locks. Source: kazoo 2.11 `client.py`, `protocol/connection.py`.
+- Every request has a deadline. kazoo's own `get()` waits without limit while it reconnects.
+- A request whose outcome cannot be known raises OutcomeUnknown, and no other exception.
+- `epoch` increases whenever a session ends, so that nodes of an earlier session can be recognized.
+- The clock keeps running while the host is suspended, because the server's clock does too.
+
+Must not know: locks. Source: kazoo 2.11 `client.py` and `protocol/connection.py`.
 """
 
 from __future__ import annotations
@@ -46,44 +48,44 @@ UNKNOWN_OUTCOMES = (
     KazooTimeoutError,
 )
 _VERSION = re.compile(r"Zookeeper version: (\d+)\.(\d+)")
-_SILENCE_SHARE = PROBE_SHARE / 2  # of the session timeout: a server may have said a last word just after it was asked
-_DISCONNECT_SHARE = 1 / 3  # of the session timeout: a server that has sent nothing for so long, though asked, is left unexamined
+_SILENCE_SHARE = PROBE_SHARE / 2  # of the session timeout; shorter, since data may have arrived just after the request
+_DISCONNECT_SHARE = 1 / 3  # of the session timeout: after this much silence, disconnect without a probe
 
 
 class ClientSession:
-    """The connection's state, its epochs, and bounded calls. `changed` is notified whenever anything here moves."""
+    """The state of a kazoo client's session, and requests with deadlines. `changed` is notified of every state change."""
 
     def __init__(self, client: KazooClient, requested_s: float, operation_timeout_s: float, logger: SessionLogger) -> None:
         self.client = client
         self._handler: FailoverHandler | None = (
             client.handler if isinstance(client.handler, FailoverHandler) else None
-        )  # None: the caller's own handler
+        )  # None if the user passed a handler
         self.operation_timeout_s = operation_timeout_s
         self.changed = threading.Condition()
-        self.epoch = 0  # sessions that have ended
-        self.disconnects = 0  # of the connection, whether or not the session outlived them
+        self.epoch = 0  # the number of sessions that have ended
+        self.disconnects = 0  # connection losses, whether or not the session survived them
         self.connected = False
         self.closed = False
-        self.listeners: set[Callable[[], None]] = set()  # called after `changed` was notified of a new state; they are quick
+        self.listeners: set[Callable[[], None]] = set()  # called after each state change; they must not block
         self._requested_s = requested_s
         self._logger = logger
         self._process = os.getpid()
-        self._server_info: str | None = None  # what it says of itself
-        self.has_containers: bool | None = None  # of the server; None: not asked yet
-        self._subscribers: dict[str, list[Callable[[], object]]] = {}  # path -> those who wait for an event there
-        self._probed_s = 0.0  # since when the question was open about which the server was last examined
+        self._server_info: str | None = None  # the cached reply to `srvr`
+        self.has_containers: bool | None = None  # whether the server supports container nodes; None if not known yet
+        self._subscribers: dict[str, list[Callable[[], object]]] = {}  # path -> callbacks that wait for a watch event
+        self._probed_s = 0.0  # when the server was last probed
         client.add_listener(self._on_state)
         _EXIT_HOOK.add(self)
 
     @property
     def timeout_s(self) -> float:
-        """The session timeout the server granted; where that could not be learned, a cautious guess (two default ticks)."""
+        """The negotiated session timeout in seconds. If it is not known, a cautious guess of at most two default ticks."""
         negotiated = self._logger.negotiated_ms
         return negotiated / 1000 if negotiated is not None else min(self._requested_s, 4.0)
 
     @property
     def session_id(self) -> int | None:
-        """The session's id, or None while not connected."""
+        """The session id, or None while disconnected."""
         identity = self.client.client_id
         return None if identity is None else int(identity[0])
 
@@ -91,7 +93,7 @@ class ClientSession:
         return f"{self._logger.servers}, {'closed' if self.closed else 'connected' if self.connected else 'not connected'}"
 
     def start(self, timeout_s: float | None) -> None:
-        """Connect, or raise ConnectError."""
+        """Connect to a server. Raises ConnectError, and closes the session, if none responds within `timeout_s`."""
         try:
             self.client.start_async()
             if not self.wait_connected(None if timeout_s is None else now_s() + timeout_s):
@@ -101,7 +103,7 @@ class ClientSession:
             raise
 
     def connect_error(self, timeout_s: float | None) -> ConnectError:
-        """What to raise when the first connection did not come about in that time."""
+        """Return the exception for a first connection that was not established within `timeout_s`."""
         hosts = ", ".join(f"{host}:{port}" for host, port in self.client.hosts)
         reason = f" ({self._logger.reason})" if self._logger.reason else ""
         return ConnectError(
@@ -110,35 +112,35 @@ class ClientSession:
         )
 
     def close(self, seconds: float = CLOSE_S) -> None:
-        """End the session: the server removes its ephemeral nodes at once. In a forked child: nothing, it is the parent's.
+        """End the session, so that the server deletes its ephemeral nodes. Waits up to `seconds` for the reply.
 
-        `seconds`: how long to wait for the server's answer.
+        Does nothing in a forked child, because the session belongs to the parent.
         """
         was_connected = self.connected
         if self._mark_closed():
             if self._handler is not None:
                 self._handler.set_close_deadline(seconds)
                 if not was_connected:
-                    self._handler.disconnect()  # whoever answers there has not greeted us so far
+                    self._handler.disconnect()  # do not wait for a handshake that is still pending
             self.client.stop()
             self.client.close()
 
     def close_at_exit(self, seconds: float) -> None:
-        """The interpreter ends: tell the server, if there is one, and leave the rest as it is."""
+        """Close the session at interpreter exit. If it is disconnected, only mark it closed."""
         if self.connected:
             self.close(seconds)
         else:
             self._mark_closed()
 
     def __reduce__(self) -> Any:
-        """Asked by pickle of whatever stands on a session: a Cluster, its locks, what is held."""
+        """Reject pickling with an explanation. Pickling a cluster, a lock or a held lock ends up here."""
         raise TypeError(
             "a connection to a cluster belongs to one process, with all that was made from it: "
             "call loggos.connect() in the other one, or send it a DistributedLock"
         )
 
     def _mark_closed(self) -> bool:
-        """From now on nothing here works. False: that was so before, or it is the parent's session."""
+        """Mark the session closed and notify listeners. Return False if it was closed already or is inherited."""
         if self.is_inherited:
             return False
         with self.changed:
@@ -171,18 +173,19 @@ class ClientSession:
 
     @property
     def is_inherited(self) -> bool:
-        """Is this the session of the process that this one was forked from?"""
+        """Whether the session was inherited from a parent process through a fork."""
         return os.getpid() != self._process
 
     def check_usable(self) -> None:
+        """Raise ConnectError if the session is closed or inherited from a parent process."""
         if self.is_inherited:
             raise ConnectError("this connection was made by the parent process: call loggos.connect() again after a fork")
         if self.closed:
             raise ConnectError("this connection was closed: call loggos.connect() for another")
 
     def wait_connected(self, deadline_s: float | None) -> bool:
-        """Wait until connected. False when the deadline passed first; ConnectError when it never will be."""
-        self.check_usable()  # before the lock: after a fork it may be held by a thread that is not there
+        """Wait until connected. Return False if the deadline passes first. Raises ConnectError if the session is unusable."""
+        self.check_usable()  # first, because after a fork the lock may be held by a thread that does not exist
         with self.changed:
             while not self.connected:
                 self.check_usable()
@@ -193,7 +196,7 @@ class ClientSession:
         return True
 
     def server_info(self) -> str:
-        """What the server says of itself (the four-letter word `srvr`), asked once. ConnectError when it could not be asked."""
+        """Return the cached reply to the four-letter word `srvr`. Raises ConnectError if the first request fails."""
         self.check_usable()
         if self._server_info is None:
             self._server_info = self._fetch_server_info()
@@ -202,7 +205,7 @@ class ClientSession:
     def _fetch_server_info(self) -> str:
         try:
             return str(self.client.command(b"srvr"))
-        except (OSError, KazooException, AttributeError) as error:  # the last: kazoo has no socket at this moment
+        except (OSError, KazooException, AttributeError) as error:  # AttributeError: kazoo has no socket
             raise ConnectError("the server could not be asked what it is (four-letter word srvr): try again") from error
 
     @property
@@ -211,7 +214,7 @@ class ClientSession:
         return self._logger.servers.partition("/")[0]
 
     def kafka_address(self) -> str:
-        """Where the server's node speaks Kafka's protocol, by the four-letter word `conf`; "" if it does not say."""
+        """Return the Kafka address that the server reports through the four-letter word `conf`, or "" if it reports none."""
         self.check_usable()
         try:
             lines = str(self.client.command(b"conf")).splitlines()
@@ -220,7 +223,10 @@ class ClientSession:
         return next((line.removeprefix("kafka=") for line in lines if line.startswith("kafka=")), "")
 
     def supports_containers(self) -> bool:
-        """Has the server nodes that go after their last child? ZooKeeper before 3.5 has none, and never answers who asks."""
+        """Return whether the server supports container nodes.
+
+        The version decides, because ZooKeeper before 3.5 never replies to a request that creates one.
+        """
         if self.has_containers is None:
             try:
                 version = _VERSION.search(self.server_info())
@@ -230,14 +236,14 @@ class ClientSession:
         return self.has_containers
 
     def disable_containers(self) -> None:
-        """The server refused one."""
+        """Record that the server rejected a container node."""
         self.has_containers = False
 
     @contextmanager
     def subscribed(self, path: str, callback: Callable[[], object]) -> Iterator[None]:
-        """While the block runs, `ring` is called for each event of a watch on `path` that was set with `heard`.
+        """Call `callback` for every event on `path` while the block runs. The watch must be set with `on_watch_event`.
 
-        kazoo keeps a watcher until it fires: one that all share leaves nothing behind when somebody gives up waiting.
+        kazoo keeps each watcher until it fires. Sharing a single watcher avoids a leak when callers stop waiting.
         """
         with self.changed:
             self._subscribers.setdefault(path, []).append(callback)
@@ -250,7 +256,7 @@ class ClientSession:
                     del self._subscribers[path]
 
     def on_watch_event(self, event: Any) -> None:
-        """The watcher to give to kazoo. An event without a path says that the connection broke, and all watches with it."""
+        """Dispatch a watch event to its subscribers. An event without a path means that all watches went with the connection."""
         with self.changed:
             paths = [event.path] if event.path is not None else list(self._subscribers)
             callbacks = [callback for path in paths for callback in self._subscribers.get(path, ())]
@@ -258,12 +264,15 @@ class ClientSession:
             callback()
 
     def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """The answer to an asynchronous kazoo method. The protocol's own errors come as they are; the rest is OutcomeUnknown."""
+        """Call an asynchronous kazoo method and wait for its result.
+
+        Raises kazoo's exception if the server rejects the request, and OutcomeUnknown if no reply arrives.
+        """
         self.check_usable()
         return self.result(start(*args, **kwargs))
 
     def result(self, pending: Any) -> Any:
-        """What a kazoo result in the making comes to, within the operation timeout."""
+        """Wait up to the operation timeout for a pending kazoo result. Raises as `call` does."""
         sent_s, end_s = now_s(), now_s() + self.operation_timeout_s
         try:
             while not pending.wait(min(self.timeout_s * PROBE_SHARE, max(end_s - now_s(), 0))) and now_s() < end_s:
@@ -272,12 +281,13 @@ class ClientSession:
         except UNKNOWN_OUTCOMES as error:
             raise outcome_unknown(type(error).__name__) from error
 
-    # --- servers that hang ------------------------------------------------------------------------------------------------
+    # --- hung servers -----------------------------------------------------------------------------------------------------------
 
     def check_for_hang(self, sent_s: float) -> None:
-        """A question has been open since then. If the server is gone, the connection is soon left for another's.
+        """Probe or disconnect the server if it has been silent since a request was sent at `sent_s`.
 
-        To be called every DOUBT_SHARE of the session timeout while the question is open: a server may hang between two answers.
+        Call this every PROBE_SHARE of the session timeout while the request is pending, because a server may hang between two
+        replies.
         """
         if self._handler is None or not self.connected:
             return
@@ -294,7 +304,7 @@ class ClientSession:
         try:
             threading.Thread(target=self._probe_server, args=(self._handler, sent_s), name="loggos-doubt", daemon=True).start()
         except RuntimeError:
-            pass  # the interpreter is ending
+            pass  # the interpreter is shutting down
 
     def _probe_server(self, handler: FailoverHandler, sent_s: float) -> None:
         handler.use_probe_timeout()
@@ -306,16 +316,17 @@ class ClientSession:
 
 
 class _ExitHook:
-    """Ends what is still open when the interpreter does, so that a script that releases nothing leaves no lock behind.
+    """Closes open sessions at interpreter exit, so that a script that does not release its locks still frees them.
 
-    Not before the processes that `multiprocessing` started have ended: they may work under the lock. Its own finalizers run after
-    that, also in processes of its making, which skip atexit before Python 3.13.
+    Child processes of `multiprocessing` may be working under a lock, so they must end first. If that module is loaded, one of its
+    finalizers closes the sessions instead of `atexit`. Finalizers run after the children are joined, and also in the children
+    themselves, which skip `atexit` before Python 3.13.
     """
 
     def __init__(self) -> None:
         self._open: weakref.WeakSet[ClientSession] = weakref.WeakSet()
-        self._left_to_multiprocessing = 0  # the process in which it is
-        atexit.register(self._at_exit)  # as early as can be, so that it runs after what the user has registered
+        self._left_to_multiprocessing = 0  # the pid in which the finalizer is registered
+        atexit.register(self._at_exit)  # registered early, so that it runs after the user's handlers
 
     def add(self, session: ClientSession) -> None:
         util = sys.modules.get("multiprocessing.util")
@@ -338,6 +349,7 @@ _EXIT_HOOK = _ExitHook()
 
 
 def outcome_unknown(reason: str) -> OutcomeUnknown:
+    """Return the exception for a request whose reply was lost."""
     return OutcomeUnknown(
         f"no answer from the server ({reason}): what was asked was done once or not at all; "
         "wait for the connection, then read before you repeat it"

@@ -1,1 +1,1 @@
-"""A place in a queue of nodes, the turn that comes, and what is held then, on time and on proof."""
+"""The machinery that lock-like recipes share: lock nodes, waiting in their queue, detecting a lost lock, and fenced writes."""

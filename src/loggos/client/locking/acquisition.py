@@ -1,8 +1,9 @@
-"""Standing in a queue (lock_node.py) until one's turn has come, whatever the connection does meanwhile.
+"""Acquires a lock: creates a lock node (lock_node.py) and waits until it is first, across connection and session losses.
 
-Rules: who gives up, is interrupted or cancelled leaves no place behind. A session that ends on the way takes the place with it:
-then one begins afresh. What is won was confirmed on the leader's word if one had to wait for it.
-Must not know: what the place is good for.
+A caller that times out, is interrupted or is cancelled leaves no node behind. If the session ends, its node goes with it and
+acquisition starts over. After any wait, the node is confirmed through the leader before the lock counts as held.
+
+Must not know: what the lock protects.
 """
 
 from __future__ import annotations
@@ -23,7 +24,12 @@ H = TypeVar("H")
 
 
 class Contender(NamedTuple):
-    """One in the queue: the holder first."""
+    """A holder of a lock, or a client that waits for it.
+
+    - `token`: the fencing token that the contender has, or will have, as the holder.
+    - `identifier`: the name that its client gave, by default "host:pid".
+    - `path`: the contender's znode.
+    """
 
     token: int
     identifier: str
@@ -31,9 +37,9 @@ class Contender(NamedTuple):
 
 
 class LockQueue:
-    """A queue as one contender sees it. It holds no state: any number of threads and tasks may use one."""
+    """The queue of contenders at one path. It is stateless, so any number of threads and tasks may share it."""
 
-    failure = "the lock at {} was not acquired"  # how errors begin
+    failure = "the lock at {} was not acquired"  # the start of timeout messages
 
     def __init__(self, context: RecipeContext, path: str, identifier: bytes, naming: NodeNaming) -> None:
         self.path = path
@@ -43,9 +49,9 @@ class LockQueue:
     async def acquire(
         self, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H], began_s: float | None = None
     ) -> H:
-        """What `hold` makes of the place whose turn has come. LockTimeout when that takes longer; None: never.
+        """Wait until this caller's node is first, and return `make_hold(context, node)`.
 
-        `began_s`: since when it is waited for, if not from now on.
+        Raises LockTimeout after `seconds`, counted from `began_s` or else from now. None means no limit.
         """
         deadline_s = None if seconds is None else (now_s() if began_s is None else began_s) + seconds
         while True:
@@ -57,7 +63,7 @@ class LockQueue:
                 return held
 
     async def names(self) -> list[str]:
-        """The nodes of those who stand in the queue, first in line first."""
+        """Return the names of all contenders' nodes in queue order, after a `sync`."""
         await self._driver.call(self._session.client.sync_async, self.path)
         try:
             return self._in_order(await self._driver.call(self._session.client.get_children_async, self.path))
@@ -65,7 +71,7 @@ class LockQueue:
             return []
 
     async def contenders(self, limit: int | None = None) -> list[Contender]:
-        """The holder and those who wait, in order. A look at a moving queue: for people and tests."""
+        """Return the holder and the waiters in order, at most `limit` of them. The result is not an atomic snapshot."""
         found: list[Contender] = []
         for path in [child_path(self.path, name) for name in await self.names()]:
             if len(found) == limit:
@@ -78,19 +84,19 @@ class LockQueue:
         return found
 
     def _new_waiter(self, node: LockNode) -> QueueWaiter:
-        """By which rule a place may be held."""
+        """Return the waiter that decides when `node` holds the lock. Semaphores and barriers override this."""
         return QueueWaiter(self._driver, node)
 
     def _in_order(self, names: list[str]) -> list[str]:
-        """The contenders among all that lies there, first in line first."""
+        """Return the contenders among the children `names`, in queue order."""
         return in_order(names)
 
-    # --- one attempt: everything within one session ---------------------------------------------------------------------
+    # --- one attempt, within one session ----------------------------------------------------------------------------------------
 
     async def _attempt(
         self, deadline_s: float | None, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H]
     ) -> H | None:
-        """None when the session ended on the way: begin afresh. LockTimeout when the deadline passes."""
+        """Return the hold, or None if the node or its session was lost. Raises LockTimeout at the deadline."""
         creator = NodeCreator(self._driver, self.path, self._identifier, self._naming)
         node: LockNode | None = None
         try:
@@ -100,14 +106,14 @@ class LockQueue:
         except Exception:
             await self._remove_node(creator, node)
             raise
-        except BaseException:  # an interrupt from the keyboard, a cancelled task: they must not wait for an answer
+        except BaseException:  # KeyboardInterrupt or cancellation, which must not wait for a reply
             self._start_removal(creator, node)
             raise
         await self._remove_node(creator, node)
         return None
 
     def _is_current(self, node: LockNode) -> bool:
-        """Did the session that owns the place live on until now?"""
+        """Return whether the session that owns `node` is still the current one."""
         return node.epoch == self._session.epoch
 
     async def _remove_node(self, creator: NodeCreator, node: LockNode | None) -> None:
@@ -116,7 +122,7 @@ class LockQueue:
             try:
                 await self._driver.wait_for_reply(removed)
             except (OutcomeUnknown, KazooException):
-                pass  # gone already, or the keeper sees to it
+                pass  # it is already gone, or the watchdog removes it
 
     def _start_removal(self, creator: NodeCreator, node: LockNode | None) -> Any:
         if node is None and not creator.maybe_created:
@@ -134,7 +140,7 @@ class LockQueue:
                 self._check_deadline(deadline_s, seconds)
 
     async def _wait_until_first(self, node: LockNode, deadline_s: float | None, seconds: float | None) -> bool:
-        """True when the place is first and known to stand; False when it is gone."""
+        """Return True once `node` is first and known to exist, or False if it is gone."""
         waiter = self._new_waiter(node)
         waited = False
         while True:
@@ -162,12 +168,12 @@ class LockQueue:
             self._check_deadline(deadline_s, seconds)
 
     def _check_deadline(self, deadline_s: float | None, seconds: float | None) -> None:
-        """After a connection was lost, or while there is none."""
+        """Raise Unreachable if the deadline has passed. Called after a connection loss or while disconnected."""
         if deadline_s is not None and now_s() >= deadline_s:
             raise Unreachable(f"{self.failure.format(self.path)} within {seconds:g} s: no server answered; check the cluster")
 
     async def timeout_error(self, seconds: float | None) -> LockTimeout:
-        """What to raise when the time is up."""
+        """Return the exception for a timeout. It names the current holder if that can be read."""
         advice = "wait longer or see what it does"
         try:
             first = await self.contenders(limit=1)

@@ -1,9 +1,10 @@
-"""The folders that locks and their like need: containers, which the server removes again some time after their last child.
+"""Creates the parents of lock nodes as container nodes, which the server deletes some time after their last child.
 
-Rules: the first folder of a longer path is a plain node, since it is the application's own; all below it are containers, so a
-lock for each order leaves nothing for good. A container may go between making it and using it: whoever finds it gone makes it
-again. Servers without containers (ZooKeeper before 3.5, which would not even answer) get plain nodes.
-Source: Curator's `creatingParentContainersIfNeeded`; ContainerManager.java of ZooKeeper 3.8.
+The first component of a longer path is a persistent node, because it belongs to the application. All nodes below it are
+containers, so even a lock per order leaves nothing behind. A container may be deleted between its creation and its use, so
+callers create it again when it is missing. Servers without containers (ZooKeeper before 3.5) get persistent nodes.
+
+Sources: Curator's `creatingParentContainersIfNeeded`; ContainerManager.java of ZooKeeper 3.8.
 """
 
 from __future__ import annotations
@@ -20,12 +21,12 @@ from loggos.client.connection.driver import Driver
 _CONTAINER_FLAG = 4
 
 
-class _CreateContainer(Create2):  # type: ignore[misc]  # kazoo has no types, nor this request
+class _CreateContainer(Create2):  # type: ignore[misc]  # kazoo is untyped, and lacks this request
     type = 19
 
 
 async def ensure_container(driver: Driver, path: str) -> None:
-    """Make the node at `path` and all that is missing above it. The protocol's own errors come as they are."""
+    """Create the container at `path` and its missing ancestors. kazoo's exceptions pass through."""
     parent = path.rpartition("/")[0]
     for _ in range(CONTAINER_TRIES_MAX):
         try:
@@ -43,7 +44,7 @@ async def _create_parent(driver: Driver, parent: str) -> None:
     if parent.count("/") > 1:
         await ensure_container(driver, parent)
     else:
-        await driver.call(driver.session.client.ensure_path_async, parent or "/")  # "/": the chroot itself
+        await driver.call(driver.session.client.ensure_path_async, parent or "/")  # "/" creates the chroot itself
 
 
 async def _create_container(driver: Driver, path: str) -> None:
@@ -63,5 +64,5 @@ async def _create_container(driver: Driver, path: str) -> None:
 
 def _send(client: Any, request: _CreateContainer) -> Any:
     pending = client.handler.async_result()
-    client._call(request, pending)  # as kazoo's own transactions are sent
+    client._call(request, pending)  # the way that kazoo sends its own transactions
     return pending

@@ -1,4 +1,4 @@
-"""What a recipe stands on: the parts that a Cluster hands to each of them, alike for threads and for asyncio."""
+"""The collaborators that a cluster passes to each of its recipes."""
 
 from __future__ import annotations
 
@@ -15,21 +15,23 @@ from loggos.client.locking.watchdog import LockWatchdog
 
 @dataclass(slots=True)
 class RecipeContext:
-    """`steps`: how the caller waits; `call_soon`: where users' callbacks run, one after another."""
+    """What a recipe needs to run in threads or in asyncio. `call_soon` schedules user callbacks, one at a time."""
 
     session: ClientSession
     watchdog: LockWatchdog
     driver: Driver
     background: BackgroundTasks
     call_soon: Callable[[Callable[[], None]], None]
-    # (caller, path) -> its `with` blocks: by which object each was entered, and what it holds
+    # (caller, path) -> the open `with` blocks, each as the object that was entered and its hold
     open_blocks: dict[tuple[Hashable, str], list[tuple[object, Any]]] = field(default_factory=dict)
     _cache: dict[Hashable, Any] = field(default_factory=dict)
     _cache_lock: threading.Lock = field(default_factory=threading.Lock)
 
     def get_or_create(self, key: Hashable, make: Callable[[], Any]) -> Any:
-        """What was made under this key, for things that live as long as their Cluster: asking for one in each request costs
-        nothing."""
+        """Return the object cached under `key`, calling `make` the first time.
+
+        The object lasts as long as the cluster, so it is cheap to request it again in every web request.
+        """
         self.session.check_usable()
         with self._cache_lock:
             if key not in self._cache:

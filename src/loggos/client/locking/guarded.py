@@ -1,9 +1,12 @@
-"""Guarded writes: a multi whose first operation checks the holder's own znode, so a stale holder is refused by the server.
+"""Guarded (fenced) writes: a multi that first checks the holder's lock node, so the server rejects a stale holder.
 
-Rules: nothing of a refused transaction is applied. One whose answer was lost is sent again only if a node proves that it was not
-applied; else its outcome is said to be unknown: what is there, or is gone, may be another's work.
-The znode's name is unique to one acquisition (its GUID) and its version is 0 for life, so `check(path, 0)` holds exactly while
-this holder does. Source: ZooKeeper multi/check; safety rules, "Fencing that is enforced".
+The node's name is unique to one acquisition and its version is always 0, so `check(path, 0)` succeeds exactly while this holder
+has the lock. A rejected transaction applies nothing.
+
+After a lost reply, the transaction is sent again only if some znode proves that it was not applied. Otherwise OutcomeUnknown is
+raised: finding the expected result proves nothing, because another client may have produced it.
+
+Source: ZooKeeper's multi and check operations.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ GUARD_VERSION = 0
 
 
 class LockGuard(Protocol):
-    """The lock in whose name is written."""
+    """The held lock that guards a transaction."""
 
     @property
     def path(self) -> str: ...
@@ -35,32 +38,37 @@ class LockGuard(Protocol):
 
 
 class BaseGuardedTransaction:
-    """Operations that are to be applied together, alike for threads and for asyncio."""
+    """Collects the operations of a guarded transaction, for threads and for asyncio."""
 
     def __init__(self, steps: Driver, guard: LockGuard) -> None:
         self._driver, self._client, self._guard = steps, steps.session.client, guard
         self._request = self._client.transaction()
-        self._operations: list[tuple[str, str]] = []  # what is done to which path
+        self._operations: list[tuple[str, str]] = []  # (operation, path)
         self._request.check(guard.path, GUARD_VERSION)
 
     def set(self, path: str, data: bytes, version: int = -1) -> None:
-        """Write an existing node; `version` -1 means any."""
+        """Add a write of `data` to the existing znode `path`. It requires that `version` matches, unless that is -1."""
         check_path_characters(path)
         self._request.set_data(path, data, version)
         self._operations.append(("set", path))
 
     def create(self, path: str, data: bytes = b"", *, ephemeral: bool = False, sequence: bool = False) -> None:
+        """Add the creation of a znode, whose parent must exist.
+
+        An `ephemeral` znode is deleted when the session ends. With `sequence`, the server appends a counter to the name.
+        """
         check_path_characters(path)
         self._request.create(path, data, ephemeral=ephemeral, sequence=sequence)
         self._operations.append(("create", path))
 
     def delete(self, path: str, version: int = -1) -> None:
+        """Add the deletion of the znode `path`. It requires that `version` matches, unless that is -1."""
         check_path_characters(path)
         self._request.delete(path, version)
         self._operations.append(("delete", path))
 
     def check(self, path: str, version: int) -> None:
-        """Apply only if the node has this version."""
+        """Add the condition that the znode `path` has `version`."""
         check_path_characters(path)
         self._request.check(path, version)
         self._operations.append(("check", path))
@@ -82,8 +90,10 @@ class BaseGuardedTransaction:
             self._request = again
 
     async def _was_not_applied(self, sent_zxid: int) -> bool:
-        """Is it certain that nothing was applied? So it is where one place is as it was at `sent_zxid`, the last that was seen
-        before: all operations are applied or none. In this session nothing is under way any more once a `sync` is through.
+        """Return whether the transaction was certainly not applied.
+
+        A multi is atomic, so one target that is unchanged since `sent_zxid`, the last zxid seen before sending, is proof. The
+        `sync` makes sure that no request of this session is still in flight.
         """
         try:
             return await read_with_retry(self._driver, lambda: self._is_unmodified(sent_zxid), self._guard.path)
@@ -96,7 +106,7 @@ class BaseGuardedTransaction:
         for kind, path in self._operations:
             if kind == "set" and (stat := await call(client.exists_async, path)) is not None:
                 modified_zxid = int(stat.mzxid)
-            elif kind in ("create", "delete"):  # both are seen at the parent
+            elif kind in ("create", "delete"):  # both change the parent's pzxid
                 stat = await call(client.exists_async, path.rpartition("/")[0] or "/")
                 modified_zxid = sent_zxid + 1 if stat is None else int(stat.pzxid)
             else:
@@ -117,10 +127,21 @@ class BaseGuardedTransaction:
 
 
 class GuardedTransaction(BaseGuardedTransaction):
-    """Gathers operations; `commit` (or leaving the `with` block without an error) applies all or none of them."""
+    """An atomic group of writes that the server applies only while the lock is held. `Held.transaction` returns one.
+
+        with held.transaction() as transaction:
+            transaction.create("/reports/42")
+            transaction.set("/reports/last", b"42")
+
+    Nothing is sent until `commit()`, which the `with` block calls unless it ends with an exception.
+    """
 
     def commit(self) -> list[Any]:
-        """One result per operation: Stat of a set, path of a create, True else. LockLost, WriteRefused, OutcomeUnknown."""
+        """Apply all operations or none. Return one result for each: a Stat for `set`, the path for `create`, otherwise True.
+
+        Raises `LockLost` if the lock is not held, `WriteRefused` if an operation fails or the request is too large, and
+        `OutcomeUnknown` if the reply was lost and the transaction may have been applied.
+        """
         return run_sync(self._commit())
 
     def __enter__(self) -> GuardedTransaction:
@@ -132,10 +153,10 @@ class GuardedTransaction(BaseGuardedTransaction):
 
 
 class AsyncGuardedTransaction(BaseGuardedTransaction):
-    """The same for asyncio: `async with held.transaction() as together: together.set(…)`."""
+    """The asyncio counterpart of `GuardedTransaction`, for `async with`. Only `commit` is awaited."""
 
     async def commit(self) -> list[Any]:
-        """One result per operation: Stat of a set, path of a create, True else. LockLost, WriteRefused, OutcomeUnknown."""
+        """Apply all operations or none. The results and exceptions are those of `GuardedTransaction.commit`."""
         return await self._commit()
 
     async def __aenter__(self) -> AsyncGuardedTransaction:
@@ -147,7 +168,7 @@ class AsyncGuardedTransaction(BaseGuardedTransaction):
 
 
 def oversize_reason(request: Any) -> str:
-    """Why servers end each connection that sends this multi; nothing if they take it."""
+    """Return an explanation if the multi exceeds the default request size limit, or "". Servers drop such connections."""
     size_bytes = len(Transaction(request.operations).serialize())
     if size_bytes <= JUTE_FRAME_BYTES_MAX:
         return ""
@@ -155,7 +176,7 @@ def oversize_reason(request: Any) -> str:
 
 
 def first_failure(results: list[Any]) -> tuple[int, KazooException] | None:
-    """Which operation of a multi failed, and why. The others were rolled back, or not tried, because of it."""
+    """Return the index and error of the operation that made a multi fail, or None if the multi succeeded."""
     for position, result in enumerate(results):
         if isinstance(result, KazooException) and not isinstance(result, RolledBackError | RuntimeInconsistency):
             return position, result

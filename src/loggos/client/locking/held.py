@@ -1,17 +1,17 @@
-"""A lock that is held: its token, whether it still is held, and writes that the server refuses once it is not.
+"""A held lock: its fencing token, the detection of its loss, and guarded writes.
 
-Rules
-- `token` is the creation zxid of the lock's znode: every later holder's is larger, and anyone can check it.
-- The lock counts as held only for SAFE_SHARE of the session timeout after the last confirmation was *sent*: the server cannot
-  expire the session before (it heard that request later than that, and a follower passes it on within half a tick). A process
-  that slept, a connection that broke, a node that was deleted: `check()` raises LockLost before another can be the holder, on any
-  clock that runs at the same speed here and there.
-- One question confirms all that a session holds (connection/heartbeat.py); each node has a watch, and is seen anew
-  on each new connection.
-- That is a promise about time; the enforced one needs none: a guarded write carries a check of the lock's znode in the same
-  multi, so the server itself refuses a holder that no longer is one. Works on every ZooKeeper.
-- Lost stays lost, even if the connection comes back in time.
-Source: Chubby, section 2.4 (sequencers); Kleppmann, "How to do distributed locking".
+- The token is the creation zxid of the lock node. Every later holder has a larger one, and any client can verify it.
+- The lock counts as held for only SAFE_SHARE of the session timeout after the last confirmed heartbeat was *sent*. The server
+  cannot expire the session sooner: it received the heartbeat later than that, and a follower forwards heartbeats within half a
+  tick. So after a pause or a lost connection, `check()` raises LockLost before another client can acquire the lock, provided that
+  both clocks run at about the same rate.
+- One heartbeat confirms all locks of a session (connection/heartbeat.py). Each node also has a watch, which reports its deletion
+  and is set again on every new connection.
+- Guarded writes do not depend on time. They check the lock node in the same multi, so any ZooKeeper server rejects a stale
+  holder.
+- A lost lock stays lost, even if the connection returns in time.
+
+Sources: Chubby, section 2.4 (sequencers); Kleppmann, "How to do distributed locking".
 """
 
 from __future__ import annotations
@@ -37,43 +37,47 @@ from loggos.client.locking.lock_node import LockNode
 from loggos.client.locking.node_names import ForeignNode, SuspectNode, incompatible_nodes, suspect_nodes
 from loggos.client.timeouts import now_s
 
-SAFE_SHARE = 2 / 3  # of the session timeout: the rest covers a follower's half tick of delay and clocks that differ in speed
+SAFE_SHARE = 2 / 3  # of the session timeout: the rest covers a follower's half tick of delay, and clock drift
 
 
 class BaseHeld:
-    """What is known of a place that is held, alike for threads and for asyncio. True while it is held."""
+    """The state of one acquisition, for threads and for asyncio. It is true while the lock is held."""
 
     def __init__(self, ground: RecipeContext, place: LockNode) -> None:
         self._context, self._watchdog, self._session, self._node = ground, ground.watchdog, ground.session, place
         self._confirmed_s = place.confirmed_s
-        self._watched_on = self._seen_on = -1  # connections (by the breaks before them) on which its node was asked for, and seen
-        self._queue_changed = place.naming.is_lock_queue  # since it was last looked at
+        # the connections, by disconnect count, on which the node was last watched and last seen
+        self._watched_on = self._seen_on = -1
+        self._queue_changed = place.naming.is_lock_queue  # whether the contenders must be checked again
         self._lost_reason: str | None = None
         self._released = False
         self._callbacks: list[Callable[[], None]] = []
         self._state_lock = threading.Lock()
         self._watch_node()
         self._watchdog.monitor(self, place.confirmed_s + self._session.timeout_s * CONFIRM_SHARE)
-        self._update_lost_reason(now_s())  # the session may have ended just before it was kept
+        self._update_lost_reason(now_s())  # the session may have ended just before monitoring began
 
     @property
     def token(self) -> int:
-        """The fencing token: larger for every later holder of the same lock."""
+        """The fencing token: the creation zxid of the lock node, which is larger for every later holder of the same lock.
+
+        Pass it to external systems, and let them reject tokens below the largest one that they have seen.
+        """
         return self._node.token
 
     @property
     def path(self) -> str:
-        """The lock's own znode. It exists, with creation zxid `token`, exactly as long as the lock is held."""
+        """The path of this holder's lock node, whose creation zxid is `token`. The server deletes it when the hold ends."""
         return self._node.path
 
     @property
     def full_path(self) -> str:
-        """`path` as the server knows it: with the connection's chroot."""
+        """The path of this holder's lock node, including the connection's chroot."""
         return f"{self._session.client.chroot or ''}{self.path}"
 
     @property
     def held(self) -> bool:
-        """`check()` as a question."""
+        """Whether the lock is certainly still held. This is `check()` without the exception, and the object's truth value."""
         return not self._released and not self._session.is_inherited and self._update_lost_reason(now_s()) is None
 
     def __bool__(self) -> bool:
@@ -84,7 +88,12 @@ class BaseHeld:
         return f"<{type(self).__name__} {self._node.parent}, token {self.token}, {state}>"
 
     def check(self) -> None:
-        """Return while the lock is surely held; else raise LockLost (or NotHeld after `release`). Costs no request."""
+        """Raise `LockLost` unless the lock is certainly still held, or `NotHeld` after `release()`. Sends no request.
+
+        A lock is lost when its session ends, when its node is deleted or changed, when an incompatible client joins its queue, or
+        when no server has confirmed it for two thirds of the session timeout. It may be lost right after this call, so protect
+        writes with guarded writes or with `token`.
+        """
         self._check_not_forked()
         if self._released:
             raise NotHeld(f"the lock at {self._node.parent} (token {self.token}) was released: acquire it again")
@@ -93,9 +102,9 @@ class BaseHeld:
             raise self._lost_error(reason)
 
     def on_lost(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once if the lock gets lost before it is released (or is lost already).
+        """Call `callback()` once if the lock is lost before it is released, or if it is lost already.
 
-        On the keeper's thread, or with asyncio in the loop.
+        The callback runs on the client's watchdog thread, or in the event loop with asyncio, and should return quickly.
         """
         with self._state_lock:
             if self._lost_reason is None:
@@ -104,17 +113,17 @@ class BaseHeld:
         self._context.call_soon(callback)
 
     def let_go(self) -> Any:
-        """Release without a word if it had been lost. What is given may be waited for; None: nobody needs to."""
+        """For recipes: start releasing the lock, without raising if it was lost. Return kazoo's pending result or None."""
         return self._remove() if self._set_released() else None
 
     def _set_released(self) -> bool:
-        """False: it was released before."""
+        """Mark the lock released. Return False if it already was."""
         with self._state_lock:
             before, self._released = self._released, True
             return not before
 
     def _remove(self) -> Any:
-        """The answer that may be waited for; None: nobody needs to wait."""
+        """Start deleting the lock node. Return kazoo's pending result, or None if there is nothing to wait for."""
         return None if self.session_ended else self._watchdog.remove_node(self._node.parent, self._node.guid, self.path)
 
     async def _release(self) -> None:
@@ -129,7 +138,7 @@ class BaseHeld:
             except NoNodeError:
                 reason = "its znode was gone"
             except OutcomeUnknown:
-                pass  # the keeper sees to it
+                pass  # the watchdog retries the deletion
         if reason is not None:
             raise self._lost_error(reason)
 
@@ -140,9 +149,10 @@ class BaseHeld:
                 "call loggos.connect() here, then acquire it"
             )
 
-    # --- how it gets lost ------------------------------------------------------------------------------------------------
+    # --- detecting a loss -------------------------------------------------------------------------------------------------------
 
     def _update_lost_reason(self, time_s: float) -> str | None:
+        """Return why the lock is lost, or None. Marks it lost if its session ended or its confirmation expired by `time_s`."""
         if self._lost_reason is None and not self._released:
             if self.session_ended:
                 self._mark_lost("its session ended")
@@ -153,6 +163,7 @@ class BaseHeld:
 
     @property
     def session_ended(self) -> bool:
+        """Whether the session that acquired the lock has expired or was closed."""
         return self._session.closed or self._session.epoch != self._node.epoch
 
     def _refresh_confirmed_time(self) -> None:
@@ -172,7 +183,7 @@ class BaseHeld:
             self._context.call_soon(callback)
 
     def _on_guard_failed(self) -> LockLost:
-        """The server refused the guard of a write."""
+        """Mark the lock lost because the server rejected a guarded write, and return the exception to raise."""
         self._mark_lost("the server refused a guarded write: its znode is gone")
         return self._lost_error(self._lost_reason or "released")
 
@@ -181,10 +192,10 @@ class BaseHeld:
             f"the lock at {self._node.parent} (token {self.token}) is lost: {reason}; another may hold it: stop, then acquire again"
         )
 
-    # --- confirming -------------------------------------------------------------------------------------------------------
+    # --- confirmation -----------------------------------------------------------------------------------------------------------
 
     def look_after(self, time_s: float) -> float | None:
-        """The keeper's call: declare it lost when it is, have it confirmed when that is due."""
+        """For the watchdog: detect a loss, and renew watches and the heartbeat. Return when to check next, or None to stop."""
         if self._released or self._update_lost_reason(time_s) is not None:
             return None
         if self._session.connected:
@@ -196,7 +207,7 @@ class BaseHeld:
         return min(self._confirmed_s + self._session.timeout_s * SAFE_SHARE, again_s)
 
     def _watch_node(self) -> None:
-        """See its node on this connection, and hear of its deletion at once."""
+        """Read the lock node on the current connection, and watch it so that a deletion is noticed immediately."""
         self._watched_on = connection = self._session.disconnects
 
         def on_reply(reply: Any) -> None:
@@ -207,16 +218,16 @@ class BaseHeld:
         self._session.client.exists_async(self.path, self._on_node_event).rawlink(on_reply)
 
     def _watch_queue(self) -> None:
-        """See who stands in the queue, and hear of the next change."""
+        """List the lock's contenders, and watch for the next change."""
         self._queue_changed = False
         self._session.client.get_children_async(self._node.parent, self._on_queue_changed).rawlink(self._check_contenders)
 
     def _on_queue_changed(self, _: Any) -> None:
-        """The queue has changed, or the connection was lost and the watch with it."""
+        """Note that the queue changed, or that its watch was lost with the connection."""
         self._queue_changed = True
 
     def _check_contenders(self, reply: Any) -> None:
-        """Whoever came after us and does not wait for us holds the lock as well: that must not stay unsaid."""
+        """Mark the lock lost if an incompatible client has joined the queue, because that client holds the lock too."""
         if not reply.successful():
             self._queue_changed = True
             return
@@ -234,7 +245,10 @@ class BaseHeld:
         self._mark_lost(f"{conflict.name} has come into its queue, a node {conflict.origin}; {conflict.advice}")
 
     def is_there(self, answer: Any) -> bool:
-        """Does the answer show the node as it was made? If not, the lock is lost; if none came, nothing is known."""
+        """For the heartbeat: return whether a reply to `exists` shows the lock node unchanged. If it does not, the lock is lost.
+
+        A failed request returns False without losing the lock.
+        """
         if not answer.successful():
             return False
         stat = answer.value
@@ -245,41 +259,57 @@ class BaseHeld:
 
     @inline_watcher
     def _on_node_event(self, event: Any) -> None:
-        """The watch on the node fired (or went with its connection)."""
+        """Handle the lock node's watch, which also fires when the connection is lost."""
         if event.type == EventType.DELETED:
             self._mark_lost("its znode was deleted")
 
 
 class Held(BaseHeld):
-    """What `lock.acquire()` gives. Whoever has the object holds the lock; it may be handed to other threads."""
+    """A held lock, semaphore lease or leadership. `acquire()` returns one, and leaving its `with` block releases it.
+
+    It is true while the lock is held, and it may be passed to other threads. `set`, `create`, `delete` and `transaction` are
+    guarded writes: the server applies them only while the lock is held, even if this process was paused after `check()`.
+
+    Guarded writes raise `LockLost` if the lock is not held, `WriteRefused` if the operation itself fails, and `OutcomeUnknown` if
+    the reply was lost and the write may have been applied.
+    """
 
     def transaction(self) -> GuardedTransaction:
-        """Writes that are applied all together and only while this lock is held, checked by the server."""
+        """Return a `GuardedTransaction`: several writes that the server applies atomically, and only while this lock is held."""
         return GuardedTransaction(self._context.driver, self)
 
     def set(self, path: str, data: bytes, version: int = -1) -> Any:
-        """Guarded write of an existing node; its new Stat. LockLost: stale holder. WriteRefused: no such node, other version."""
+        """Write `data` to the existing znode `path` if the lock is still held, and return the znode's new Stat.
+
+        Raises `WriteRefused` if the znode is missing, or if `version` is not -1 and does not match.
+        """
         transaction = self.transaction()
         transaction.set(path, data, version)
         return transaction.commit()[0]
 
     def create(self, path: str, data: bytes = b"") -> str:
-        """Guarded creation of a node; its path."""
+        """Create the znode `path` if the lock is still held, and return its path.
+
+        Raises `WriteRefused` if the znode exists or its parent is missing.
+        """
         transaction = self.transaction()
         transaction.create(path, data)
         return str(transaction.commit()[0])
 
     def delete(self, path: str, version: int = -1) -> None:
-        """Guarded deletion of a node."""
+        """Delete the znode `path` if the lock is still held.
+
+        Raises `WriteRefused` if the znode is missing or has children, or if `version` is not -1 and does not match.
+        """
         transaction = self.transaction()
         transaction.delete(path, version)
         transaction.commit()
 
     def release(self) -> None:
-        """Let the next one in. LockLost when it had been lost before: what was done in its name may have overlapped.
+        """Release the lock. Calling it again has no effect.
 
-        A second time it does nothing.
-        While disconnected the node is removed as soon as the connection is back; at the latest it goes with the session.
+        Raises `LockLost` if the lock was lost before this call, because the protected work may have overlapped with another
+        holder's. While disconnected, the lock node is deleted after reconnecting, or at the latest when the session expires.
         """
         run_sync(self._release())
 
@@ -290,43 +320,43 @@ class Held(BaseHeld):
         try:
             self.release()
         except (LockLost, NotHeld):
-            if error is None:  # an error of the block says more than this one
+            if error is None:  # the block's own exception takes precedence
                 raise
 
 
 class AsyncHeld(BaseHeld):
-    """The same for asyncio. The block of `async with` is cancelled as soon as the lock is lost, and raises LockLost then."""
+    """The asyncio counterpart of `Held`.
 
-    _task: asyncio.Task[Any] | None = None  # the task that is in the block
-    _cancelled: int | None = None  # by the loss: how many cancellations of the task there had been before
+    If the lock is lost, the task inside its `async with` block is cancelled, and the block raises `LockLost`.
+    """
+
+    _task: asyncio.Task[Any] | None = None  # the task inside the `async with` block
+    _cancelled: int | None = None  # set by a loss: the task's cancellation count before it
 
     def transaction(self) -> AsyncGuardedTransaction:
-        """Writes that are applied all together and only while this lock is held, checked by the server."""
+        """Return an `AsyncGuardedTransaction`: writes that the server applies atomically, and only while this lock is held."""
         return AsyncGuardedTransaction(self._context.driver, self)
 
     async def set(self, path: str, data: bytes, version: int = -1) -> Any:
-        """Guarded write of an existing node; its new Stat. LockLost: stale holder. WriteRefused: no such node, other version."""
+        """Write `data` to `path` if the lock is still held, and return the new Stat. Raises as `Held.set` does."""
         transaction = self.transaction()
         transaction.set(path, data, version)
         return (await transaction.commit())[0]
 
     async def create(self, path: str, data: bytes = b"") -> str:
-        """Guarded creation of a node; its path."""
+        """Create the znode `path` if the lock is still held, and return its path. Raises as `Held.create` does."""
         transaction = self.transaction()
         transaction.create(path, data)
         return str((await transaction.commit())[0])
 
     async def delete(self, path: str, version: int = -1) -> None:
-        """Guarded deletion of a node."""
+        """Delete the znode `path` if the lock is still held. Raises as `Held.delete` does."""
         transaction = self.transaction()
         transaction.delete(path, version)
         await transaction.commit()
 
     async def release(self) -> None:
-        """Let the next one in. LockLost when it had been lost before: what was done in its name may have overlapped.
-
-        A second time it does nothing. A task that is cancelled meanwhile has released it all the same.
-        """
+        """Release the lock, even if the task is cancelled during the call. Raises as `Held.release` does."""
         await self._release()
 
     async def __aenter__(self) -> AsyncHeld:
@@ -345,7 +375,7 @@ class AsyncHeld(BaseHeld):
         except (LockLost, NotHeld) as lost:
             if by_loss:
                 raise lost from None
-            if error is None:  # an error of the block says more than this one
+            if error is None:  # the block's own exception takes precedence
                 raise
 
     def _cancel(self) -> None:

@@ -1,14 +1,16 @@
-"""A place in a fair queue: one ephemeral sequential znode per contender; who has the lowest sequence number is first.
+"""Lock nodes: each contender creates an ephemeral sequential znode, and the lowest sequence number holds the lock.
 
-Rules: creating a place survives a lost reply: its name begins with a fresh GUID, and after an unknown outcome it is looked for
-(after a `sync`, so that a follower that lags cannot hide it) before another one is made. A place that is given up is always
-removed, if need be later (watchdog.py): a forgotten one would block the queue for as long as this session lives. A contender
-watches only the one before it. Names are those of kazoo's own Lock, or of another client's that is to be excluded on the same
-path (node_names.py); a queue in which somebody would not wait for us is refused.
+- Creation survives a lost reply. The name starts with a fresh GUID, which is searched for before another node is created. A
+  `sync` precedes the search, so a lagging follower cannot hide the node.
+- An abandoned node is always deleted, later if necessary (watchdog.py). Otherwise it would block the queue for the rest of the
+  session.
+- Each contender watches only its predecessor.
+- Names follow kazoo's Lock or another library's scheme (node_names.py). A queue with an incompatible contender is rejected.
 
-Not kazoo's Lock, because it may return True for a node of an ended session, waits without bound while disconnected, looks for its
-node without `sync`, and leaves its node behind if that clean-up meets a broken connection.
-Source: ZooKeeper recipes (locks); Curator's protected creation; consensus-pitfalls 25.
+kazoo's own Lock is not used, because it may return True for the node of an expired session, waits without limit while
+disconnected, searches for its node without a `sync`, and leaks its node if the connection breaks during cleanup.
+
+Sources: the lock recipe in ZooKeeper's documentation; Curator's protected mode.
 """
 
 from __future__ import annotations
@@ -38,29 +40,31 @@ from loggos.client.timeouts import now_s
 
 @dataclass(slots=True)
 class LockNode:
-    """A contender's znode. `confirmed_s`: when the last request was sent whose answer proves that it was there."""
+    """A contender's znode. `confirmed_s` is when the last request was sent whose reply proved that it exists."""
 
     parent: str
     name: str
-    guid: str  # what its name begins with, and no other's
-    token: int  # its creation zxid: increases with the place in line
-    owner: int  # the session that it lives and dies with
-    epoch: int  # of this client's sessions
+    guid: str  # the unique prefix of its name
+    token: int  # its creation zxid, which increases along the queue
+    owner: int  # the id of the session that owns it
+    epoch: int  # the client's session epoch at its creation
     confirmed_s: float
     naming: NodeNaming = KAZOO
-    children_reply: Any = None  # kazoo's answer to a first look at the queue, which was sent right behind the creation
+    children_reply: Any = None  # the pending list of contenders, requested right after the creation
 
     @property
     def path(self) -> str:
+        """The path of the znode."""
         return child_path(self.parent, self.name)
 
 
 def child_path(parent: str, name: str) -> str:
+    """Return the path of the child `name` of `parent`."""
     return f"{parent.rstrip('/')}/{name}"
 
 
 async def find_nodes(driver: Driver, parent: str, guid: str) -> list[str]:
-    """Names of the nodes that were made under a GUID, whatever became of the replies; first in line first."""
+    """Return the names of all nodes created with this GUID, in queue order, including those whose replies were lost."""
     client = driver.session.client
     await driver.call(client.sync_async, parent)
     try:
@@ -72,7 +76,7 @@ async def find_nodes(driver: Driver, parent: str, guid: str) -> list[str]:
 
 
 async def remove_nodes(driver: Driver, parent: str, guid: str) -> None:
-    """Remove every node made under a GUID. OutcomeUnknown: ask again."""
+    """Delete every node created with this GUID. After OutcomeUnknown, call it again."""
     for name in await find_nodes(driver, parent, guid):
         try:
             await driver.call(driver.session.client.delete_async, child_path(parent, name))
@@ -81,20 +85,21 @@ async def remove_nodes(driver: Driver, parent: str, guid: str) -> None:
 
 
 class NodeCreator:
-    """Getting one place in a queue, in as many attempts as the connection needs."""
+    """Creates exactly one lock node, in as many attempts as the connection requires."""
 
     def __init__(self, driver: Driver, parent: str, identifier: bytes, naming: NodeNaming = KAZOO) -> None:
         self.driver, self.client = driver, driver.session.client
         self.parent, self.identifier, self.naming = parent, identifier, naming
         self.guid = naming.prefix(uuid.uuid4())
         self.epoch = driver.session.epoch
-        self.maybe_created = False  # a create was sent whose reply has not been seen
-        self.sent_s = 0.0  # when the request was sent whose answer shows the place
+        self.maybe_created = False  # a create request was sent, so a node may exist
+        self.sent_s = 0.0  # when the request was sent whose reply shows the node
         self.children_reply: Any = None
 
     async def attempt(self) -> LockNode | None:
-        """Make the place, or find the one already made. None: the session changed under it; begin afresh. OutcomeUnknown: try
-        again. LockRefused: the server does not want it.
+        """Create the node, or find the one that an earlier attempt created. Return None if the session has changed.
+
+        After OutcomeUnknown, call it again. Raises LockRefused if the server rejects the node.
         """
         self.sent_s, self.children_reply = now_s(), None
         created = await self._find_created() if self.maybe_created else None
@@ -111,7 +116,7 @@ class NodeCreator:
             for _ in range(CONTAINER_TRIES_MAX):
                 try:
                     return await self._create()
-                except NoNodeError:  # never made, or a container that went while nobody stood in it
+                except NoNodeError:  # the parent never existed, or was an empty container and got deleted
                     await ensure_container(self.driver, self.parent)
             return await self._create()
         except KazooException as error:
@@ -123,9 +128,7 @@ class NodeCreator:
         prefix = child_path(self.parent, self.guid + self.naming.marker)
         self.maybe_created, self.sent_s = True, now_s()
         created = self.client.create_async(prefix, self.identifier, ephemeral=True, sequence=True, include_data=True)
-        self.children_reply = self.client.get_children_async(
-            self.parent
-        )  # most locks are free: one way to the server and back is enough
+        self.children_reply = self.client.get_children_async(self.parent)  # pipelined, so that a free lock takes one round trip
         path, stat = await self.driver.wait_for_reply(created)
         return path.rsplit("/", 1)[1], stat
 
@@ -139,15 +142,18 @@ class NodeCreator:
 
 
 class QueueWaiter:
-    """Waiting at a place until it is first, watching only the predecessor."""
+    """Waits until a lock node is first in its queue, watching only its predecessor."""
 
     def __init__(self, driver: Driver, node: LockNode) -> None:
         self.driver, self.client, self.node = driver, driver.session.client, node
-        self.ahead: str | None = None  # whom we wait for
-        self._harmless: set[str] = set()  # suspects that turned out to be no contenders
+        self.ahead: str | None = None  # the predecessor's name
+        self._harmless: set[str] = set()  # suspect nodes that turned out not to be contenders
 
     async def is_first(self) -> bool | None:
-        """Is the place first in line? None: it is gone. OutcomeUnknown: ask again. QueueMixed: others would not wait for it."""
+        """Return whether the node is first, or None if it is gone.
+
+        After OutcomeUnknown, call it again. Raises QueueMixed if the queue contains an incompatible contender.
+        """
         try:
             children = await self._children()
         except NoNodeError:
@@ -159,7 +165,7 @@ class QueueWaiter:
         return self.ahead is None
 
     async def _children(self) -> list[str]:
-        """All that lies in the queue's folder."""
+        """Return the names of all children of the lock's path."""
         children_reply, self.node.children_reply = self.node.children_reply, None
         if children_reply is None:
             children_reply = self.client.get_children_async(self.node.parent)
@@ -167,18 +173,21 @@ class QueueWaiter:
         return children
 
     async def wait(self, deadline_s: float | None) -> None:
-        """Until the predecessor's node or the connection changes, or the deadline passes."""
+        """Wait until the predecessor or the connection changes, or the deadline passes."""
         assert self.ahead is not None
         session, wakeup, path = self.driver.session, self.driver.new_wakeup(), child_path(self.node.parent, self.ahead)
         with session.subscribed(path, wakeup.notify):
-            try:  # not `exists`: it would leave a watch on a node that is gone
+            try:  # `exists` would leave a watch on a node that is already gone
                 await self.driver.call(self.client.get_async, path, session.on_watch_event)
             except NoNodeError:
                 return
             await wakeup.wait(deadline_s)
 
     async def confirm(self) -> bool | None:
-        """Does the place stand on the leader's word? After a wait the answer of a follower that lags is not enough."""
+        """Confirm through the leader that the node exists. Return True, or None if it is gone.
+
+        This is needed after a wait, because the connected server may be a lagging follower.
+        """
         sent_s = now_s()
         await self.driver.call(self.client.sync_async, self.node.path)
         stat = await self.driver.call(self.client.exists_async, self.node.path)
@@ -188,7 +197,7 @@ class QueueWaiter:
         return True
 
     async def _check_contenders(self, children: list[str]) -> None:
-        """Raise QueueMixed when somebody in the queue would not wait for this place, or may be a contender of an unknown make."""
+        """Raise QueueMixed if a contender would not wait for this node, or belongs to an unknown lock implementation."""
         for conflict in incompatible_nodes(children, self.node.naming):
             raise await self._mixed_error(conflict)
         unchecked = [suspect for suspect in suspect_nodes(children) if suspect.name not in self._harmless][

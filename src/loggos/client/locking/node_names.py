@@ -1,10 +1,12 @@
-"""Who stands in the queue of a lock: how each client names its nodes there, and whose nodes it waits for.
+"""How each ZooKeeper client library names its lock nodes, and whose nodes it waits for.
 
-Rules: two makes of lock exclude each other on one path only if each waits for the other's nodes. We wait for every make below;
-what another client does cannot be changed from here, so a queue with a contender that would not wait for us is refused. The order
-is that of the sequence numbers, which all contenders of one path draw from the same counter.
-Pure. Must not know: connections.
-Source: `recipe/lock.py` of kazoo 2.11, `recipes/locks` and `recipes/leader` of Curator 5.9, `lock.go` of go-zookeeper,
+Locks from different libraries exclude each other only if they recognize each other's znode names. This client waits for every
+naming below. It cannot change what other clients do, so it rejects a queue that contains a contender that would not wait for it.
+Contenders are ordered by their sequence numbers, which come from one counter per path.
+
+This module does no I/O.
+
+Sources: `recipe/lock.py` of kazoo 2.11, `recipes/locks` and `recipes/leader` of Curator 5.9, `lock.go` of go-zookeeper,
 `recipes/lock` of ZooKeeper 3.8, `recipes/` of aiozk 0.32.
 """
 
@@ -25,31 +27,31 @@ _SEQUENCE_SPAN: Final = 1 << 32  # the server's counter is a signed 32-bit integ
 
 @dataclass(frozen=True, slots=True)
 class NodeNaming:
-    """The names of one make of contender: a beginning of its own, the mark, the sequence number."""
+    """The naming scheme of one lock implementation. A node's name is a unique prefix, the marker and the sequence number."""
 
-    description: str  # as a person would say it
+    description: str  # for error messages
     marker: str
-    waits_for: tuple[str, ...]  # marks of the nodes that its own client waits for
-    shared: bool = False  # several of these hold at once
-    names: str | None = None  # the `names=` of an exclusive lock that it waits for
-    pattern: str = ""  # where the mark alone would not tell it apart
-    is_lock_queue: bool = True  # all contenders in its folder wait for each other; False: others lie there by right
+    waits_for: tuple[str, ...]  # the markers of the nodes that this implementation waits for
+    shared: bool = False  # whether several can hold the lock at once
+    names: str | None = None  # the `names=` of an exclusive lock that this implementation waits for
+    pattern: str = ""  # a regular expression, where the marker alone is ambiguous
+    is_lock_queue: bool = True  # False if the parent may legitimately contain other kinds of nodes
 
     def prefix(self, guid: uuid.UUID) -> str:
-        """The beginning of one contender's name, by which it is found again after a lost reply."""
+        """Return the unique start of a node's name, by which the node is found after a lost reply."""
         return guid.hex if self.names == "kazoo" else f"_c_{guid}-"
 
     def excludes(self, other: NodeNaming) -> bool:
-        """May the two never hold at the same time?"""
+        """Return whether the two kinds of lock must never be held at the same time."""
         return not (self.shared and other.shared)
 
     def can_share_a_queue(self, other: NodeNaming) -> bool:
-        """Does the other's client wait for ours wherever it has to?"""
+        """Return whether `other` waits for this kind of node whenever mutual exclusion requires it."""
         return self.marker in other.waits_for or not self.excludes(other)
 
 
-# kazoo's Lock does not wait for its ReadLock, and has the name of its WriteLock, which does: nobody can tell who comes. The name
-# of our readers ends like that of a Lock, so that all of kazoo's locks wait for it.
+# kazoo's Lock does not wait for kazoo's ReadLock. Its WriteLock does, but has the same node name as Lock, so the two cannot be
+# distinguished. Our readers' marker therefore ends in Lock's marker, which makes all of kazoo's locks wait for them.
 READ: Final = NodeNaming(
     "a read lock of this client", "__read__lock__", ("__lock__", "__read__lock__"), shared=True, names="kazoo"
 )
@@ -64,7 +66,7 @@ CURATOR_READ: Final = NodeNaming(
 )
 CURATOR_LATCH: Final = NodeNaming("Curator's LeaderLatch", "latch-", ("latch-",), names="curator-latch")
 _ALL_MARKERS: Final = ("__lock__", "__rlock__", "__read__lock__", "lock-", "__WRIT__", "__READ__", "latch-")
-_OTHERS: Final = (  # what only other clients make
+_OTHERS: Final = (  # namings that only other clients create
     NodeNaming(
         "Go's Lock",
         "",
@@ -87,7 +89,7 @@ _KNOWN: Final = tuple(
 
 
 def parse_node_name(name: str) -> tuple[NodeNaming, int] | None:
-    """Which make of contender a node is, and its sequence number; None for any other node."""
+    """Return the naming scheme and sequence number of a lock node, or None for any other name."""
     for pattern, naming in _KNOWN:
         match = pattern.search(name)
         if match is not None:
@@ -96,12 +98,12 @@ def parse_node_name(name: str) -> tuple[NodeNaming, int] | None:
 
 
 def is_ahead(other: int, mine: int) -> bool:
-    """Was sequence number `other` given before `mine`? Right across the wrap, for fewer than 2**31 contenders in between."""
+    """Return whether sequence number `other` precedes `mine`. Handles wraparound if they are less than 2**31 apart."""
     return other != mine and (mine - other) % _SEQUENCE_SPAN < _SEQUENCE_SPAN // 2
 
 
 def predecessor(names: Iterable[str], mine: str) -> str | None:
-    """The nearest contender ahead of `mine` that it has to wait for; None when it may hold."""
+    """Return the nearest earlier contender that `mine` must wait for, or None if `mine` holds the lock."""
     found = parse_node_name(mine)
     assert found is not None, mine
     naming, own = found
@@ -114,17 +116,17 @@ def predecessor(names: Iterable[str], mine: str) -> str | None:
 
 
 def in_order(names: Iterable[str]) -> list[str]:
-    """The contenders among `names`, first in line first."""
+    """Return the lock nodes among `names` in queue order."""
     contenders = [(found[1], name) for name in names if (found := parse_node_name(name)) is not None]
     if not contenders:
         return []
-    base = contenders[0][0] - _SEQUENCE_SPAN // 2  # numbers are compared by their distance, so that the wrap does not matter
+    base = contenders[0][0] - _SEQUENCE_SPAN // 2  # sort by distance from a base, so that wraparound does not matter
     return [name for _, name in sorted(((number - base) % _SEQUENCE_SPAN, name) for number, name in contenders)]
 
 
 @dataclass(frozen=True, slots=True)
 class ForeignNode:
-    """A node in a queue whose client does not wait for ours: both could hold."""
+    """A node in a lock's queue whose client does not wait for this client, so both could hold the lock."""
 
     name: str
     origin: str
@@ -133,23 +135,23 @@ class ForeignNode:
 
 @dataclass(frozen=True, slots=True)
 class SuspectNode(ForeignNode):
-    """It is an Intruder if a node is found at the queue's path with `proof` behind it."""
+    """A possibly foreign node. It is confirmed if a znode exists at the lock's path with `proof` appended."""
 
     proof: str
-    ephemeral: bool  # and if that node belongs to a session
+    ephemeral: bool  # whether that znode must also be ephemeral
 
     def is_proven_by(self, stat: Any) -> bool:
-        """`stat`: of the node at `proof`, None where there is none."""
+        """Return whether `stat` confirms the suspicion. It is the Stat of the znode at `proof`, or None if that is missing."""
         return stat is not None and (not self.ephemeral or is_session_owner(int(stat.ephemeralOwner)))
 
 
 def is_session_owner(owner: int) -> bool:
-    """Is this the ephemeralOwner of an ephemeral node? Containers and nodes with a time to live have one, too."""
+    """Return whether an `ephemeralOwner` is a session id. Container and TTL nodes also use that field."""
     return owner not in (0, -1 << 63) and owner >> 56 != -1
 
 
 def incompatible_nodes(names: Collection[str], ours: NodeNaming) -> list[ForeignNode]:
-    """Those who are known not to wait for one of ours."""
+    """Return the nodes among `names` whose clients are known not to wait for the naming `ours`."""
     found = [(name, other[0]) for name in names if (other := parse_node_name(name)) is not None]
     conflicts = [
         ForeignNode(
@@ -168,11 +170,11 @@ def incompatible_nodes(names: Collection[str], ours: NodeNaming) -> list[Foreign
 
 
 def suspect_nodes(names: Iterable[str]) -> list[SuspectNode]:
-    """Those who may not wait for one of ours: numbered nodes of no known make, one for each beginning, and a bare GUID."""
+    """Return the nodes that need a closer look: one per unknown prefix of sequential nodes, and one that is a bare GUID."""
     numbered: dict[str, SuspectNode] = {}
     unnumbered: dict[str, SuspectNode] = {}
     for name in names:
-        if _GUID.fullmatch(name):  # or a ticket of a Counter
+        if _GUID.fullmatch(name):  # a lease of kazoo's Semaphore, or a counter's write marker
             semaphore = "of kazoo's Semaphore, which counts places and knows no queue"
             unnumbered["guid"] = SuspectNode(name, semaphore, _USE_ANOTHER_PATH, "-__lock__", ephemeral=False)
         elif _NUMBERED.search(name) and parse_node_name(name) is None:

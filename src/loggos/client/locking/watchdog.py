@@ -1,10 +1,11 @@
-"""The keeper: one thread per connection that watches over held locks and cleans up after places that were given up.
+"""The lock watchdog: one thread per session that monitors held locks and removes abandoned lock nodes.
 
-Rules: what is held is confirmed again and again (heartbeat.py); it is declared lost when that has not succeeded for the safe part of
-the session timeout, even if this process slept meanwhile. Thousands of locks cost little: each is looked after when it is due.
-A place that could not be removed is removed as soon as the connection allows. `on_lost` callbacks run here, one after another,
-and may use the connection.
-Must not know: what a lock is for.
+It keeps the heartbeat going (connection/heartbeat.py), and declares a lock lost when the lock has not been confirmed in time,
+including after this process was suspended. Each lock is checked only when it is due, so thousands of locks cost little. A node
+that could not be deleted is deleted as soon as the connection allows. User callbacks such as `on_lost` run on this thread, one at
+a time, and may use the connection.
+
+Must not know: what a lock protects.
 """
 
 from __future__ import annotations
@@ -32,34 +33,32 @@ _LOGGER = logging.getLogger("loggos.client")
 
 
 class Monitored(Protocol):
-    """What the keeper looks after."""
+    """A held lock, as the watchdog sees it."""
 
     @property
     def path(self) -> str: ...
 
     def look_after(self, time_s: float) -> float | None:
-        """Do what is due at `time_s`; when to look again, or None when there is nothing left to look after."""
+        """Do the work that is due at `time_s`. Return the time of the next check, or None to end monitoring."""
         ...
 
 
 class LockWatchdog:
-    """Starts its thread with the first thing to look after; ends it with `close`."""
+    """The watchdog of one session. Its thread starts with the first piece of work and ends after the session is closed."""
 
     def __init__(self, session: ClientSession) -> None:
         self.session = session
         self._driver = ThreadDriver(session)
         self.heartbeat = SessionHeartbeat(session)
-        self._monitored: list[
-            tuple[float, int, Monitored]
-        ] = []  # a heap: when to look, a number that decides between equals, after what
+        self._monitored: list[tuple[float, int, Monitored]] = []  # a heap of (due time, tie-breaker, lock)
         self._numbers = itertools.count()
-        self._state: tuple[int, int, bool] | None = None  # of the session, when all was looked after
-        self._pending_removals: deque[tuple[str, str]] = deque()  # (parent, GUID) of places to remove
+        self._state: tuple[int, int, bool] | None = None  # the session's state when all locks were last checked
+        self._pending_removals: deque[tuple[str, str]] = deque()  # (parent, GUID) of the nodes to delete
         self._callbacks: deque[Callable[[], None]] = deque()
         self._thread: threading.Thread | None = None
 
     def monitor(self, monitored: Monitored, time_s: float) -> None:
-        """Look after it from then on, and whenever the connection comes or goes."""
+        """Start checking a lock at `time_s`. It is also checked whenever the session changes its state."""
         with self.session.changed:
             entry = (time_s, next(self._numbers), monitored)
             heapq.heappush(self._monitored, entry)
@@ -67,12 +66,12 @@ class LockWatchdog:
                 self._wake()
 
     def is_monitoring(self, path: str) -> bool:
-        """Is the node there one of those that are looked after?"""
+        """Return whether the lock node at `path` is being monitored."""
         with self.session.changed:
             return any(monitored.path == path for _, _, monitored in self._monitored)
 
     def remove_later(self, parent: str, guid: str) -> None:
-        """Remove the place made under this GUID as soon as that can be done."""
+        """Delete the node with this GUID as soon as possible. Raises OverloadedError if too many deletions are waiting."""
         with self.session.changed:
             if self.session.closed:
                 return
@@ -84,9 +83,9 @@ class LockWatchdog:
             self._wake()
 
     def remove_node(self, parent: str, guid: str, path: str | None) -> Any:
-        """Remove a place now if the connection allows, else as soon as it does. `path`: of its node, if it is known.
+        """Delete a lock node now if connected and its `path` is known, and otherwise as soon as possible.
 
-        What is given is kazoo's answer, which may be waited for; None: it is not removed yet.
+        Return kazoo's pending result, or None if the deletion was deferred.
         """
         if path is None or not self.session.connected:
             self.remove_later(parent, guid)
@@ -96,13 +95,13 @@ class LockWatchdog:
         return removed
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Run a user's callback on the keeper's thread."""
+        """Schedule a user's callback on the watchdog's thread."""
         with self.session.changed:
             self._callbacks.append(callback)
             self._wake()
 
     def close(self) -> None:
-        """Wait for the thread to end; the session must be closed already."""
+        """Wait for the thread to end. The session must already be closed."""
         thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join(self.session.operation_timeout_s)
@@ -154,7 +153,7 @@ class LockWatchdog:
             callback = self._callbacks.popleft()
             try:
                 callback()
-            except Exception:  # the user's code, not ours: the other locks must still be looked after
+            except Exception:  # a user's callback must not stop the monitoring of other locks
                 _LOGGER.exception("a callback failed")
 
     def _remove_one(self) -> None:
@@ -165,7 +164,7 @@ class LockWatchdog:
         try:
             run_sync(remove_nodes(self._driver, parent, guid))
         except OutcomeUnknown:
-            return  # it stays first in line; the loop waits for the connection
+            return  # it stays at the head, and the loop waits for a connection
         except (KazooException, LoggosError):
             _LOGGER.exception("a place under %s could not be removed; it goes when this session ends", parent)
         self._pending_removals.popleft()

@@ -1,8 +1,8 @@
-"""`with` and `async with` for what can be acquired, and who is inside of what.
+"""`with` and `async with` for locks, and the record of which caller is inside which block.
 
-Rules: a thread or task that enters a lock it is in gets an error instead of waiting for itself, or the same hold again where the
-lock is re-entrant. A block in a generator may end elsewhere than it began (callers.py). Between acquiring and the block there is
-no moment at which a cancelled task could lose sight of the lock.
+A thread or task that enters a lock that it already holds gets an error instead of a deadlock, or the same hold again if the lock
+is reentrant. A block inside a generator may end in another thread or task than it began in (connection/ownership.py). A task
+cannot be cancelled between acquiring the lock and entering the block, so no lock is leaked there.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ H = TypeVar("H", bound=BaseHeld)
 
 
 class BlockTracker:
-    """What both kinds know: the blocks that the caller is in, by path."""
+    """Tracks the open `with` blocks of each caller at this object's path."""
 
     path: str
     _context: RecipeContext
@@ -31,14 +31,14 @@ class BlockTracker:
         return f"<{type(self).__name__} {self.path}>"
 
     def release(self) -> None:
-        """For hands that are used to other locks."""
+        """Always raise `NotHeld`. Call `release()` on the object that `acquire()` returned instead, or use `with`."""
         raise NotHeld(
             f"the lock at {self.path} is released by what `acquire` gave: held = lock.acquire(), then held.release(); "
             "or use `with`, or `rlock`, which has a release()"
         )
 
     def _reenter(self) -> BaseHeld | None:
-        """What to enter with when the caller is inside already; None: acquire as usual."""
+        """Return the hold to reuse if the caller is already inside a block, or None to acquire. Raises LockError by default."""
         if self._open_holds():
             raise LockError(
                 f"this thread or task is inside a `with` block of the lock at {self.path} already: it would wait for itself for "
@@ -54,7 +54,7 @@ class BlockTracker:
         return held
 
     def _pop_block(self) -> tuple[BaseHeld, bool]:
-        """What the innermost block holds, and whether that was the last that held it."""
+        """Close the innermost block. Return its hold, and whether no other block uses that hold."""
         key = (self._context.driver.caller(), self.path)
         if key not in self._context.open_blocks:
             key = self._find_unowned_block()
@@ -65,7 +65,7 @@ class BlockTracker:
         return held, held not in [other for _, other in blocks]
 
     def _find_unowned_block(self) -> tuple[Hashable, str]:
-        """Where this object was entered in a block that goes on here."""
+        """Return the key of a block that entered this object in another thread or task, and that this caller may close."""
         for (caller, path), blocks in reversed(tuple(self._context.open_blocks.items())):
             if path == self.path and blocks[-1][0] is self and is_unowned(caller):
                 return caller, path
@@ -73,14 +73,15 @@ class BlockTracker:
 
 
 class SyncAcquirable(BlockTracker, ABC):
-    """`with lock as held: …`"""
+    """Implements `with lock as held:` on top of `acquire`."""
 
     @abstractmethod
-    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held: ...
+    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held:
+        """Wait for the lock and return the hold."""
 
     def __enter__(self) -> Held:
         held = self._reenter()
-        if held is None:  # not "if not held": one that is lost is false
+        if held is None:  # not `if not held`, because a lost lock is false
             held = self.acquire()
         assert isinstance(held, Held)
         return self._push_block(held)
@@ -93,10 +94,11 @@ class SyncAcquirable(BlockTracker, ABC):
 
 
 class AsyncAcquirable(BlockTracker, ABC):
-    """`async with lock as held: …`; the block is cancelled if the lock is lost."""
+    """Implements `async with lock as held:` on top of `acquire`. The block is cancelled if the lock is lost."""
 
     @abstractmethod
-    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncHeld]: ...
+    def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
+        """Wait for the lock and return the hold."""
 
     async def __aenter__(self) -> AsyncHeld:
         held = self._reenter()

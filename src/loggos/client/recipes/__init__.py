@@ -1,1 +1,1 @@
-"""What people know from kazoo and Curator, each written once for threads and for asyncio."""
+"""The recipes known from kazoo and Curator, each implemented once for both threads and asyncio."""

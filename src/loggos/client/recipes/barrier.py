@@ -1,4 +1,4 @@
-"""A barrier that somebody closes and opens for all: it is closed while its node is there, as kazoo's and Curator's are."""
+"""A barrier that blocks while its znode exists, compatible with those of kazoo and Curator."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from loggos.client.timeouts import accepts_timeout_s, now_s, parse_timeout
 
 
 class BaseBarrier:
-    """What a barrier does, alike for threads and for asyncio."""
+    """The implementation that `Barrier` and `AsyncBarrier` share."""
 
     def __init__(self, ground: RecipeContext, path: str) -> None:
         self.path = path
@@ -41,7 +41,7 @@ class BaseBarrier:
 
         async def is_closed() -> bool:
             await self._driver.call(self._client.sync_async, self.path)
-            try:  # not `exists`: it would leave a watch where no node is
+            try:  # `exists` would leave a watch on a missing node
                 await self._driver.call(self._client.get_async, self.path, session.on_watch_event)
             except NoNodeError:
                 return False
@@ -56,33 +56,37 @@ class BaseBarrier:
 
 
 class Barrier(BaseBarrier):
-    """`cluster.barrier("/barriers/upgrade")`: `create()` closes it, `remove()` opens it, `wait()` passes when it is open."""
+    """A gate that blocks `wait()` in all clients from `create()` until `remove()`. `Cluster.barrier` returns one.
+
+    It is compatible with kazoo's `Barrier` and Curator's `DistributedBarrier`. All methods raise `ConnectError` if no server
+    responds within the operation timeout, and `Refused` if the server rejects the request.
+    """
 
     def create(self) -> None:
-        """Close it. It stays closed until somebody calls `remove`, also when this process ends."""
+        """Close the barrier. It stays closed until a client calls `remove()`, even if this process exits."""
         run_sync(self._create())
 
     def remove(self) -> None:
-        """Open it: all who wait go on."""
+        """Open the barrier, which releases all waiters. Has no effect if it is open."""
         run_sync(self._remove())
 
     @accepts_timeout_s
     def wait(self, timeout: float | None = None) -> bool:
-        """Until it is open: True; at once if it is. False when `timeout` seconds passed first."""
+        """Wait until the barrier is open and return True. Return False if `timeout` seconds pass first; None means no limit."""
         return run_sync(self._wait(parse_timeout(timeout)))
 
 
 class AsyncBarrier(BaseBarrier):
-    """The same for asyncio."""
+    """The asyncio counterpart of `Barrier`. `AsyncCluster.barrier` returns one."""
 
     async def create(self) -> None:
-        """Close it. It stays closed until somebody calls `remove`, also when this process ends."""
+        """Close the barrier. It stays closed until a client calls `remove()`, even if this process exits."""
         await self._create()
 
     async def remove(self) -> None:
-        """Open it: all who wait go on."""
+        """Open the barrier, which releases all waiters. Has no effect if it is open."""
         await self._remove()
 
     async def wait(self) -> None:
-        """Until it is open; at once if it is. `asyncio.timeout` bounds it."""
+        """Wait until the barrier is open. Use `asyncio.timeout` to limit the wait."""
         await self._wait(None)

@@ -1,7 +1,7 @@
-"""A shared integer that counts exactly: every `add` that returned was applied once, in spite of lost replies (exactly_once.py).
+"""A shared integer. Every `add` that returns was applied exactly once, even if replies were lost (exactly_once.py).
 
-The znode's data is the number in decimal, as kazoo's Counter writes it; its children are tickets.
-Not kazoo's Counter: it repeats after a lost connection, and then counts twice.
+The znode holds the number in decimal, as kazoo's Counter does, and its children are write markers. kazoo's Counter is not used,
+because it retries after a lost connection and may then count twice.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from loggos.client.timeouts import accepts_timeout_s, now_s, parse_timeout
 
 
 class BaseCounter:
-    """How a counter counts, alike for threads and for asyncio."""
+    """The implementation that `Counter` and `AsyncCounter` share."""
 
     def __init__(self, steps: Driver, path: str, initial: int = 0) -> None:
         self.path = path
@@ -52,19 +52,19 @@ class BaseCounter:
                     return added
 
     async def _attempt(self, delta: int, deadline_s: float | None) -> int | None:
-        """The new number, or None when nothing was applied: try again."""
+        """Try the addition once. Return the new value, or None if nothing was applied and the caller should retry."""
         try:
             await self._prepare()
             number, version = await self._read()
         except OutcomeUnknown:
-            return None  # no write of the counter is under way
+            return None  # safe to retry, because no write of the counter was sent
         request = self._client.transaction()
         request.set_data(self.path, b"%d" % (number + delta), version)
         rejection = await self._marker.commit(request, f"an addition to the counter at {self.path}", deadline_s)
         if rejection is None:
             return number + delta
         if rejection.cause is None or isinstance(rejection.cause, BadVersionError | NoNodeError):
-            return None  # another was faster
+            return None  # the write was lost, or another client wrote first
         raise rejection.cause
 
     async def _prepare(self) -> None:
@@ -95,29 +95,41 @@ class BaseCounter:
 
 
 class Counter(BaseCounter):
-    """`cluster.counter("/counters/jobs").add(1)`. Threads may share one."""
+    """A shared integer whose additions are atomic and never applied twice. `Cluster.counter` returns one.
+
+    Threads may share it. The stored format is that of kazoo's `Counter`.
+    """
 
     @property
     def value(self) -> int:
-        """The number now: not older than any `add` that returned before, anywhere (a `sync` goes first)."""
+        """The current value, which includes every `add` that any client completed before this call.
+
+        Each access reads from the server. Raises `ConnectError` if no server responds within the operation timeout.
+        """
         return run_sync(self._value())
 
     @accepts_timeout_s
     def add(self, delta: int = 1, timeout: float | None = None) -> int:
-        """Add, and give the number just after. OutcomeUnknown: the session ended on the way; applied once or not at all."""
+        """Atomically add the integer `delta`, and return the new value.
+
+        `timeout` limits the wait for a connection, in seconds; None means no limit. Raises `ConnectError` if it passes and
+        `Refused` if the server rejects the write; nothing is added then. Raises `OutcomeUnknown` if the reply was lost and the
+        session or the timeout ended before the outcome could be determined.
+        """
         return run_sync(self._add(delta, parse_timeout(timeout)))
 
 
 class AsyncCounter(BaseCounter):
-    """`await cluster.counter("/counters/jobs").add(1)`. Tasks may share one."""
+    """The asyncio counterpart of `Counter`. `AsyncCluster.counter` returns one. Tasks may share it."""
 
     async def value(self) -> int:
-        """The number now: not older than any `add` that returned before, anywhere (a `sync` goes first)."""
+        """Return the current value, which includes every `add` that any client completed before this call."""
         return await self._value()
 
     async def add(self, delta: int = 1) -> int:
-        """Add, and give the number just after. OutcomeUnknown: the session ended on the way; applied once or not at all.
+        """Atomically add the integer `delta`, and return the new value. Raises `Refused` and `OutcomeUnknown` as `Counter.add`
+        does.
 
-        For ever, if no server is in reach: `asyncio.timeout` ends it. Who is cancelled has added once or not at all.
+        It waits for a connection without limit, so use `asyncio.timeout`. A cancelled call has added once or not at all.
         """
         return await self._add(delta, None)

@@ -1,10 +1,11 @@
-"""A barrier that so many parties enter together and leave together, as kazoo's and Curator's double barriers; for one round after
-another.
+"""A reusable double barrier: a fixed number of parties enter together and leave together, round after round.
 
-How: each party has an ephemeral node in one folder. Who finds enough of them there writes their names into the folder, and so
-begins the round; whoever is named is in. A round is over when none of its parties is there any more, also if they died. The
-folder's version decides between two who would begin a round.
-All parties use this class: the barriers of kazoo and Curator know no rounds, and let a fast party in with the last round's.
+Each party creates an ephemeral child of the barrier's znode. The party that finds enough children starts a round by writing their
+names into the barrier's znode, and its version decides between concurrent attempts. The named parties have then entered. The
+round ends when all their nodes are gone, whether they left or died.
+
+All parties must use this class. The double barriers of kazoo and Curator have no rounds, so they let a fast party enter again
+with the parties of the previous round.
 """
 
 from __future__ import annotations
@@ -32,11 +33,13 @@ _PARTY: Final = NodeNaming("a party of a barrier", "__party__", (), names="kazoo
 
 
 def _decode_parties(data: bytes) -> list[str]:
-    """The parties of the last round that was begun."""
+    """Decode the names of the parties in the latest round."""
     return msgspec.json.decode(data, type=list[str]) if data else []
 
 
 class _PartyQueue(LockQueue):
+    """The parties that wait at the barrier, as a `LockQueue`."""
+
     failure = "not all parties came to the barrier at {}"
 
     def __init__(self, context: RecipeContext, path: str, identifier: bytes, parties: int) -> None:
@@ -60,12 +63,12 @@ class _PartyQueue(LockQueue):
 
 
 class _RoundWaiter(QueueWaiter):
-    """A party's turn comes when it is named in the folder."""
+    """Waits until this party is named in a round, and starts the round if enough parties are present."""
 
     def __init__(self, driver: Driver, node: LockNode, parties: int) -> None:
         super().__init__(driver, node)
         self._parties = parties
-        self._version = -1  # of the folder, when it was last looked at
+        self._version = -1  # the version of the barrier's znode at the last read
 
     async def is_first(self) -> bool | None:
         parent = self.node.parent
@@ -80,14 +83,14 @@ class _RoundWaiter(QueueWaiter):
         if self.node.name in parties:
             return True
         self._version = int(stat.version)
-        self.ahead = next((name for name in parties if name in names), None)  # the last round is not over
+        self.ahead = next((name for name in parties if name in names), None)  # a party of the previous round is still there
         here = [name for name in names if _PARTY.marker in name]
         if self.ahead is not None or len(here) < self._parties:
             return False
         try:
             await self.driver.call(self.client.set_async, parent, msgspec.json.encode(here), self._version)
         except (BadVersionError, NoNodeError):
-            pass  # another begins it: `wait` sees that at once
+            pass  # another party started the round, which `wait` notices immediately
         else:
             return True
         return False
@@ -107,7 +110,7 @@ class _RoundWaiter(QueueWaiter):
 
 
 class BaseDoubleBarrier:
-    """What a double barrier does, alike for threads and for asyncio."""
+    """The implementation that `DoubleBarrier` and `AsyncDoubleBarrier` share."""
 
     def __init__(self, ground: RecipeContext, path: str, identifier: bytes, parties: int, timeout: float | None = None) -> None:
         if not 1 <= parties <= BARRIER_PARTIES_MAX:
@@ -120,14 +123,14 @@ class BaseDoubleBarrier:
         return await self._queue.acquire(self.timeout if timeout_s is None else parse_timeout(timeout_s), BaseHeld)
 
     async def _depart(self, hold: BaseHeld, timeout_s: float | None) -> None:
-        """Leave, and wait until nobody of this round is there."""
+        """Leave the barrier, and wait until all other parties of the round have left."""
         seconds = self.timeout if timeout_s is None else parse_timeout(timeout_s)
         deadline_s = None if seconds is None else now_s() + seconds
         parties = await with_retry(self._driver, self.path, self._read_round, f"the barrier at {self.path} could not be read")
         await self._remove_own_node(hold)
         mine = hold.path.rpartition("/")[2]
         start = parties.index(mine) + 1 if mine in parties else 0
-        others = parties[start:] + parties[:start]  # each waits for the next one, not all for the same
+        others = parties[start:] + parties[:start]  # each party watches the next one, to avoid a herd effect
         while (
             other := await with_retry(self._driver, self.path, lambda: self._first_present(others), "it is not known who is left")
         ) is not None:
@@ -135,7 +138,7 @@ class BaseDoubleBarrier:
                 raise BarrierTimeout(f"others are at the barrier at {self.path} after {seconds:g} s; this party has left")
 
     async def _remove_own_node(self, hold: BaseHeld) -> None:
-        """LockLost: it was out already. That no server confirmed it for a while does not matter here."""
+        """Delete this party's node. Raises LockLost if it was already gone; a merely overdue heartbeat does not matter here."""
         ended, gone = hold.session_ended, hold.let_go()
         try:
             if gone is not None:
@@ -143,7 +146,7 @@ class BaseDoubleBarrier:
         except NoNodeError:
             ended = True
         except OutcomeUnknown:
-            pass  # the keeper sees to it
+            pass  # the watchdog retries the deletion
         if ended:
             raise LockLost(f"this party's session ended inside the barrier at {self.path}: the others may have left before it")
 
@@ -154,7 +157,7 @@ class BaseDoubleBarrier:
             return []
 
     async def _first_present(self, names: list[str]) -> str | None:
-        """The first of them that is still there."""
+        """Return the first of `names` whose node still exists, or None."""
         try:
             there = set(await self._driver.call(self._client.get_children_async, self.path))
         except NoNodeError:
@@ -162,7 +165,7 @@ class BaseDoubleBarrier:
         return next((name for name in names if name in there), None)
 
     async def _wait_for_change(self, name: str, deadline_s: float | None) -> bool:
-        """Until something happened to this party, or to the connection. False: the deadline passed first."""
+        """Wait until this party's node or the connection changes. Return False if the deadline passes first."""
         session, wakeup, path = self._driver.session, self._driver.new_wakeup(), child_path(self.path, name)
         with session.subscribed(path, wakeup.notify):
             try:
@@ -173,20 +176,31 @@ class BaseDoubleBarrier:
 
 
 class DoubleBarrier(BaseDoubleBarrier, BlockTracker):
-    """`with cluster.double_barrier("/barriers/step", parties=3): …`: all begin together, and go on when all have ended.
+    """A barrier that a fixed number of parties enter together and leave together. `Cluster.double_barrier` returns one.
 
-    An object may be used by several threads: each is a party. Whose block fails leaves at once, without waiting for the others.
+        with cluster.double_barrier("/barriers/step", parties=3):
+            compute()  # starts when 3 parties have entered; the block ends when all have finished
+
+    It can be reused for any number of rounds. Threads may share the object, and each counts as a party. A party whose block
+    raises an exception leaves without waiting for the others.
     """
 
     @accepts_timeout_s
     def enter(self, timeout: float | None = None) -> None:
-        """Until `parties` have entered. BarrierTimeout: they had not in `timeout` seconds, and this one has withdrawn."""
+        """Wait until `parties` parties have entered. `timeout` is in seconds, and defaults to the barrier's own.
+
+        On a timeout this party withdraws and raises `BarrierTimeout`, or `Unreachable` if no server responded.
+        """
         self._reenter()
         self._push_block(run_sync(self._arrive(timeout)))
 
     @accepts_timeout_s
     def leave(self, timeout: float | None = None) -> None:
-        """Until all have left that entered together, or died. LockLost: this one's session had ended before."""
+        """Leave, and wait until all parties of this round have left or died. `timeout` is as for `enter`.
+
+        Raises `BarrierTimeout` if others remain after the timeout, `LockLost` if this party's session ended inside the barrier,
+        and `NotHeld` if the caller has not entered.
+        """
         run_sync(self._depart(self._pop_block()[0], timeout))
 
     def __enter__(self) -> DoubleBarrier:
@@ -201,15 +215,18 @@ class DoubleBarrier(BaseDoubleBarrier, BlockTracker):
 
 
 class AsyncDoubleBarrier(BaseDoubleBarrier, BlockTracker):
-    """`async with cluster.double_barrier("/barriers/step", parties=3): …`; each task is a party. `asyncio.timeout` bounds all."""
+    """The asyncio counterpart of `DoubleBarrier`, for `async with`. Each task counts as a party.
+
+    The barrier's own `timeout` applies to entering and to leaving. Use `asyncio.timeout` for other limits.
+    """
 
     async def enter(self) -> None:
-        """Until `parties` have entered."""
+        """Wait until `parties` parties have entered. Raises as `DoubleBarrier.enter` does."""
         self._reenter()
         self._push_block(await self._arrive(None))
 
     async def leave(self) -> None:
-        """Until all have left that entered together, or died. LockLost: this one's session had ended before."""
+        """Leave, and wait until all parties of this round have left or died. Raises as `DoubleBarrier.leave` does."""
         await self._depart(self._pop_block()[0], None)
 
     async def __aenter__(self) -> AsyncDoubleBarrier:

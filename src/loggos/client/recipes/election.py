@@ -1,8 +1,8 @@
-"""Leader election: a fair queue for one office. The one in front leads until it resigns or its session ends.
+"""Leader election: candidates queue for a lock, and its holder leads until it resigns or its session ends.
 
-Rules: a leadership is a held lock (held.py), so it has a term (the token), `check()`, `on_lost` and guarded writes; at most one
-leader's guarded writes are accepted at any index of the log. Two processes may both *believe* that they lead only if one of them
-does not ask `check()`.
+A leadership is a held lock (locking/held.py), so it has a term (the token), `check()`, `on_lost` and guarded writes. At any index
+of the log, the guarded writes of at most one leader are accepted. A process can mistake itself for the leader only if it does not
+call `check()`.
 """
 
 from __future__ import annotations
@@ -24,36 +24,50 @@ from loggos.client.timeouts import accepts_timeout_s, now_s
 
 T = TypeVar("T")
 _LOGGER = logging.getLogger("loggos.client")
-INTERRUPTIONS = (LockLost, OutcomeUnknown, ConnectError, *UNKNOWN_OUTCOMES)  # the last where the task uses kazoo's client
+# kazoo's exceptions come from tasks that use `cluster.kazoo`
+INTERRUPTIONS = (LockLost, OutcomeUnknown, ConnectError, *UNKNOWN_OUTCOMES)
 
 
 class Election:
-    """`with cluster.election("/elections/scheduler").lead() as leadership: …`"""
+    """A leader election in which candidates lead in their order of arrival. `Cluster.election` returns one.
+
+        with cluster.election("/elections/scheduler").lead() as leadership:
+            while leadership:
+                schedule()
+
+    A leadership is a `Held` whose `token` is the term. A thread is not interrupted when it loses the leadership, so it must call
+    `check()` and use guarded writes.
+    """
 
     def __init__(self, lock: Lock) -> None:
         self._lock = lock
 
     @property
     def path(self) -> str:
+        """The path of the election's znode."""
         return self._lock.path
 
     @accepts_timeout_s
     def lead(self, timeout: float | None = None) -> Held:
-        """Stand as a candidate and wait to be elected; `leadership.token` is the term. LockTimeout: not elected in time,
-        candidacy withdrawn.
+        """Become a candidate, wait until elected, and return the leadership. Release the leadership to resign.
+
+        Raises `LockTimeout`, and withdraws, if not elected within `timeout` seconds. None means no limit.
         """
         return self._lock.acquire(timeout=timeout)
 
     def run(self, task: Callable[[Held], T]) -> T:
-        """Lead once: call `task(leadership)` when elected, resign when it returns, give what it gave. LockLost: it was lost."""
+        """Wait until elected, call `task(leadership)`, resign, and return the task's result.
+
+        Raises `LockLost` if the leadership was lost before the task returned.
+        """
         with self.lead() as leadership:
             return task(leadership)
 
     def run_forever(self, task: Callable[[Held], object]) -> None:
-        """Stand anew after every loss of office, when a broken connection interrupted the task, and while the servers' disks are
-        full.
+        """Call `task(leadership)` each time this client is elected, until the task returns while it still leads.
 
-        Ends when `task` returns with the office still held, or raises anything else.
+        The client becomes a candidate again after it loses the leadership, after a connection loss interrupts the task, and while
+        the servers reject writes because their disks are full. Any other exception from the task is raised.
         """
         while True:
             try:
@@ -70,45 +84,46 @@ class Election:
                 check_can_requeue(self._lock, disconnects, error)
 
     def leader(self) -> Contender | None:
-        """Who leads, as far as the log says now; None when nobody stands."""
+        """Return the current leader, or None if there are no candidates."""
         candidates = self.candidates()
         return candidates[0] if candidates else None
 
     def candidates(self) -> list[Contender]:
-        """The leader and those who would follow, in order."""
+        """Return the leader followed by the other candidates, in their order of succession."""
         return self._lock.contenders()
 
 
 class AsyncElection:
-    """The same for asyncio: whoever leads is cancelled as soon as the office is lost."""
+    """The asyncio counterpart of `Election`. The leading task is cancelled as soon as the leadership is lost."""
 
     def __init__(self, lock: AsyncLock) -> None:
         self._lock = lock
 
     @property
     def path(self) -> str:
+        """The path of the election's znode."""
         return self._lock.path
 
     @accepts_timeout_s
     def lead(self, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
-        """`async with election.lead() as leadership: …`: wait to be elected, and resign at the end of the block.
+        """Become a candidate and wait until elected. `async with election.lead() as leadership:` resigns at the end of the block.
 
-        `leadership.token` is the term. LockTimeout: not elected in time, candidacy withdrawn.
+        `leadership.token` is the term. Raises `LockTimeout`, and withdraws, if not elected within `timeout` seconds.
         """
         return self._lock.acquire(timeout=timeout)
 
     async def run(self, task: Callable[[AsyncHeld], Awaitable[T]]) -> T:
-        """Lead once: await `task(leadership)` when elected, resign when it ends, give what it gave. LockLost: it was cancelled,
-        since the office was lost.
+        """Wait until elected, await `task(leadership)`, resign, and return the task's result.
+
+        If the leadership is lost, the task is cancelled and `LockLost` is raised.
         """
         async with self.lead() as leadership:
             return await task(leadership)
 
     async def run_forever(self, task: Callable[[AsyncHeld], Awaitable[object]]) -> None:
-        """Stand anew after every loss of office, when a broken connection interrupted the task, and while the servers' disks are
-        full.
+        """Await `task(leadership)` each time this client is elected, until the task returns while it still leads.
 
-        Ends when `task` returns with the office still held, or raises anything else.
+        The client becomes a candidate again in the same cases as in `Election.run_forever`.
         """
         while True:
             try:
@@ -125,23 +140,23 @@ class AsyncElection:
                 check_can_requeue(self._lock, disconnects, error)
 
     async def leader(self) -> Contender | None:
-        """Who leads, as far as the log says now; None when nobody stands."""
+        """Return the current leader, or None if there are no candidates."""
         candidates = await self.candidates()
         return candidates[0] if candidates else None
 
     async def candidates(self) -> list[Contender]:
-        """The leader and those who would follow, in order."""
+        """Return the leader followed by the other candidates, in their order of succession."""
         return await self._lock.contenders()
 
 
 def check_can_requeue(lock: BaseLock, disconnects: int, error: Exception) -> None:
-    """Say why a leader stands again; or raise the error, if it was another connection that broke."""
+    """Log why an interrupted leader becomes a candidate again, or raise `error` if it came from another connection."""
     if not isinstance(error, LockLost | OutcomeUnknown) and lock.breaks == disconnects:
         raise error
     _LOGGER.info("the leader at %s was interrupted and stands again: %s", lock.path, error)
 
 
 async def wait_for_free_space(lock: BaseLock, error: NotReadOnlyCallError) -> None:
-    """Wait a while: servers without room on their disks take no candidate, and have room again sooner or later."""
+    """Pause before the next candidacy. Servers with full disks reject new candidates until space is freed."""
     _LOGGER.warning("nobody can stand for the office at %s now, trying on: %s", lock.path, error)
     await lock.pause(now_s() + FOLLOW_RETRY_S)

@@ -1,8 +1,9 @@
-"""Writes that are applied once, although the answer to them may get lost.
+"""Applies a write exactly once, even if its reply is lost.
 
-How: each of them is a multi that also writes this client's *ticket*, an ephemeral node of its own. After an unknown outcome the
-ticket's version tells whether the multi was applied. Only if the session ended as well, and the ticket with it, is the outcome
-truly unknown: then OutcomeUnknown is raised, and nothing is repeated.
+Each write is a multi that also updates a *write marker*, an ephemeral znode of this client. After a lost reply, the marker's
+version shows whether the multi was applied. The outcome stays unknown only if the session ended and took the marker with it, or
+if no server responds before the deadline. Then OutcomeUnknown is raised, and nothing is retried.
+
 Must not know: what is written.
 """
 
@@ -19,13 +20,13 @@ from loggos.client.locking.guarded import first_failure
 
 
 class WriteRejection(NamedTuple):
-    """Nothing was applied. `cause`: the error of the caller's own operation that failed; None: ask again."""
+    """A write that was not applied. `cause` is the error of the caller's failed operation, or None if a retry is due."""
 
     cause: KazooException | None
 
 
 class WriteMarker:
-    """For one write at a time."""
+    """The marker znode for a sequence of writes, of which only one may be in flight."""
 
     def __init__(self, driver: Driver, parent: str) -> None:
         self._driver, self._client = driver, driver.session.client
@@ -35,7 +36,7 @@ class WriteMarker:
         self._epoch = -1
 
     async def prepare(self) -> None:
-        """To be called before what is to be written is read. NoNodeError: the folder is not there."""
+        """Create the marker if necessary, before the write's inputs are read. Raises NoNodeError without a parent."""
         epoch = self._driver.session.epoch
         if self._path is None or self._epoch != epoch:
             path = f"{self._parent}/{uuid.uuid4().hex}"
@@ -43,33 +44,36 @@ class WriteMarker:
             self._path, self._version, self._epoch = path, 0, epoch
 
     async def commit(self, request: Any, failure: str, deadline_s: float | None = None) -> WriteRejection | None:
-        """Apply kazoo's transaction. None: applied. OutcomeUnknown, which begins with `failure`: applied once or not at all."""
+        """Commit kazoo's transaction `request` together with the marker. Return None if it was applied.
+
+        Raises OutcomeUnknown, with a message that starts with `failure`, if the outcome cannot be determined.
+        """
         assert self._path is not None, "`prepare` comes before"
         request.set_data(self._path, b"", self._version)
         try:
             results = await self._driver.call(request.commit_async)
         except OutcomeUnknown:
             return None if await self._was_applied(failure, deadline_s) else WriteRejection(None)
-        except BaseException:  # interrupted or cancelled: whether the ticket moved is not known
+        except BaseException:  # interrupted or cancelled, so the marker's version is unknown
             self.drop()
             raise
         failed = first_failure(results)
         if failed is None:
             self._version += 1
             return None
-        if failed[0] == len(results) - 1:  # the ticket itself: it went with its session
+        if failed[0] == len(results) - 1:  # the marker's own update failed: it was deleted with its session
             self._path = None
             return WriteRejection(None)
         return WriteRejection(failed[1])
 
     def drop(self) -> None:
-        """Take another one next time."""
+        """Discard the marker, so that the next write creates another."""
         path, self._path = self._path, None
         if path is not None and self._driver.session.connected:
-            self._client.delete_async(path)  # else it goes with the session
+            self._client.delete_async(path)  # otherwise it is deleted when the session ends
 
     async def _was_applied(self, failure: str, deadline_s: float | None) -> bool:
-        """Did the ticket move?"""
+        """Return whether the marker's version has advanced, which means that the last write was applied."""
         while await self._driver.wait_connected(deadline_s):
             try:
                 await self._driver.call(self._client.sync_async, self._path)

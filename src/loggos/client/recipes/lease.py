@@ -1,9 +1,9 @@
-"""A lease: something that is one holder's for a fixed time, also while it is not connected, or not running.
+"""A lease: it belongs to one holder for a fixed time, even while that holder is disconnected or not running.
 
-For work that one machine is to do every hour, whichever it is. A lock is free when its holder dies; a lease only when its time is
-over. The time is the cell's own: the lease's last change is compared with a node made just now, so the clocks of clients do not
-matter; those of the servers must agree roughly.
-Not kazoo's NonBlockingLease, which compares the clocks of clients. Its nodes are not read here: give each its own path.
+Expiry is measured in cluster time, by comparing the lease's modification time with the creation time of a fresh znode. So the
+clocks of clients do not matter, but those of the servers must roughly agree.
+
+kazoo's NonBlockingLease compares the clocks of clients and has another format. Do not share a path with it.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from loggos.client.locking.context import RecipeContext
 
 
 class _LeaseRecord(msgspec.Struct):
-    """What the node says; its mtime says since when."""
+    """The data of a lease's znode. The lease starts at the znode's mtime."""
 
     holder: str
     seconds: float
-    id: str  # of one `take`: tells after a lost answer whether it was applied
+    id: str  # unique to one `take`, so that its outcome can be determined after a lost reply
 
 
 class BaseLease:
-    """How a lease is taken, alike for threads and for asyncio."""
+    """The implementation that `Lease` and `AsyncLease` share."""
 
     def __init__(self, ground: RecipeContext, path: str, seconds: float, holder: str) -> None:
         if seconds <= 0:
@@ -54,11 +54,11 @@ class BaseLease:
                 else:
                     await self._driver.call(self._client.set_async, self.path, data, version)
             except (BadVersionError, NodeExistsError, NoNodeError):
-                continue  # another was faster: see who
+                continue  # another client wrote first: read again
             return True
 
     async def _read(self) -> tuple[_LeaseRecord | None, int, bool]:
-        """What is written, its version, and whether its time is over."""
+        """Return the stored record or None, the znode's version, and whether the lease has expired."""
         await self._driver.call(self._client.sync_async, self.path)
         try:
             data, stat = await self._driver.call(self._client.get_async, self.path)
@@ -71,11 +71,11 @@ class BaseLease:
         return record, int(stat.version), await self._now_ms() - int(stat.mtime) >= record.seconds * 1000
 
     async def _now_ms(self) -> int:
-        """The cell's time."""
+        """Return the cluster time in milliseconds, as the creation time of a temporary znode."""
         path, stat = await self._driver.call(
             self._client.create_async, f"{self.path}/now-", b"", ephemeral=True, sequence=True, include_data=True
         )
-        self._client.delete_async(path)  # if that fails it goes with the session
+        self._client.delete_async(path)  # if this fails, the node is deleted when the session ends
         return int(stat.ctime)
 
     async def _give_back(self) -> None:
@@ -85,7 +85,7 @@ class BaseLease:
                 try:
                     await self._driver.call(self._client.set_async, self.path, msgspec.json.encode(_expired(record)), version)
                 except (BadVersionError, NoNodeError):
-                    pass  # it is another's
+                    pass  # another holder has taken the lease
 
         await with_retry(self._driver, self.path, attempt, f"the lease at {self.path} was not given back")
 
@@ -95,24 +95,34 @@ def _expired(record: _LeaseRecord) -> _LeaseRecord:
 
 
 class Lease(BaseLease):
-    """`if cluster.lease("/leases/cleanup", 3600).take(): clean_up()`"""
+    """A claim that belongs to one holder for a fixed time. `Cluster.lease` returns one.
+
+        if cluster.lease("/leases/cleanup", 3600).take():
+            clean_up()  # at most one host per hour
+
+    Unlike a lock, a lease is not released when its holder dies. It expires by the servers' clock. Its methods raise
+    `ConnectError` if no server responds within the operation timeout, and `Refused` if the server rejects the request.
+    """
 
     def take(self) -> bool:
-        """Is it ours from now on, for its whole time? True also for who has it already: that renews it. Does not wait."""
+        """Take the lease for its full duration and return True, or return False if another holder has it. Does not wait.
+
+        If this holder already has the lease, the call renews it.
+        """
         return run_sync(self._take())
 
     def give_back(self) -> None:
-        """Let others have it before its time is over. Nothing, if it is another's."""
+        """End the lease early, so that others can take it. Has no effect if another holder has it."""
         run_sync(self._give_back())
 
 
 class AsyncLease(BaseLease):
-    """`if await cluster.lease("/leases/cleanup", 3600).take(): await clean_up()`"""
+    """The asyncio counterpart of `Lease`. `AsyncCluster.lease` returns one."""
 
     async def take(self) -> bool:
-        """Is it ours from now on, for its whole time? True also for who has it already: that renews it. Does not wait."""
+        """Take or renew the lease for its full duration and return True, or return False if another holder has it."""
         return await self._take()
 
     async def give_back(self) -> None:
-        """Let others have it before its time is over. Nothing, if it is another's."""
+        """End the lease early, so that others can take it. Has no effect if another holder has it."""
         await self._give_back()

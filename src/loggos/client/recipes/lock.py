@@ -1,8 +1,7 @@
-"""An exclusive, fair, fenced lock; with the naming of readers, one that many readers hold at once.
+"""A fair, fenced lock. It is exclusive, or shared if its nodes have a reader's naming.
 
-Rules: first come, first served (by the order of the log); not re-entrant (reentrant_lock.py is): a thread that enters a lock it is in
-gets an error instead of waiting for itself; an acquisition that fails, times out or is interrupted leaves nothing behind. A Lock
-object holds no state of its own: any number of threads may use one, each acquisition stands for itself.
+Contenders are served in log order. An acquisition that fails, times out or is interrupted leaves no node behind. The lock is not
+reentrant (see reentrant_lock.py).
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from loggos.client.timeouts import accepts_timeout_s, parse_acquire_timeout, par
 
 
 class BaseLock:
-    """What threads and asyncio have in common."""
+    """The implementation that `Lock` and `AsyncLock` share."""
 
     def __init__(
         self, ground: RecipeContext, path: str, identifier: bytes, timeout: float | None = None, naming: NodeNaming = KAZOO
@@ -31,11 +30,11 @@ class BaseLock:
 
     @property
     def breaks(self) -> int:
-        """How often the connection has broken so far."""
+        """The number of times that the session has lost its connection."""
         return self._context.session.disconnects
 
     async def pause(self, deadline_s: float) -> None:
-        """Until then, or until the connection comes or goes."""
+        """For elections: wait until `deadline_s` on the client's clock, or until the session changes its state."""
         await self._context.driver.new_wakeup().wait(deadline_s)
 
     async def _contenders(self) -> list[Contender]:
@@ -46,39 +45,55 @@ class BaseLock:
 
 
 class Lock(BaseLock, SyncAcquirable):
-    """`with cluster.lock("/locks/report") as held: …`"""
+    """A fair distributed lock with fencing tokens. `Cluster.lock`, `read_lock` and `write_lock` return one.
+
+        with cluster.lock("/locks/report", timeout=30) as held:
+            held.set("/reports/last", b"...")  # applied only while the lock is held
+
+    The object has no state, so threads may share it, and each acquisition is a separate contender. The lock is not reentrant: a
+    nested `with` on the same path raises `LockError` instead of deadlocking.
+    """
 
     @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held:
-        """Wait for the lock; what is given holds it until `release()` or the end of its `with` block.
+        """Wait for the lock and return a `Held`. Release that object, or use it in a `with` block.
 
-        `timeout` in seconds (None: the lock's own, by default for ever; 0, or `blocking=False`: only if it is free): LockTimeout
-        when it passes. `acquire(5)` waits for 5 seconds, too. A single answer of the server may take up to the operation timeout
-        on top.
+        `timeout` is in seconds: None uses the lock's own timeout, and -1 means no limit. With 0 or `blocking=False` the call
+        succeeds only if the lock is free. A number as the first argument is a timeout: `acquire(5)`. A slow reply can extend the
+        wait by up to the operation timeout.
+
+        Raises `LockTimeout` if the lock is not acquired in time, or its subclass `Unreachable` if no server responded. Raises
+        `QueueMixed` if an incompatible client uses the path, and `LockRefused` if the server rejects the lock node.
         """
         return run_sync(self._queue.acquire(parse_acquire_timeout(blocking, timeout, self.timeout), Held))
 
     def locked(self) -> bool:
-        """Does anybody hold the lock, here or elsewhere? A look at what others may change at once."""
+        """Return whether any client holds the lock. The result may be outdated as soon as it is returned."""
         return run_sync(self._locked())
 
     def contenders(self) -> list[Contender]:
-        """The holder and those who wait, in order. A look at a moving queue: for people and tests."""
+        """Return the holder followed by the waiters, in order. The list is not an atomic snapshot, so use it for diagnostics."""
         return run_sync(self._contenders())
 
 
 class AsyncLock(BaseLock, AsyncAcquirable):
-    """`async with cluster.lock("/locks/report") as held: …`. Tasks exclude each other; the block is cancelled if it is lost."""
+    """The asyncio counterpart of `Lock`: `async with cluster.lock(path) as held:`.
+
+    Tasks exclude each other. If the lock is lost, the block is cancelled and raises `LockLost`.
+    """
 
     @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
-        """Wait for the lock: `held = await lock.acquire()`, or `async with lock.acquire(5) as held:`; times as for `Lock`."""
+        """Wait for the lock and return an `AsyncHeld`. The arguments and exceptions are those of `Lock.acquire`.
+
+        Use `held = await lock.acquire()`, or `async with lock.acquire(5) as held:` to release at the end of the block.
+        """
         return AwaitableContext(self._queue.acquire(parse_acquire_timeout(blocking, timeout, self.timeout), AsyncHeld))
 
     async def locked(self) -> bool:
-        """Does anybody hold the lock, here or elsewhere? A look at what others may change at once."""
+        """Return whether any client holds the lock. The result may be outdated as soon as it is returned."""
         return await self._locked()
 
     async def contenders(self) -> list[Contender]:
-        """The holder and those who wait, in order. A look at a moving queue: for people and tests."""
+        """Return the holder followed by the waiters, in order. The list is not an atomic snapshot, so use it for diagnostics."""
         return await self._contenders()

@@ -1,11 +1,15 @@
-"""A queue whose entries outlive whoever works on them: what a consumer took and did not finish comes back when its session ends.
+"""A durable work queue. An entry that was taken but not finished returns to the queue when its consumer's session ends.
 
-How: entries are numbered nodes in one folder, so the order is that of the log, within a priority. Who takes one writes it anew,
-over the version at which nobody was on it, and makes an ephemeral node of its own in a second folder, in one multi: so of two who
-try, one succeeds. The version counts how often it was taken. Entries are put once in spite of lost answers (exactly_once.py).
-Consumers choose among what they saw in their last look, a little apart from each other where there are many, and look again when
-that is used up. Those who find nothing stand in line, so that a new entry wakes one of them, not all.
-Not kazoo's LockingQueue: it may delete an entry that another has taken over.
+Entries are sequential znodes under `entries`, so within a priority they are in log order. Each is put exactly once, even if
+replies are lost (exactly_once.py).
+
+To claim an entry, a consumer sends one multi. It rewrites the entry, conditional on the version at which the entry was free, and
+creates an ephemeral node under `taken`. So only one of several consumers succeeds, and the version counts the attempts.
+
+Consumers choose from their last listing, and list again when it is used up. Under contention they pick at random among the first
+few entries. Idle consumers wait in a lock queue, so a new entry wakes only one of them.
+
+kazoo's LockingQueue is not used, because it may delete an entry that another consumer has taken over.
 """
 
 from __future__ import annotations
@@ -41,16 +45,16 @@ from loggos.client.value_codec import ValueCodec
 
 T = TypeVar("T")
 _LOGGER = logging.getLogger("loggos.client")
-_PRIORITY: Final = 3  # digits at the beginning of an entry's name
+_PRIORITY: Final = 3  # the number of priority digits at the start of an entry's name
 _TAKEN: Final = NodeNaming("a consumer of a queue", "", (), is_lock_queue=False)
 
 
 class QueueEmpty(LoggosError, queue.Empty):
-    """Nothing came into the queue in the time given."""
+    """No entry became available before the timeout. This is also a `queue.Empty`."""
 
 
 class BaseQueue(Generic[T]):
-    """How entries are put and taken, alike for threads and for asyncio."""
+    """The implementation that `Queue` and `AsyncQueue` share."""
 
     def __init__(self, ground: RecipeContext, path: str, identifier: bytes, kind: Any) -> None:
         self.path = path
@@ -58,12 +62,12 @@ class BaseQueue(Generic[T]):
         self._identifier, self._codec = identifier, ValueCodec[T](kind)
         self._entries, self._taken, self._producers = f"{path}/entries", f"{path}/taken", f"{path}/producers"
         self._idle = LockQueue(ground, f"{path}/idle", identifier, KAZOO)
-        self._markers: list[WriteMarker] = []  # that nobody uses
-        self._candidates: list[str] = []  # entries that were free at the last look, in order
-        self._spread = 1  # take one of so many: more while others are faster
-        self._undecodable: set[str] = set()  # entries that are no values of our type
+        self._markers: list[WriteMarker] = []  # those that are not in use
+        self._candidates: list[str] = []  # the entries that were free at the last listing, in order
+        self._spread = 1  # pick among this many candidates; it grows under contention
+        self._undecodable: set[str] = set()  # entries whose data does not match the type
 
-    # --- putting ----------------------------------------------------------------------------------------------------------
+    # --- producing --------------------------------------------------------------------------------------------------------------
 
     async def _put(self, values: Sequence[T], priority: int) -> None:
         if not 0 <= priority <= 999:
@@ -103,7 +107,7 @@ class BaseQueue(Generic[T]):
             self._markers.append(marker)
 
     async def _with_parent(self, parent: str, request: Callable[[], Any]) -> Any:
-        """What `ask` gives when the folder is there."""
+        """Return the result of `request`, creating `parent` and retrying once if it is missing."""
         try:
             return await request()
         except NoNodeError:
@@ -118,7 +122,7 @@ class BaseQueue(Generic[T]):
 
         return await with_retry(self._driver, self._entries, size, f"the queue at {self.path} could not be read")
 
-    # --- taking -----------------------------------------------------------------------------------------------------------
+    # --- consuming --------------------------------------------------------------------------------------------------------------
 
     async def _get(self, seconds: float | None, make_item: ItemFactory) -> Any:
         deadline_s = None if seconds is None else now_s() + seconds
@@ -145,7 +149,7 @@ class BaseQueue(Generic[T]):
         return QueueEmpty(f"nothing came into the queue at {self.path} within {seconds:g} s")
 
     async def _next(self, make_item: ItemFactory, deadline_s: float | None, wakeup: Wakeup | None) -> Any:
-        """The next entry that nobody is on, or None; then `bell` rings for a change."""
+        """Claim and return the next free entry. If there is none, return None, after setting watches if `wakeup` is given."""
         while True:
             try:
                 while (name := self._choose()) is not None:
@@ -169,16 +173,16 @@ class BaseQueue(Generic[T]):
                 ) from None
 
     def _choose(self) -> str | None:
-        """One of the first, all of one priority."""
+        """Remove and return one of the first candidates of the most urgent priority, or return None."""
         first = self._candidates[: self._spread]
         alike = [name for name in first if name[:_PRIORITY] == first[0][:_PRIORITY]]
         try:
             return self._candidates.pop(random.randrange(len(alike)))
-        except (IndexError, ValueError):  # none is left, or another thread took it
+        except (IndexError, ValueError):  # there is none left, or another thread took it
             return None
 
     async def _refresh_candidates(self, with_watch: bool) -> bool:
-        """See what is free. False: nothing."""
+        """List the free entries, and return whether there are any."""
         watch = self._driver.session.on_watch_event if with_watch else None
         requests = [(parent, self._client.get_children_async(parent, watch)) for parent in (self._taken, self._entries)]
         found = []
@@ -193,9 +197,10 @@ class BaseQueue(Generic[T]):
         return bool(self._candidates)
 
     async def _take(self, name: str, make_item: ItemFactory) -> Any:
-        """The entry, or None when another is on it."""
+        """Claim the entry `name` and return its item, or return None if it is taken, gone or cannot be decoded."""
         entry, mine = f"{self._entries}/{name}", f"{name}.{uuid.uuid4().hex}"
-        read, others = self._client.get_async(entry), self._client.get_children_async(self._taken)  # in this order
+        # in this order, so that a claim after the listing also changes the version that was read
+        read, others = self._client.get_async(entry), self._client.get_children_async(self._taken)
         try:
             data, stat = await self._driver.wait_for_reply(read)
             if await self._is_taken(name, others):
@@ -219,15 +224,15 @@ class BaseQueue(Generic[T]):
         return make_item(self._context, node, entry, value, int(stat.version) + 1)
 
     async def _is_taken(self, name: str, others: Any) -> bool:
-        """`others`: kazoo's answer with all that are taken."""
+        """Return whether the entry is claimed. `others` is kazoo's pending list of all claims."""
         try:
             return any(other.startswith(f"{name}.") for other in await self._driver.wait_for_reply(others))
-        except NoNodeError:  # the folder is a container, and went while nobody was on an entry
+        except NoNodeError:  # the empty container was deleted
             await ensure_container(self._driver, self._taken)
             return False
 
     async def _claim(self, entry: str, data: bytes, version: int, mine: str) -> Any:
-        """The Stat of our node beside the entry; None when another was faster."""
+        """Create the claim node and return its Stat, or return None if another consumer was first."""
         request = self._client.transaction()
         request.set_data(entry, data, version)
         request.create(mine, self._identifier, ephemeral=True)
@@ -251,24 +256,40 @@ class BaseQueue(Generic[T]):
 
 
 class Queue(BaseQueue[T]):
-    """`queue.put("a task")`; `with queue.get() as item: work(item.value)`; `for item in queue: …`. Threads may share one."""
+    """A durable work queue with priorities and at-least-once delivery. `Cluster.queue` returns one.
+
+        queue.put({"to": "ann@example.org"})
+        with queue.get(timeout=10) as item:
+            send(item.value)  # the entry returns to the queue if this fails or the process dies
+
+    Each entry has one consumer at a time. Iterating over the queue yields items without end. Threads may share it.
+    """
 
     def put(self, value: T, *, priority: int = 100) -> None:
-        """Put a value in, once. Lower priorities are taken first, down to 0; within one it is first come, first served."""
+        """Add `value` to the queue exactly once. `priority` is 0 to 999: lower numbers are taken first, equal ones in order.
+
+        Raises `ClientError` if the value is not serializable or exceeds 1,000,000 bytes, `ConnectError` if no server responds,
+        and `Refused` if the server rejects the entry. Raises `OutcomeUnknown` if the reply was lost and the session ended.
+        """
         run_sync(self._put([value], priority))
 
     def put_all(self, values: Sequence[T], *, priority: int = 100) -> None:
-        """Put all in, one after the other, or none."""
+        """Add all `values` atomically and in order. Raises as `put` does, and `ClientError` if they exceed one request."""
         run_sync(self._put(values, priority))
 
     @accepts_timeout_s
     def get(self, block: bool | float | None = True, timeout: float | None = None) -> Item[T]:
-        """Wait for an entry that nobody works on. QueueEmpty (a `queue.Empty`): none came in `timeout` seconds."""
+        """Claim the next free entry and return it as an `Item`, which must be finished or released.
+
+        `timeout` is in seconds, and None means no limit. `block=False` does not wait. Raises `QueueEmpty` if no entry becomes
+        available in time, and `ConnectError` if no server responds. An entry that does not match the queue's type is logged and
+        skipped.
+        """
         item: Item[T] = run_sync(self._get(parse_acquire_timeout(block, timeout), Item))
         return item
 
     def qsize(self) -> int:
-        """How many entries are not finished: those that wait, and those that somebody works on."""
+        """Return the number of unfinished entries, including those that consumers are working on."""
         return run_sync(self._size())
 
     def __iter__(self) -> Iterator[Item[T]]:
@@ -277,23 +298,25 @@ class Queue(BaseQueue[T]):
 
 
 class AsyncQueue(BaseQueue[T]):
-    """The same for asyncio: `async with queue.get() as item: await work(item.value)`."""
+    """The asyncio counterpart of `Queue`: `async with queue.get() as item:`, or `async for item in queue:`."""
 
     async def put(self, value: T, *, priority: int = 100) -> None:
-        """Put a value in, once. Lower priorities are taken first, down to 0; within one it is first come, first served."""
+        """Add `value` to the queue exactly once. The arguments and exceptions are those of `Queue.put`."""
         await self._put([value], priority)
 
     async def put_all(self, values: Sequence[T], *, priority: int = 100) -> None:
-        """Put all in, one after the other, or none."""
+        """Add all `values` atomically and in order. The arguments and exceptions are those of `Queue.put_all`."""
         await self._put(values, priority)
 
     @accepts_timeout_s
     def get(self, block: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncItem[T]]:
-        """Wait for an entry that nobody works on. QueueEmpty (a `queue.Empty`): none came in `timeout` seconds."""
+        """Claim the next free entry as an `AsyncItem`, with `await` or `async with`. Arguments and exceptions are as for
+        `Queue.get`.
+        """
         return AwaitableContext(self._get(parse_acquire_timeout(block, timeout), AsyncItem))
 
     async def qsize(self) -> int:
-        """How many entries are not finished: those that wait, and those that somebody works on."""
+        """Return the number of unfinished entries, including those that consumers are working on."""
         return await self._size()
 
     async def __aiter__(self) -> AsyncIterator[AsyncItem[T]]:

@@ -1,4 +1,4 @@
-"""An entry of a queue that somebody works on: it is held like a lock, and ends together with what comes of it."""
+"""A claimed queue entry. It is held like a lock, and can be finished atomically with the consumer's own writes."""
 
 from __future__ import annotations
 
@@ -20,39 +20,39 @@ T = TypeVar("T")
 
 
 class ItemFactory(Protocol):
-    """What makes an item of a place: the class of one."""
+    """The constructor of `Item` or `AsyncItem`."""
 
     def __call__(self, ground: RecipeContext, place: LockNode, entry: str, value: Any, attempt: int) -> Any: ...
 
 
 class BaseItem(BaseHeld, Generic[T]):
-    """What both kinds of item know."""
+    """The implementation that `Item` and `AsyncItem` share."""
 
     def __init__(self, ground: RecipeContext, place: LockNode, entry: str, value: T, attempt: int) -> None:
         super().__init__(ground, place)
         self.value = value
-        self.attempt = attempt  # 1 for the first who takes it; more after crashes, failures and lost sessions
+        self.attempt = attempt  # 1 for the first consumer; higher after crashes, failures and lost sessions
         self._entry = entry
 
     async def _done(self) -> None:
-        """Take it out of the queue. LockLost: another works on it, or will. OutcomeUnknown: it is out, but perhaps by another."""
+        """Delete the entry. Raises LockLost if the claim was lost, and OutcomeUnknown if another consumer may have deleted it."""
         transaction = _BaseFinishTransaction(self._context.driver, self, self._entry, self._set_released)
         try:
             await transaction._commit()
         except LockLost:
-            self._remove()  # whoever takes it over need not wait for the end of this session
+            self._remove()  # so that the next consumer need not wait for this session to end
             raise
         except WriteRefused as error:
             if not isinstance(error.__cause__, NoNodeError):
                 raise
-            self.let_go()  # somebody has emptied the queue
+            self.let_go()  # the entry was deleted from outside the queue
         except OutcomeUnknown:
             if await with_retry(
                 self._context.driver, self._entry, self._entry_exists, f"it is not known whether {self._entry} was taken out"
             ):
                 self.check()
                 await self._done()
-            elif self.session_ended:  # it was us, or another who had taken it over
+            elif self.session_ended:  # either this client deleted it, or a consumer that took it over
                 raise
             self._set_released()
 
@@ -67,7 +67,7 @@ class BaseItem(BaseHeld, Generic[T]):
 
 
 class _BaseFinishTransaction(BaseGuardedTransaction):
-    """Also takes the entry out of the queue."""
+    """A guarded transaction that also deletes the queue entry and its claim."""
 
     def __init__(self, driver: Driver, hold: BaseHeld, entry: str, on_finished: Callable[[], object]) -> None:
         super().__init__(driver, hold)
@@ -82,25 +82,31 @@ class _BaseFinishTransaction(BaseGuardedTransaction):
 
 
 class FinishTransaction(_BaseFinishTransaction, GuardedTransaction):
-    """What `item.finish()` gives."""
+    """A `GuardedTransaction` that also finishes a queue entry. `Item.finish` returns one."""
 
 
 class AsyncFinishTransaction(_BaseFinishTransaction, AsyncGuardedTransaction):
-    """The same for asyncio."""
+    """An `AsyncGuardedTransaction` that also finishes a queue entry. `AsyncItem.finish` returns one."""
 
 
 class Item(BaseItem[T], Held):
-    """`with queue.get() as item: work(item.value)`: done at the end of the block; after an error it goes back to the queue.
+    """A queue entry that this consumer has claimed. `Queue.get` returns one.
 
-    It is held like a lock: `check()`, `on_lost`, and writes that are refused once another works on it.
+    `value` is the entry's value. `attempt` is 1 at the first delivery and increases with each redelivery. Leaving the `with`
+    block finishes the entry, and an exception or `release()` returns it to the queue. An item is a `Held`, so its guarded writes
+    are rejected once the claim is lost.
     """
 
     def done(self) -> None:
-        """It is finished. LockLost: the session had ended, so that another works on it, or will."""
+        """Finish the entry, which removes it from the queue.
+
+        Raises `LockLost` if the claim was lost, so that the entry is delivered again. Raises `OutcomeUnknown` if the entry is
+        gone but another consumer may have finished it.
+        """
         run_sync(self._done())
 
     def finish(self) -> FinishTransaction:
-        """Writes that are applied together with the end of the entry, all or nothing: so it has its effect exactly once."""
+        """Return a guarded transaction that also finishes the entry, so that its writes take effect exactly once."""
         return FinishTransaction(self._context.driver, self, self._entry, self._set_released)
 
     def __enter__(self) -> Item[T]:
@@ -114,14 +120,14 @@ class Item(BaseItem[T], Held):
 
 
 class AsyncItem(BaseItem[T], AsyncHeld):
-    """`async with queue.get() as item: await work(item.value)`; the block is cancelled if the item is lost."""
+    """The asyncio counterpart of `Item`. If the claim is lost, its `async with` block is cancelled and raises `LockLost`."""
 
     async def done(self) -> None:
-        """It is finished. LockLost: the session had ended, so that another works on it, or will."""
+        """Finish the entry, which removes it from the queue. Raises as `Item.done` does."""
         await self._done()
 
     def finish(self) -> AsyncFinishTransaction:
-        """Writes that are applied together with the end of the entry, all or nothing: so it has its effect exactly once."""
+        """Return a guarded transaction that also finishes the entry, so that its writes take effect exactly once."""
         return AsyncFinishTransaction(self._context.driver, self, self._entry, self._set_released)
 
     async def __aenter__(self) -> AsyncItem[T]:
@@ -130,7 +136,7 @@ class AsyncItem(BaseItem[T], AsyncHeld):
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         if error is None and not self._released and self._cancelled is None:
-            self._task = None  # from here on `done` says whether it was lost
+            self._task = None  # no more cancellation: from here on `done` reports a loss
             await self.done()
         else:
             await super().__aexit__(kind, error, trace)

@@ -1,7 +1,7 @@
-"""A lock that its holder may enter again, as `threading.RLock` and Curator's `InterProcessMutex`.
+"""A lock that its holder may acquire again, like `threading.RLock` and Curator's `InterProcessMutex`.
 
-Rules: it belongs to the thread or task that acquired it. Whoever is in a `with` block of any lock of the same Cluster and path
-enters the same hold again, with the same token; the outermost block releases. Entering again when it is lost raises LockLost.
+It belongs to the thread or task that acquired it. A caller inside the `with` block of any lock with the same cluster and path
+gets the same hold again, with the same token. The outermost block releases it.
 """
 
 from __future__ import annotations
@@ -12,11 +12,17 @@ from loggos.client.timeouts import accepts_timeout_s
 
 
 class ReentrantLock(Lock):
-    """`with cluster.rlock("/locks/report") as held: …`, as deep as you like; or `acquire()` and as many times `release()`."""
+    """A `Lock` that the thread that holds it may acquire again. `Cluster.rlock` returns one.
+
+    Nest `with` blocks, or pair each `acquire()` with one `release()` of the lock. All levels share one `Held` and token.
+    """
 
     @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held:
-        """Wait for the lock, as `Lock.acquire` does; at once if this thread has it."""
+        """Wait for the lock as `Lock.acquire` does, or return the current `Held` if this thread already holds it.
+
+        Raises `LockLost` if this thread acquired the lock earlier and has lost it.
+        """
         held = self._reenter()
         if held is None:
             held = super().acquire(blocking, timeout)
@@ -24,7 +30,10 @@ class ReentrantLock(Lock):
         return self._push_block(held)
 
     def release(self) -> None:
-        """Undo one `acquire` of this thread; the last one lets the next contender in. LockLost when it had been lost before."""
+        """Undo one `acquire()` of this thread. The last call releases the lock.
+
+        Raises `NotHeld` if this thread does not hold the lock. The last call raises `LockLost` if the lock was lost.
+        """
         self.__exit__(None, None, None)
 
     def __enter__(self) -> Held:
@@ -35,14 +44,14 @@ class ReentrantLock(Lock):
 
 
 class AsyncReentrantLock(AsyncLock):
-    """`async with cluster.rlock("/locks/report") as held: …`, as deep as you like in one task."""
+    """An `AsyncLock` whose `async with` blocks may be nested within one task. `AsyncCluster.rlock` returns one."""
 
     def _reenter(self) -> BaseHeld | None:
         return innermost_hold(self._open_holds())
 
 
 def innermost_hold(blocks: list[BaseHeld]) -> BaseHeld | None:
-    """The hold of the innermost block, if it is still one."""
+    """Return the hold of the innermost open block, or None if there is no block. Raises LockLost if the lock was lost."""
     if not blocks:
         return None
     blocks[-1].check()

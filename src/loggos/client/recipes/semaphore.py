@@ -1,10 +1,13 @@
-"""A semaphore: up to so many holders at once, first come, first served.
+"""A fair semaphore that admits a limited number of holders at once.
 
-How: each holder has a lease, an ephemeral sequential node in one folder, which counts while fewer than `leases` nodes are ahead
-of it: so there are never too many holders, whatever else happens. Who waits stands in the queue of a gate, and only the one in
-front of it waits in the folder: a lease that becomes free wakes one waiter, not all.
-Folder and gate lie where those of kazoo's `Semaphore` or of Curator's `InterProcessSemaphoreV2` do, which count in the same way.
-Source: `recipe/lock.py` of kazoo 2.11, InterProcessSemaphoreV2.java of Curator 5.9.
+Each holder has a lease: an ephemeral sequential znode that is valid while fewer than `leases` nodes precede it. That alone
+guarantees the limit. Waiters first queue for a gate lock, and only the gate's holder creates a lease and waits for it. So a
+released lease wakes one waiter instead of all.
+
+The leases and the gate are where kazoo's `Semaphore` or Curator's `InterProcessSemaphoreV2` keeps them, and those count in the
+same way.
+
+Sources: `recipe/lock.py` of kazoo 2.11, InterProcessSemaphoreV2.java of Curator 5.9.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ _LEASE: Final = re.compile(r"lease(?:-|__)(-?\d{10})$")
 
 
 class SemaphoreLayout(NamedTuple):
-    """Where a make of semaphore keeps its nodes, below or beside its path."""
+    """Where one semaphore implementation keeps its gate and leases, as suffixes of its path, and how it names their nodes."""
 
     gate: str
     gate_naming: NodeNaming
@@ -50,13 +53,13 @@ LAYOUTS: Final = {
 
 
 def _sequence_number(name: str) -> int | None:
-    """The sequence number of a lease; None for those of kazoo, which takes one only when there is room."""
+    """Return a lease's sequence number. kazoo's leases have none: it creates one only when a slot is free."""
     match = _LEASE.search(name)
     return None if match is None else int(match.group(1))
 
 
 class _LeaseQueue(LockQueue):
-    """The folder of the leases as a queue, in which the first so many hold at once."""
+    """The leases as a `LockQueue` in which the first `max_leases` nodes are all holders."""
 
     failure = "no lease of the semaphore at {} was free"
 
@@ -72,6 +75,8 @@ class _LeaseQueue(LockQueue):
 
 
 class _LeaseWaiter(QueueWaiter):
+    """Waits until fewer than `max_leases` leases precede this one."""
+
     def __init__(self, driver: Driver, node: LockNode, max_leases: int) -> None:
         super().__init__(driver, node)
         self._max_leases = max_leases
@@ -101,7 +106,7 @@ class _LeaseWaiter(QueueWaiter):
 
 
 class BaseSemaphore:
-    """How leases are had, alike for threads and for asyncio."""
+    """The implementation that `Semaphore` and `AsyncSemaphore` share."""
 
     def __init__(
         self, ground: RecipeContext, path: str, identifier: bytes, leases: int, timeout: float | None = None, names: str = "kazoo"
@@ -131,32 +136,38 @@ class BaseSemaphore:
 
 
 class Semaphore(BaseSemaphore, SyncAcquirable):
-    """`with cluster.semaphore("/limits/api", leases=3) as held: …`"""
+    """A fair distributed semaphore with `leases` slots. `Cluster.semaphore` returns one.
+
+        with cluster.semaphore("/limits/api", leases=3) as held:
+            call_api()
+
+    Threads may share it, and one thread may hold several leases.
+    """
 
     @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held:
-        """Wait for a lease, as `Lock.acquire` waits for the lock; it is held until `release()` or the end of its `with` block."""
+        """Wait for a lease and return it as a `Held`. The arguments and exceptions are those of `Lock.acquire`."""
         return run_sync(self._acquire(parse_acquire_timeout(blocking, timeout, self.timeout), Held))
 
     def holders(self) -> list[Contender]:
-        """Who has a lease."""
+        """Return the clients that have a lease node, in order. If all leases are taken, the last entry may be the next waiter."""
         return run_sync(read_with_retry(self._context.driver, self._lease_queue.contenders, self.path))
 
     def _reenter(self) -> None:
-        return  # a thread may have several leases
+        return  # a thread may hold several leases
 
 
 class AsyncSemaphore(BaseSemaphore, AsyncAcquirable):
-    """`async with cluster.semaphore("/limits/api", leases=3) as held: …`"""
+    """The asyncio counterpart of `Semaphore`. If a lease is lost, its `async with` block is cancelled and raises `LockLost`."""
 
     @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
-        """Wait for a lease, as `AsyncLock.acquire` waits for the lock."""
+        """Wait for a lease and return it as an `AsyncHeld`. The usage and exceptions are those of `AsyncLock.acquire`."""
         return AwaitableContext(self._acquire(parse_acquire_timeout(blocking, timeout, self.timeout), AsyncHeld))
 
     async def holders(self) -> list[Contender]:
-        """Who has a lease."""
+        """Return the clients that have a lease node, in order. If all leases are taken, the last entry may be the next waiter."""
         return await read_with_retry(self._context.driver, self._lease_queue.contenders, self.path)
 
     def _reenter(self) -> None:
-        return  # a task may have several leases
+        return  # a task may hold several leases

@@ -24,10 +24,12 @@ class Delivery:
         self._waiter: Future[None] | None = None
 
     def succeed(self, sent: Sent) -> None:
+        """Complete the delivery with the record's position."""
         self._sent = sent
         self._finish()
 
     def fail(self, error: LoggosError) -> None:
+        """Complete the delivery with an error."""
         self.error = error
         self._finish()
 

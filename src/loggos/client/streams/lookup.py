@@ -24,10 +24,12 @@ _PASSIVE: Final = {"allow.auto.create.topics": False, "topic.metadata.refresh.in
 
 
 class LookupTimeout(TopicError):
-    """No broker answered a look-up in time."""
+    """No broker answered a lookup in time."""
 
 
 class TopicState(NamedTuple):
+    """A topic's id and its number of partitions."""
+
     id: str
     partitions: int
 
@@ -75,7 +77,7 @@ class TopicLookup:
         A client of its own asks: one that may create topics would bring a deleted topic back with its next metadata refresh.
         """
         admin = new_client(AdminClient, self.servers, {"log_level": 0, **self._settings})
-        with suppress(KafkaException):  # the record's delivery report says so if the topic is still missing
+        with suppress(KafkaException):  # if the topic is still missing, the record's delivery report shows it
             admin.list_topics(topic, timeout=LOOKUP_S)
 
     def close(self) -> None:

@@ -92,7 +92,7 @@ class TopicReader(Generic[T]):
         self._joining_until = 0.0
         self._unfetched: set[int] | None = None  # partitions that have not answered yet; None until they are assigned
         self._end_offsets: dict[int, int] = {}  # by partition: where the consumer last reached the end
-        self._has_warned = False  # that no broker answers
+        self._has_warned = False  # whether unreachable brokers have been logged
         self._last: Any = None  # the message that the caller is processing
 
     def next(self, timeout: float | None, is_last_wait: bool = True) -> Record[T] | None:
@@ -158,7 +158,7 @@ class TopicReader(Generic[T]):
         return False
 
     def _is_joining(self) -> bool:
-        """Whether records may be waiting in a partition from which nothing was fetched yet."""
+        """Return whether records may be waiting in a partition from which nothing was fetched yet."""
         is_waiting = self._unfetched is None or bool(self._unfetched)
         return is_waiting and time.monotonic() < self._joining_until
 
@@ -201,7 +201,7 @@ class TopicReader(Generic[T]):
             try:
                 self._consumer.store_offsets(message=self._last)
             except KafkaException as error:
-                if error.args[0].code() not in (KafkaError._STATE, KafkaError._UNKNOWN_PARTITION):  # it is not ours any more
+                if error.args[0].code() not in (KafkaError._STATE, KafkaError._UNKNOWN_PARTITION):  # the partition was revoked
                     raise
         self._last = None
 

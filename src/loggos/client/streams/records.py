@@ -1,4 +1,4 @@
-"""What is sent and read, and what can go wrong with it."""
+"""The records and acknowledgements of topics, and their exceptions."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ T = TypeVar("T")
 
 
 class TopicError(ClientError):
-    """The brokers refuse it, or do not answer in time; the message says which, and why.
+    """The brokers rejected a request or did not respond in time. The message gives the reason.
 
-    After `send_all`, `index` is the position of the first value that failed, counted from 0, and `acknowledged` is the number of
-    values that were written: all before `index`, and some that were already in flight behind it.
+    After `send_all`, `index` is the position of the first value that failed, counted from 0. `acknowledged` is the number of
+    values that were written: all before `index`, and possibly later ones that were already in flight.
     """
 
     index: int | None = None
@@ -23,11 +23,11 @@ class TopicError(ClientError):
 
 
 class NotSent(TopicError):
-    """A record was not acknowledged in time: it may be there or not."""
+    """A record was not acknowledged in time. It may or may not have been written."""
 
 
 class Sent(NamedTuple):
-    """Where a record is, once it is acknowledged: on the disks of all replicas that are in sync."""
+    """The partition and offset of an acknowledged record. With the default settings, all in-sync replicas have it on disk."""
 
     partition: int
     offset: int
@@ -35,10 +35,13 @@ class Sent(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Record(Generic[T]):
-    """A record that was read. `at` is its timestamp.
+    """A record that was read from a topic.
 
-    `key` is the key as UTF-8 text, and `raw_key` holds its exact bytes. A tombstone (the deletion of a key in a compacted topic)
-    has `is_tombstone` set, and its `value` is None whatever the topic's type.
+    - `value`: the value, decoded as the topic's type. It is None for a tombstone.
+    - `key`: the key decoded as UTF-8, or None. `raw_key` holds its exact bytes.
+    - `partition` and `offset`: the record's position.
+    - `at`: the record's timestamp, in UTC.
+    - `is_tombstone`: whether the record has no value, which deletes its key from a compacted topic.
     """
 
     value: T

@@ -68,6 +68,7 @@ class PolledProducer:
         self._thread.start()
 
     def mark_broken(self, reason: str) -> None:
+        """Stop using this producer, and ask the maintenance thread to replace it."""
         if not self.is_broken:
             self.stop_reason = reason
             self.is_broken = True
@@ -90,7 +91,7 @@ class PolledProducer:
 
 
 class TopicRoute:
-    """The way to one topic with one set of client settings. `producer` is None until the route is prepared."""
+    """The producer and metadata for one topic with one set of client settings. `producer` is None until it is prepared."""
 
     def __init__(self, topic: str, settings: Mapping[str, Any]) -> None:
         self.topic = topic
@@ -111,10 +112,12 @@ class TopicRoute:
 
     @property
     def in_flight(self) -> int:
+        """The number of records that have no delivery report yet."""
         return self.produced - self.reported
 
     @property
     def batch_bytes(self) -> int:
+        """The batch size for this topic, which is at most its `max.message.bytes`."""
         return min(self.max_message_bytes or BATCH_BYTES, BATCH_BYTES)
 
     def may_be_too_large(self, size: int) -> bool:
@@ -123,7 +126,10 @@ class TopicRoute:
 
 
 class RecordSender:
-    """`servers` returns the bootstrap servers, and may block. Tests pass their own `producer` and `lookup` classes."""
+    """Sends the records of all topics of one cluster.
+
+    `servers` returns the bootstrap servers, and may block. Tests pass their own `producer` and `lookup` classes.
+    """
 
     def __init__(self, servers: Callable[[], str], producer: Callable[..., Any] = Producer, lookup: Any = TopicLookup) -> None:
         self._servers = servers
@@ -140,6 +146,7 @@ class RecordSender:
         self._thread.start()
 
     def route(self, topic: str, settings: Mapping[str, Any]) -> TopicRoute:
+        """Return the shared route for this topic and these settings."""
         route = TopicRoute(topic, settings)
         with self._lock:
             return self._routes.setdefault((topic, route.settings_key), route)

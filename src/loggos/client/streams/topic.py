@@ -1,9 +1,4 @@
-"""`cluster.topic("orders", Order)`: a topic as a place to send values of one type to, and to read them from.
-
-orders.send(Order("c7", 3), key="c7")              # Sent(partition=2, offset=41), once all replicas in sync have it on disk
-for record in orders.read(group="billing"):        # each one at least once, and in order for each key
-    bill(record.value)
-"""
+"""`Topic` and `AsyncTopic`: sending and reading typed values over Kafka's protocol."""
 
 from __future__ import annotations
 
@@ -117,7 +112,7 @@ class _Outcomes:
 
 
 class _BaseTopic(Generic[T]):
-    """What both kinds of topics have."""
+    """The implementation that `Topic` and `AsyncTopic` share."""
 
     def __init__(
         self,
@@ -191,25 +186,36 @@ def _tombstone_key(key: Key) -> bytes | None:
 
 
 class Topic(_BaseTopic[T]):
-    """For any number of threads."""
+    """A Kafka topic with values of one type. `Cluster.topic` returns one, and threads may share it.
+
+    orders = cluster.topic("orders", Order)
+    orders.send(Order("c7", 3), key="c7")  # Sent(partition=2, offset=41)
+    for record in orders.read(group="billing"):  # at least once, and in order for each key
+        bill(record.value)
+    """
 
     @accepts_timeout_s
     def send(self, value: T, *, key: Key | None = None, timeout: float | None = 30.0) -> Sent:
-        """Send a record and wait until it is acknowledged. Records with the same key keep their order.
+        """Send one record, wait until it is acknowledged, and return its partition and offset.
 
-        Raises NotSent if the outcome is unknown after `timeout` seconds, and TopicError if the record was rejected.
+        Records with the same `key` go to the same partition and keep their order. `timeout` is in seconds, and None means no
+        limit beyond librdkafka's `delivery.timeout.ms`.
+
+        Raises `NotSent` if the outcome is unknown after the timeout, `TopicError` if the record was rejected, and `ClientError`
+        if the value or the key cannot be serialized.
         """
         return self._send(*self._encode(value, key), parse_timeout(timeout))
 
     @accepts_timeout_s
     def send_tombstone(self, key: Key, *, timeout: float | None = 30.0) -> Sent:
-        """Send a record without a value, which deletes `key` from a compacted topic. Raises as `send` does."""
+        """Send a record without a value, which deletes `key` from a compacted topic. Returns and raises as `send` does."""
         return self._send(_tombstone_key(key), None, parse_timeout(timeout))
 
     def send_all(self, values: Iterable[T], *, key: Callable[[T], Key] | None = None) -> int:
-        """Send the values in batches, wait for the last, and return their number.
+        """Send `values` in batches, wait until all are acknowledged, and return their number.
 
-        Stops at the first failure, waits for the records in flight, and raises a TopicError whose `index` names the value.
+        `key` is a function that returns a value's key. At the first failure the call stops, waits for the records in flight, and
+        raises a `TopicError` whose `index` is the position of the failed value.
         """
         outcomes = _Outcomes()
         for value in values:
@@ -231,9 +237,17 @@ class Topic(_BaseTopic[T]):
     def read(
         self, group: str | None = None, *, start: str = "earliest", timeout: float | None = None
     ) -> Generator[Record[T], None, None]:
-        """Yield the records, for ever, or until none has come for `timeout` seconds. Members of one `group` share them.
+        """Yield the topic's records as `Record` objects, in order within each partition.
 
-        A `timeout` is extended by up to 15 s while the reader joins its group, or while stored records are still being fetched.
+        - `group`: the consumer group. Its members share the partitions and resume at the committed offsets. A record counts as
+          processed when the next one is requested, so delivery is at least once. Without a group, all partitions are read and
+          nothing is committed.
+        - `start`: "earliest" or "latest". It applies where there is no committed offset.
+        - `timeout`: stop after this many seconds without a record; None means never. The wait is extended by up to 15 s while the
+          reader joins its group, or while stored records are still being fetched.
+
+        Raises `TopicError` if a value does not match the topic's type or the brokers reject the read. Without a group it also
+        does so if the topic does not exist, or if no broker responds within 30 s.
         """
         seconds = parse_timeout(timeout)
         reader = self._reader(group, start)
@@ -271,18 +285,23 @@ async def _next_record(reader: TopicReader[T], thread: ThreadPoolExecutor, timeo
 
 
 class AsyncTopic(_BaseTopic[T]):
-    """For an event loop, which no method blocks. A cancelled send may still be written; later sends are not affected."""
+    """The asyncio counterpart of `Topic`. `AsyncCluster.topic` returns one.
+
+    No method blocks the event loop. A cancelled send may still be written, and does not affect later sends.
+    """
 
     async def send(self, value: T, *, key: Key | None = None, timeout: float | None = None) -> Sent:  # noqa: ASYNC109
-        """As `Topic.send`."""
+        """Send one record and return its partition and offset, as `Topic.send` does. There is no timeout by default."""
         return await self._send(*self._encode(value, key), parse_timeout(timeout))
 
     async def send_tombstone(self, key: Key, *, timeout: float | None = None) -> Sent:  # noqa: ASYNC109
-        """As `Topic.send_tombstone`."""
+        """Send a record that deletes `key` from a compacted topic, as `Topic.send_tombstone` does. There is no timeout by
+        default.
+        """
         return await self._send(_tombstone_key(key), None, parse_timeout(timeout))
 
     async def send_all(self, values: Iterable[T], *, key: Callable[[T], Key] | None = None) -> int:
-        """As `Topic.send_all`."""
+        """Send `values` in batches and return their number. The arguments and exceptions are those of `Topic.send_all`."""
         outcomes = _Outcomes()
         yielded_at = time.monotonic()
         for value in values:
@@ -306,9 +325,9 @@ class AsyncTopic(_BaseTopic[T]):
         group: str | None = None,
         *,
         start: str = "earliest",
-        timeout: float | None = None,  # noqa: ASYNC109 - of silence, not of the whole
+        timeout: float | None = None,  # noqa: ASYNC109  # it limits the wait for each record, not the whole read
     ) -> AsyncGenerator[Record[T], None]:
-        """As `Topic.read`."""
+        """Yield the topic's records for `async for`. The arguments and exceptions are those of `Topic.read`."""
         seconds = parse_timeout(timeout)
         reader = self._reader(group, start)
         loop = asyncio.get_running_loop()

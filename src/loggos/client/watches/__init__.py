@@ -1,1 +1,1 @@
-"""What follows changes of others: settings, and who is there."""
+"""Recipes that cache znodes locally and keep them current with watches: configuration and group membership."""

@@ -1,9 +1,10 @@
-"""The newest known state of something in the tree, for whoever reads it and for whoever wants to hear of the next one.
+"""A local cache of some state in the znode tree, which watches keep current, like Curator's NodeCache.
 
-Rules: one follower reads, in the background, and it alone shows what it read, so nobody sees an older state after a newer one: a
-session reads in order, and a new session reads behind a `sync` first. A broken connection or a lost session only delays. States
-in between may be left out, the last one never is. Reading costs no request.
-Must not know: what is followed.
+A single background task reads and publishes the state, so it never goes back in time: reads within a session are ordered, and
+each new session starts with a `sync`. A lost connection or session only delays updates. Subscribers may miss intermediate states,
+but never the latest one.
+
+Must not know: what the state means.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _LOGGER = logging.getLogger("loggos.client")
 
 @dataclass(frozen=True, slots=True)
 class CacheEntry(Generic[S]):
-    """`number` grows with each different state, from 1; `read` is the number of the read that last confirmed it."""
+    """A published state. `number` counts distinct states from 1, and `read` is the number of the last read that returned it."""
 
     number: int
     read: int
@@ -38,35 +39,35 @@ class CacheEntry(Generic[S]):
 
 
 class WatchedCache(Generic[S]):
-    """`read(steps, bell)` gives the state and leaves watches that ring the bell. Any thread may call what has no underscore."""
+    """Caches the result of `read(driver, wakeup)`, which must set watches that notify `wakeup`. Thread-safe."""
 
     def __init__(self, context: RecipeContext, path: str, read: Callable[[Driver, Wakeup], Awaitable[S]]) -> None:
         self.path = path
         self._context, self._read = context, read
         self._entry: CacheEntry[S] | None = None
-        self._error: Refused | None = None  # why the server does not let us read
-        self._reads = 0  # begun so far
+        self._error: Refused | None = None  # set while the server rejects the read
+        self._reads = 0  # the number of reads started
         self._notifier = ChangeNotifier(context.driver)
         self._subscribers: list[_Subscriber[S]] = []
         self._wakeup = context.background.driver().new_wakeup()
         context.background.spawn(self._refresh_loop())
 
     def current(self) -> S:
-        """The newest state. ConnectError after the end of its Cluster, when it would silently be an old one."""
+        """Return the latest state. Raises ConnectError once the cluster is closed, because the state would silently go stale."""
         self._context.session.check_usable()
         assert self._entry is not None, "`first` comes before"
         return self._entry.state
 
     def watch(self, callback: Callable[[S], object]) -> None:
-        """Call back with the state as it is, and after every change."""
+        """Call `callback` with the current state, and after every change."""
         subscriber = _Subscriber(self, callback)
         self._subscribers.append(subscriber)
         self._context.call_soon(subscriber.deliver)
 
-    # --- steps ------------------------------------------------------------------------------------------------------------
+    # --- waiting ----------------------------------------------------------------------------------------------------------------
 
     async def wait_loaded(self) -> None:
-        """Until there is a state to show. ConnectError when none could be read in time."""
+        """Wait for the first state. Raises ConnectError after the operation timeout, and Refused if the read is rejected."""
         deadline_s = now_s() + self._context.session.operation_timeout_s
         if not await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: True), deadline_s):
             raise ConnectError(
@@ -75,21 +76,21 @@ class WatchedCache(Generic[S]):
             )
 
     def states(self) -> Iterator[S]:
-        """For threads: the state as it is, then the newest one after each change. Ends with the Cluster."""
+        """For threads: yield the current state and then the latest one after each change, until the cluster closes."""
         number = 0
         while (entry := run_sync(self._next(number))) is not None:
             number = entry.number
             yield entry.state
 
     async def async_states(self) -> AsyncIterator[S]:
-        """The same for asyncio."""
+        """Yield the same states as `states`, for asyncio."""
         number = 0
         while (entry := await self._next(number)) is not None:
             number = entry.number
             yield entry.state
 
     async def _next(self, number: int) -> CacheEntry[S] | None:
-        """The first state that is shown with a higher number; None at the end."""
+        """Wait for an entry whose number is above `number`. Return None if the cluster is closed."""
         try:
             await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: entry.number > number), None)
         except ConnectError:
@@ -97,7 +98,7 @@ class WatchedCache(Generic[S]):
         return self._entry
 
     async def refresh(self) -> None:
-        """Until what is shown was read after this call; without a connection only for the time of one answer."""
+        """Wait until the cache holds the result of a read that started after this call, at most for the operation timeout."""
         wanted = self._reads + 1
         self._wakeup.notify()
         deadline_s = now_s() + self._context.session.operation_timeout_s
@@ -108,7 +109,7 @@ class WatchedCache(Generic[S]):
             raise self._error
         return self._entry is not None and condition(self._entry)
 
-    # --- the follower -----------------------------------------------------------------------------------------------------
+    # --- the background task ----------------------------------------------------------------------------------------------------
 
     async def _refresh_loop(self) -> None:
         driver, wakeup = self._context.background.driver(), self._wakeup
@@ -149,13 +150,13 @@ class WatchedCache(Generic[S]):
 
 
 def check_callback(callback: Callable[..., object]) -> None:
-    """ClientError for one that would never run."""
+    """Raise ClientError if `callback` is a coroutine function, which would never be awaited."""
     if inspect.iscoroutinefunction(callback):
         raise ClientError("a coroutine function cannot be called back: use `async for … in ….changes()` in a task of your own")
 
 
 class _Subscriber(Generic[S]):
-    """One callback, which hears of the newest state that it has not heard of."""
+    """One callback, and the number of the last state that it received."""
 
     def __init__(self, cache: WatchedCache[S], callback: Callable[[S], object]) -> None:
         self._cache, self._callback = cache, callback

@@ -1,7 +1,7 @@
-"""New data for a node, made from the old: whoever else writes it, nobody's change is lost, and none is applied twice.
+"""Read-modify-write of a znode that loses no concurrent change and applies none twice.
 
-How: a write names the version it was made from. After a lost reply the node's version and data tell what became of the write;
-where others have written since, nothing can tell, and OutcomeUnknown says so.
+Each write is conditional on the version that was read. After a lost reply, the znode's version and data show whether the write
+was applied. If other clients have written since, that cannot be determined, and OutcomeUnknown is raised.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from loggos.client.connection.server_errors import explain_write_error
 from loggos.client.connection.session import now_s
 from loggos.client.errors import ConnectError, OutcomeUnknown, VersionChanged
 
-ABSENT = -1  # the version where no node is
+ABSENT = -1  # the version of a znode that does not exist
 
 
 async def compare_and_set(driver: Driver, path: str, change: Callable[[bytes | None], bytes], version: int | None = None) -> None:
-    """Write `change(data)`; it may be called again when another was faster. `version`: only over this one, else VersionChanged.
+    """Write `change(data)` to `path`, calling `change` again after a conflict. A missing znode has data None and is created.
 
-    ConnectError: nothing was written, for want of a server. Refused: a server says why not. The node is made when it is absent
-    (data None, version -1).
+    With `version`, raises VersionChanged if the znode has another version. Raises ConnectError if no server responds and Refused
+    if the server rejects the write; nothing is written then. Raises OutcomeUnknown if a lost reply cannot be resolved.
     """
     try:
         await _compare_and_set(driver, path, change, version)
@@ -32,7 +32,7 @@ async def compare_and_set(driver: Driver, path: str, change: Callable[[bytes | N
 
 async def _compare_and_set(driver: Driver, path: str, change: Callable[[bytes | None], bytes], version: int | None) -> None:
     deadline_s = now_s() + driver.session.operation_timeout_s
-    unconfirmed_version: int | None = None  # a write over this version has an unknown outcome
+    unconfirmed_version: int | None = None  # a write against this version has an unknown outcome
     while True:
         if not await driver.wait_connected(deadline_s):
             raise _connection_error(path, unconfirmed_version)
@@ -46,14 +46,14 @@ async def _compare_and_set(driver: Driver, path: str, change: Callable[[bytes | 
         new = change(data)
         if new == data and (
             not is_conflict or unconfirmed_version is not None
-        ):  # nothing to do, or done by the write whose reply was lost
+        ):  # either nothing changes, or the write whose reply was lost did it
             return
         if is_conflict:
             raise VersionChanged(f"nothing was written to {path}: its version is {found}, not {version}; read it, then decide")
         try:
             if await _write(driver, path, new, found):
                 return
-            unconfirmed_version = None  # refused, and so was an earlier one
+            unconfirmed_version = None  # this write was rejected, and so was any earlier one
         except OutcomeUnknown:
             unconfirmed_version = found
 
@@ -69,7 +69,7 @@ async def _read(driver: Driver, path: str) -> tuple[bytes | None, int]:
 
 
 async def _write(driver: Driver, path: str, data: bytes, version: int) -> bool:
-    """False: another was faster."""
+    """Write if the znode still has `version`. Return False on a conflict."""
     client = driver.session.client
     try:
         if version == ABSENT:

@@ -1,12 +1,11 @@
-"""Settings that follow changes: one node of the tree that holds one JSON object, read as a mapping or as the user's own type.
+"""Dynamic configuration: one znode holds one JSON object, which is read as a mapping or as the user's own type.
 
-Rules
-- Reading costs no request. `value` is whole: all its settings are of one moment.
-- Several keys change together or not at all, and whoever changes one leaves the others as they are, also those that this program
-  does not know.
-- What the type refuses is not written. Where something else wrote it, the last good value stays; `error` and the log say why.
+- Reads are served from a local cache, and `value` is always a consistent snapshot.
+- A write changes several keys atomically and preserves all other keys, including those that this program does not know.
+- A value that fails validation is not written. If another client stores one, the last valid value stays in effect.
 - A writer sees its own write when `update` returns.
-Not one node a key: readers would see half of a change.
+
+All keys share one znode because with a znode per key, readers could see half of a change.
 """
 
 from __future__ import annotations
@@ -32,14 +31,14 @@ _LOGGER = logging.getLogger("loggos.client")
 
 @dataclass(frozen=True, slots=True)
 class _ConfigState(Generic[T]):
-    mzxid: int  # the node's mzxid: tells any two states apart
+    mzxid: int  # identifies the state, even across a deletion of the znode
     version: int = field(compare=False)
-    value: T | None = field(compare=False)  # the last good one
-    error: ConfigError | None = field(compare=False)  # what is wrong with the one that is stored
+    value: T | None = field(compare=False)  # the last valid value
+    error: ConfigError | None = field(compare=False)  # why the stored value is invalid
 
 
 class BaseConfig(Mapping[str, Any], Generic[T]):
-    """What can be read of settings, alike for threads and for asyncio. Read it like a dict, or take the whole `value`."""
+    """The read side of `Config` and `AsyncConfig`: a read-only mapping of the settings, served from the local cache."""
 
     def __init__(self, ground: RecipeContext, path: str, kind: Any) -> None:
         self.path = path
@@ -50,7 +49,10 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
 
     @property
     def value(self) -> T:
-        """The settings of one moment. ConfigError when there has never been a good value."""
+        """A consistent snapshot of the settings, as the type given to `Cluster.config`. Sends no request.
+
+        Raises `ConfigError` if no valid value has been read yet, and `ConnectError` if the cluster is closed.
+        """
         state = self._cache.current()
         if state.value is None:
             assert state.error is not None
@@ -59,16 +61,20 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
 
     @property
     def version(self) -> int:
-        """Grows with each change; -1 while nothing is stored."""
+        """The znode's version, which increases with each change, or -1 if nothing is stored."""
         return self._cache.current().version
 
     @property
     def error(self) -> ConfigError | None:
-        """Why what is stored cannot be used, and `value` is an older one; None when all is well."""
+        """The validation error of the stored settings, or None. With an error, `value` is the last valid one."""
         return self._cache.current().error
 
     def watch(self, callback: Callable[[T], object]) -> Callable[[T], object]:
-        """Call back with the value as it is, and after every change; also as a decorator. Values in between may be left out."""
+        """Call `callback(value)` with the current settings and after every change. Returns `callback`, so it can decorate.
+
+        Intermediate values may be skipped, but the latest valid one never is. The callback runs on the client's watchdog thread,
+        or in the event loop with asyncio, and should return quickly. Raises `ClientError` for a coroutine function.
+        """
         check_callback(callback)
 
         def on_change(state: _ConfigState[T]) -> None:
@@ -91,7 +97,7 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
         state = self._cache.current()
         return f"<settings at {self.path}, version {state.version}: {state.error or state.value}>"
 
-    # --- following --------------------------------------------------------------------------------------------------------
+    # --- reading ----------------------------------------------------------------------------------------------------------------
 
     async def _read(self, driver: Driver, wakeup: Wakeup) -> _ConfigState[T]:
         client = driver.session.client
@@ -115,7 +121,7 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
     def _error(self, reason: object) -> ConfigError:
         return ConfigError(f"the settings at {self.path} are no {self._schema.name}: {reason}")
 
-    # --- writing: steps ---------------------------------------------------------------------------------------------------
+    # --- writing ----------------------------------------------------------------------------------------------------------------
 
     async def _write(self, change: Callable[[dict[str, Any]], dict[str, Any]], version: int | None = None) -> None:
         def rewritten(data: bytes | None) -> bytes:
@@ -135,58 +141,73 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
 
 
 class Config(BaseConfig[T]):
-    """`settings = cluster.config("/config/shop", Shop)`; `settings.value.limit`, `settings["limit"]`."""
+    """Settings that are stored as JSON in one znode and stay current through a watch. `Cluster.config` returns one.
+
+        shop = cluster.config("/config/shop", Shop)
+        print(shop.value.limit, shop["limit"])  # served from the local cache
+        shop.update(limit=5)
+
+    Writes raise `ConfigError` if the result does not match the type or exceeds 1,000,000 bytes, `Refused` if the server rejects
+    them, and `ConnectError` if no server responds. Nothing is written in these cases. They raise `OutcomeUnknown` if a reply was
+    lost and the outcome cannot be determined.
+    """
 
     def update(self, changes: Mapping[str, Any] | None = None, /, **settings: Any) -> None:
-        """Change these settings together, and no other. ConfigError: the type refuses it, and nothing was written."""
+        """Atomically change the settings given as a mapping or as keywords, and keep all others.
+
+        Concurrent updates of other keys are not lost. Raises `ConfigError` for an unknown name or an invalid value.
+        """
         run_sync(self._write(lambda raw: self._schema.updated(raw, {**(changes or {}), **settings})))
 
     def remove(self, *names: str) -> None:
-        """Take settings out, so that their defaults hold."""
+        """Remove the named settings, so that their defaults apply. Raises `ConfigError` if one is unknown or has no default."""
         run_sync(self._write(lambda raw: self._schema.without(raw, names)))
 
     def replace(self, value: T, *, version: int | None = None) -> None:
-        """Write all settings. `version`: only over this one, else VersionChanged."""
+        """Replace all settings with `value`. Stored keys that a dataclass, struct or TypedDict does not declare are kept.
+
+        With `version`, the write applies only if the znode still has that version, and raises `VersionChanged` otherwise.
+        """
         run_sync(self._write(lambda raw: self._schema.replaced(raw, value), version))
 
     def changes(self) -> Iterator[T]:
-        """The value as it is, then each later one as it comes; values in between may be left out. Ends with the Cluster."""
+        """Yield the current settings and then each new value, until the cluster is closed. Intermediate values may be skipped."""
         for state in self._cache.states():
             if state.error is None and state.value is not None:
                 yield state.value
 
 
 class AsyncConfig(BaseConfig[T]):
-    """`settings = await cluster.config("/config/shop", Shop)`: the same for asyncio. Reading needs no `await`."""
+    """The asyncio counterpart of `Config`. `await cluster.config(path)` returns one. Reads need no `await`."""
 
     async def update(self, changes: Mapping[str, Any] | None = None, /, **settings: Any) -> None:
-        """Change these settings together, and no other. ConfigError: the type refuses it, and nothing was written."""
+        """Atomically change the given settings and keep all others. Raises as `Config.update` does."""
         await self._write(lambda raw: self._schema.updated(raw, {**(changes or {}), **settings}))
 
     async def remove(self, *names: str) -> None:
-        """Take settings out, so that their defaults hold."""
+        """Remove the named settings, so that their defaults apply. Raises as `Config.remove` does."""
         await self._write(lambda raw: self._schema.without(raw, names))
 
     async def replace(self, value: T, *, version: int | None = None) -> None:
-        """Write all settings. `version`: only over this one, else VersionChanged."""
+        """Replace all settings with `value`. With `version`, raises `VersionChanged` if the znode has another version."""
         await self._write(lambda raw: self._schema.replaced(raw, value), version)
 
     async def changes(self) -> AsyncIterator[T]:
-        """The value as it is, then each later one as it comes; values in between may be left out. Ends with the Cluster."""
+        """Yield the current settings and then each new value, until the cluster is closed. Intermediate values may be skipped."""
         async for state in self._cache.async_states():
             if state.error is None and state.value is not None:
                 yield state.value
 
 
 def open_config(context: RecipeContext, path: str, kind: Any) -> Config[Any]:
-    """The settings at a path, read once at least."""
+    """Return the shared Config for `path` and `kind`, once it has been read."""
     config: Config[Any] = context.get_or_create(("config", path, kind), lambda: Config(context, path, kind))
     run_sync(config._cache.wait_loaded())
     return config
 
 
 async def open_async_config(context: RecipeContext, path: str, kind: Any) -> AsyncConfig[Any]:
-    """The same on an event loop."""
+    """Return the shared AsyncConfig for `path` and `kind`, once it has been read."""
     config: AsyncConfig[Any] = context.get_or_create(("config", path, kind), lambda: AsyncConfig(context, path, kind))
     await config._cache.wait_loaded()
     return config

@@ -1,8 +1,9 @@
-"""JSON objects in the tree as the user's own types: a dict, a dataclass, a msgspec.Struct, a TypedDict.
+"""Converts between a stored JSON object and the user's type: a dict, a dataclass, a msgspec.Struct or a TypedDict.
 
-Rules: values are checked strictly (a number in quotes is no number), against everything that the type says (also `Meta(ge=1)` and
-`__post_init__`); a key that the type does not know is left alone: another release of the program may have written it.
-Must not know: where the objects lie.
+Validation is strict, so a quoted number is not a number. It includes constraints such as `Meta(ge=1)` and `__post_init__`. Keys
+that the type does not declare are preserved, because another release of the program may use them.
+
+Must not know: where the objects are stored.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ T = TypeVar("T")
 
 
 class ShapeError(ClientError):
-    """A value does not fit its type; the message names the key."""
+    """A value does not match its declared type. The message names the key."""
 
 
 class ConfigSchema(Generic[T]):
-    """How a JSON object and a value of `kind` become each other."""
+    """Validates and converts JSON objects for the type `kind`. Raises ClientError if `kind` cannot represent an object."""
 
     def __init__(self, kind: Any) -> None:
         self.kind = kind
@@ -37,7 +38,7 @@ class ConfigSchema(Generic[T]):
         self._any_key = isinstance(info, DictType)
 
     def read(self, data: bytes) -> T:
-        """A stored object as the user's type. ShapeError says which key is wrong."""
+        """Decode stored data as the user's type. Raises ShapeError, which names the invalid key."""
         try:
             value: T = msgspec.convert(self.raw(data), self.kind, str_keys=True)
         except msgspec.ValidationError as error:
@@ -45,7 +46,7 @@ class ConfigSchema(Generic[T]):
         return cast(T, MappingProxyType(value)) if isinstance(value, dict) else value
 
     def raw(self, data: bytes) -> dict[str, Any]:
-        """The stored object with all its keys."""
+        """Decode stored data as a dict with all its keys. Raises ShapeError if it is not a JSON object."""
         try:
             stored = msgspec.json.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -55,23 +56,23 @@ class ConfigSchema(Generic[T]):
         return stored
 
     def items(self, value: T) -> Mapping[str, Any]:
-        """What the value holds, by name."""
+        """Return the settings in `value` as a mapping by name."""
         if self._is_mapping:
             assert isinstance(value, Mapping)
             return value
         return {name: getattr(value, name) for name in self._keys}
 
     def updated(self, raw: dict[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-        """The stored object with some settings changed. ShapeError: the type has no such setting."""
+        """Return `raw` with `changes` applied. Raises ShapeError if the type has no such setting."""
         return raw | {self._key(name): value for name, value in changes.items()}
 
     def without(self, raw: dict[str, Any], names: tuple[str, ...]) -> dict[str, Any]:
-        """The stored object without some settings, which then have their defaults."""
+        """Return `raw` without the named settings, so that their defaults apply."""
         gone = [self._key(name) for name in names]
         return {key: value for key, value in raw.items() if key not in gone}
 
     def replaced(self, raw: dict[str, Any], value: T) -> dict[str, Any]:
-        """The stored object with all settings those of `value`; what the type does not know stays."""
+        """Return `raw` with all settings taken from `value`, keeping the keys that the type does not declare."""
         if self._any_key:
             assert isinstance(value, Mapping)
             return dict(value)
@@ -80,7 +81,7 @@ class ConfigSchema(Generic[T]):
         return {key: old for key, old in raw.items() if key not in known} | whole
 
     def write(self, raw: dict[str, Any]) -> bytes:
-        """The object as it is stored, for people to read. ShapeError: JSON has no such value, or the type refuses it."""
+        """Encode `raw` as indented JSON. Raises ShapeError if it is not serializable or fails validation."""
         try:
             data = msgspec.json.format(msgspec.json.encode(raw), indent=2)
         except (TypeError, ValueError) as error:
@@ -108,7 +109,7 @@ def _object_type(kind: Any) -> StructType | DataclassType | TypedDictType | Dict
 
 
 def _describe_error(error: msgspec.ValidationError) -> str:
-    """msgspec says "Expected `int`, got `str` - at `$.limit`"."""
+    """Reword msgspec's "Expected `int`, got `str` - at `$.limit`" as "limit: expected int, got str"."""
     what, _, where = str(error).partition(" - at `$")
     what = what[:1].lower() + what[1:].replace("`", "")
     return f"{where.strip('.`')}: {what}" if where else what

@@ -1,9 +1,11 @@
-"""Who is there: each member has an ephemeral node with its data, and everybody can watch the list.
+"""Group membership: each member has an ephemeral znode with its data, and every client can watch the list.
 
-Rules: the list is in the order of joining; who comes back after a lost session joins at its end. Reading costs no request, and
-shows one's own changes as soon as they are made.
-The names are those of kazoo's `Party` (`<guid>__party__`), which sees our members, as we see its own and Curator's `GroupMember`:
-every ephemeral node below the path is one. Data is JSON; with `kind` str it is the bare text, as kazoo's identifiers are.
+Members are ordered by when they joined. A member that rejoins after a lost session goes to the end. Reads are served from a local
+cache, which includes the client's own changes as soon as they return.
+
+The znodes are named like those of kazoo's `Party` (`<guid>__party__`), so a `Party` sees these members. Every ephemeral child of
+the path counts as a member, including those of `Party` and of Curator's `GroupMember`. Data is JSON, or plain text like kazoo's
+identifiers if `kind` is `str`.
 """
 
 from __future__ import annotations
@@ -34,7 +36,13 @@ _LOGGER = logging.getLogger("loggos.client")
 
 @dataclass(frozen=True, slots=True)
 class Member(Generic[T]):
-    """One who is there. `joined` grows from one that joins to the next; `version` with each change of its data."""
+    """One member of a group.
+
+    - `id`: the name of the member's znode.
+    - `data`: the value that the member passed to `join` or `update`.
+    - `joined`: the zxid at which it joined, which is larger for later members.
+    - `version`: increases with each change of `data`.
+    """
 
     id: str
     data: T = field(compare=False)
@@ -43,22 +51,26 @@ class Member(Generic[T]):
 
 
 class BaseMembers(Sequence[Member[T]], Generic[T]):
-    """What can be read of a membership, alike for threads and for asyncio: a sequence of members, the eldest first."""
+    """The read side of `Members` and `AsyncMembers`: a sequence of members, oldest first, served from the local cache."""
 
     def __init__(self, ground: RecipeContext, path: str, kind: Any) -> None:
         self.path, self._codec = path, ValueCodec[T](kind)
         self._context = ground
-        self._known: dict[str, Member[T] | None] = {}  # by the name of the node; None: no member
-        self._stale: set[str | None] = set()  # paths whose data changed; None: all
+        self._known: dict[str, Member[T] | None] = {}  # by znode name; None for a child that is not a member
+        self._stale: set[str | None] = set()  # paths whose data changed; None stands for all
         self._cache = WatchedCache(ground, path, self._read)
 
     @property
     def value(self) -> tuple[Member[T], ...]:
-        """All members of one moment."""
+        """A snapshot of all members, oldest first. Sends no request. Raises `ConnectError` if the cluster is closed."""
         return self._cache.current()
 
     def watch(self, callback: Callable[[tuple[Member[T], ...]], object]) -> Callable[[tuple[Member[T], ...]], object]:
-        """Call back with the members as they are, and after every change; also as a decorator."""
+        """Call `callback(members)` with the current members and after every change. Returns `callback`, so it can decorate.
+
+        Intermediate states may be skipped. The callback runs on the client's watchdog thread, or in the event loop with asyncio,
+        and should return quickly. Raises `ClientError` for a coroutine function.
+        """
         check_callback(callback)
         self._cache.watch(callback)
         return callback
@@ -81,7 +93,7 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
         await self._wait_until_visible(node.path)
 
     async def _wait_until_visible(self, path: str) -> None:
-        """Until what is shown holds one's own change of this node, if a server is in reach."""
+        """Wait until the cache includes this client's change of `path`. Returns immediately while disconnected."""
         self._stale.add(path)
         if self._context.session.connected:
             await self._cache.refresh()
@@ -89,7 +101,7 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
     def _new_node(self) -> PersistentNode:
         return PersistentNode(self._context, child_path(self.path, f"{uuid.uuid4().hex}__party__"))
 
-    # --- following --------------------------------------------------------------------------------------------------------
+    # --- reading ----------------------------------------------------------------------------------------------------------------
 
     async def _read(self, driver: Driver, wakeup: Wakeup) -> tuple[Member[T], ...]:
         self._wakeup = wakeup
@@ -102,7 +114,7 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
             for start in range(0, len(unknown), PARALLEL_READS_MAX):
                 await self._read_members(driver, unknown[start : start + PARALLEL_READS_MAX])
         except BaseException:
-            self._known.clear()  # what was stale is forgotten by now
+            self._known.clear()  # the set of stale paths was consumed, so no cached member can be trusted
             raise
         return tuple(sorted((member for member in self._known.values() if member is not None), key=lambda one: one.joined))
 
@@ -117,7 +129,7 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
                     return []
 
     async def _read_members(self, driver: Driver, names: list[str]) -> None:
-        """Read these members, all at once."""
+        """Read the data of these members with pipelined requests."""
         pending = [driver.session.client.get_async(child_path(self.path, name), self._on_member_event) for name in names]
         for name, reply in zip(names, pending, strict=True):
             try:
@@ -136,16 +148,16 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
             return None
 
     def _on_member_event(self, event: Any) -> None:
-        """The watch on a member's data fired, or went with its connection."""
+        """Mark a member as stale when its watch fires, or all members when the connection is lost."""
         self._stale.add(event.path if event.type in (EventType.CHANGED, EventType.DELETED) else None)
         self._wakeup.notify()
 
 
 class BaseMembership(Generic[T]):
-    """One's own place among the members."""
+    """What `Membership` and `AsyncMembership` share."""
 
     def __init__(self, presence: PersistentNode, roster: BaseMembers[T]) -> None:
-        self.id = presence.path.rsplit("/", 1)[1]  # that of the Member that others see
+        self.id = presence.path.rsplit("/", 1)[1]  # equal to `Member.id` as other clients see it
         self._node, self._members = presence, roster
 
     async def _update(self, data: T) -> None:
@@ -159,14 +171,20 @@ class BaseMembership(Generic[T]):
 
 
 class Membership(BaseMembership[T]):
-    """What `join` gives."""
+    """This client's membership in a group. `Members.join` returns one, and leaving its `with` block leaves the group.
+
+    `id` equals the `id` of the corresponding `Member`.
+    """
 
     def update(self, data: T) -> None:
-        """Other data from now on, at the same place."""
+        """Replace this member's data, keeping its position. While disconnected, the change is applied after reconnecting.
+
+        Raises `ClientError` after `leave()`, or if the data cannot be serialized.
+        """
         run_sync(self._update(data))
 
     def leave(self) -> None:
-        """Go. Without a connection it happens with the next one, and at the latest when this session ends."""
+        """Leave the group. While disconnected, that happens after reconnecting, or at the latest when the session expires."""
         run_sync(self._leave())
 
     def __enter__(self) -> Membership[T]:
@@ -177,14 +195,14 @@ class Membership(BaseMembership[T]):
 
 
 class AsyncMembership(BaseMembership[T]):
-    """The same for asyncio."""
+    """The asyncio counterpart of `Membership`. `AsyncMembers.join` returns one."""
 
     async def update(self, data: T) -> None:
-        """Other data from now on, at the same place."""
+        """Replace this member's data, keeping its position. Raises as `Membership.update` does."""
         await self._update(data)
 
     async def leave(self) -> None:
-        """Go. Without a connection it happens with the next one, and at the latest when this session ends."""
+        """Leave the group. While disconnected, that happens after reconnecting, or at the latest when the session expires."""
         await self._leave()
 
     async def __aenter__(self) -> AsyncMembership[T]:
@@ -195,26 +213,36 @@ class AsyncMembership(BaseMembership[T]):
 
 
 class Members(BaseMembers[T]):
-    """`team = cluster.members("/services/api")`; `team.join({"url": …})`; `[member.data["url"] for member in team]`."""
+    """The live members of a group, as a sequence of `Member`, oldest first. `Cluster.members` returns one.
+
+    team = cluster.members("/services/api")
+    with team.join({"url": "http://10.0.0.1:8080"}):
+        print([member.data["url"] for member in team])  # served from the local cache
+    """
 
     def join(self, data: T) -> Membership[T]:
-        """Be a member until `leave` or the end of the Cluster; after a lost session one joins again by oneself."""
+        """Join the group with `data`, and return the `Membership`.
+
+        It lasts until `leave()` or until the cluster is closed. After a lost session the client rejoins automatically, at the end
+        of the list. Raises `ConnectError` if no server responds within the operation timeout, and `Refused` if the server rejects
+        the znode.
+        """
         node = self._new_node()
         run_sync(self._create_member(node, data))
         return Membership(node, self)
 
     def changes(self) -> Iterator[tuple[Member[T], ...]]:
-        """The members as they are, then after each change; states in between may be left out. Ends with the Cluster."""
+        """Yield the current members and then the list after each change, until the cluster is closed. States may be skipped."""
         return self._cache.states()
 
 
 class AsyncMembers(BaseMembers[T]):
-    """`team = await cluster.members("/services/api")`: the same for asyncio. Reading needs no `await`."""
+    """The asyncio counterpart of `Members`. `await cluster.members(path)` returns one. Reads need no `await`."""
 
     def join(self, data: T) -> AwaitableContext[AsyncMembership[T]]:
-        """Be a member until `leave` or the end of the Cluster; after a lost session one joins again by oneself.
+        """Join the group with `data`, as `Members.join` does.
 
-        `me = await team.join(data)`, or for the time of a block `async with team.join(data) as me:`.
+        Use `me = await team.join(data)`, or `async with team.join(data) as me:` to leave at the end of the block.
         """
         return AwaitableContext(self._join(data))
 
@@ -224,19 +252,19 @@ class AsyncMembers(BaseMembers[T]):
         return AsyncMembership(node, self)
 
     def changes(self) -> AsyncIterator[tuple[Member[T], ...]]:
-        """The members as they are, then after each change; states in between may be left out. Ends with the Cluster."""
+        """Yield the current members and then the list after each change, until the cluster is closed. States may be skipped."""
         return self._cache.async_states()
 
 
 def open_members(context: RecipeContext, path: str, kind: Any) -> Members[Any]:
-    """The members at a path, read once at least."""
+    """Return the shared Members for `path` and `kind`, once the list has been read."""
     members: Members[Any] = context.get_or_create(("members", path, kind), lambda: Members(context, path, kind))
     run_sync(members._cache.wait_loaded())
     return members
 
 
 async def open_async_members(context: RecipeContext, path: str, kind: Any) -> AsyncMembers[Any]:
-    """The same on an event loop."""
+    """Return the shared AsyncMembers for `path` and `kind`, once the list has been read."""
     members: AsyncMembers[Any] = context.get_or_create(("members", path, kind), lambda: AsyncMembers(context, path, kind))
     await members._cache.wait_loaded()
     return members

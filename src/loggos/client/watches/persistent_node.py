@@ -1,7 +1,8 @@
-"""An ephemeral node that is there as long as it is wanted: it comes back by itself after a lost session, or when it is deleted.
+"""An ephemeral znode that is created again after a lost session or a deletion, like Curator's PersistentNode.
 
-How: what is wanted is noted here, and one piece of background work makes the tree so, again and again. Whoever changed the wish
-waits until that was done. Must not know: what the node is for. Source: Curator's PersistentNode.
+Callers record the desired data, and one background task reconciles the tree with it. A caller waits until its change was applied.
+
+Must not know: what the znode is for.
 """
 
 from __future__ import annotations
@@ -18,19 +19,19 @@ from loggos.client.locking.context import RecipeContext
 
 
 class PersistentNode:
-    """`appear`, then `change` as often as you like; after `change(None)` it has had its day."""
+    """One self-restoring ephemeral znode. Call `start`, then `update` any number of times. `update(None)` is final."""
 
     def __init__(self, context: RecipeContext, path: str) -> None:
         self.path = path
         self._context = context
-        self._data: bytes | None = None  # what is wanted
-        self._desired_number = self._applied_number = 0  # numbers of the newest wish, and of the one that was last carried out
+        self._data: bytes | None = None  # the desired data; None if the znode should not exist
+        self._desired_number = self._applied_number = 0  # the numbers of the latest change and of the last applied one
         self._error: Refused | None = None
         self._notifier = ChangeNotifier(context.driver)
         self._wakeup = context.background.driver().new_wakeup()
 
     async def start(self, data: bytes) -> None:
-        """Until the node is there. ConnectError: it is not, for want of a server, and will not be."""
+        """Create the znode and wait until it exists. Raises ConnectError, and gives up, after the operation timeout."""
         self._set_desired(data)
         self._context.background.spawn(self._reconcile_loop())
         deadline_s = now_s() + self._context.session.operation_timeout_s
@@ -44,7 +45,7 @@ class PersistentNode:
             raise ConnectError(f"{self.path} was not made: no server answers; check the cluster, then try again")
 
     async def update(self, data: bytes | None) -> None:
-        """Until the node has other data, or is gone for good (None). Without a connection that is done with the next one."""
+        """Set the data, or delete the znode if `data` is None, and wait for it. While disconnected, return and apply it later."""
         if data is not None:
             self._context.session.check_usable()
             if self._data is None:
@@ -79,8 +80,8 @@ class PersistentNode:
                 self._error, self._applied_number = None, number
             except OutcomeUnknown:
                 continue
-            except KazooException as error:  # rights, a limit, a quota
-                parent = self.path.rpartition("/")[0]  # which may be full; or the session has too many such nodes
+            except KazooException as error:  # a missing permission or an exceeded limit
+                parent = self.path.rpartition("/")[0]  # the limit is the parent's or the session's
                 self._error, retry_s = await explain_write_error(driver, parent, error), now_s() + FOLLOW_RETRY_S
             self._notifier.notify_all()
             if data is None and self._applied_number == self._desired_number:
@@ -88,7 +89,7 @@ class PersistentNode:
             await wakeup.wait(retry_s)
 
     async def _ensure_node(self, driver: Driver, data: bytes) -> None:
-        """The node with its data, owned by this session, with a watch on it."""
+        """Make sure that the znode exists with `data`, belongs to this session, and is watched."""
         client = driver.session.client
         while True:
             try:
@@ -97,9 +98,9 @@ class PersistentNode:
                 await self._create(driver, data)
                 continue
             session_id = driver.session.session_id
-            if session_id is None:  # disconnected just now: the next call says so
+            if session_id is None:  # just disconnected: the next request reports it
                 continue
-            if int(stat.ephemeralOwner) != session_id:  # of an earlier session, which has not ended yet
+            if int(stat.ephemeralOwner) != session_id:  # left by an earlier session that has not expired yet
                 await self._remove(driver)
                 continue
             if found != data:

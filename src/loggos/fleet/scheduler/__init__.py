@@ -1,15 +1,22 @@
-"""Who gets what, where, and why: state and events in, a plan of typed decisions with their reasons out.
+"""The fleet scheduler: it takes events and returns a plan of placements and evictions, each with its reason.
 
-    specs.py        nodes, requests, jobs, queues: what people write
-    events.py        what happens to a fleet            plan.py       what is decided about it, and the reasons
-    node_state.py          what is free on one node           shapes.py     tasks of equal request and equal demands on a node
-    fleet.py         the state: events change it, decisions are carried out on it
-    candidates.py    the cheapest node per shape, repaired only where something changed
-    scores/          what a placement costs: fits, dot product, packing, fragmentation
-    topology.py      affinity and spread                fairness.py   queues: quotas and dominant shares
-    backfill.py      what is promised to the head       preemption.py who must go, as few as can be
-    gangs.py         all or nothing                     rebalance.py  moves under a disruption budget
-    explain.py       why pending, why here              scheduler.py  one round of all this: `Scheduler.step`
+    scheduler.py    `Scheduler`, the entry point
+    round.py        one scheduling round
+    specs.py        the specifications of nodes, resource requests, jobs and queues
+    events.py       the input events
+    plan.py         the output decisions
+    fleet.py        the state of all nodes and jobs
+    node_state.py   the free resources of one node
+    shapes.py       groups tasks with equal requests and constraints
+    candidates.py   finds the best node for a shape incrementally
+    scores/         scoring functions: bin packing, GPU packing and fragmentation
+    topology.py     affinity, anti-affinity and topology spread
+    fairness.py     queues with quotas and dominant resource fairness
+    gangs.py        all-or-nothing placement
+    preemption.py   selects the fewest victims
+    backfill.py     reservations for backfilling
+    rebalance.py    moves tasks within disruption budgets
+    explain.py      why a job is pending
 
-Pure: no clock, no chance, no input or output. The same events give the same plans, bit for bit.
+It uses no clock, randomness or I/O, so the same events always give the same plans.
 """

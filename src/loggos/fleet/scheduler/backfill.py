@@ -1,10 +1,10 @@
-"""EASY backfilling: the first job that does not fit is promised the earliest time at which it will, and whoever goes ahead of
-it must not delay that.
+"""EASY backfilling: the first job that does not fit gets a reservation at the earliest possible time, which no other may delay.
 
-Run times are upper bounds that jobs give. A task without one runs for ever, as far as anyone can promise; one that has
-outlived its own is expected to end at any moment. A promise is a set of nodes as they will be at its start, the promised
-tasks already on them: a later task is let in on such a node only if it ends by then, or fits beside them. Source: Lifka, "The
-ANL/IBM SP Scheduling System", JSSPP 1995; Mu'alem and Feitelson, IEEE TPDS 12(6), 2001, section 2 (EASY).
+Run times are upper bounds that jobs declare. A task without one is assumed to run forever, and one that has exceeded its own is
+expected to end at any moment. A reservation is a set of nodes as they will be at its start, with the reserved tasks already
+placed. A later task may use such a node only if it ends before that start, or fits alongside the reserved tasks.
+
+Sources: Lifka, "The ANL/IBM SP Scheduling System", JSSPP 1995; Mu'alem and Feitelson, IEEE TPDS 12(6), 2001, section 2 (EASY).
 """
 
 from __future__ import annotations
@@ -20,35 +20,35 @@ from loggos.fleet.scheduler.shapes import TaskShape
 
 
 class TaskEnd(NamedTuple):
-    """A task that will have ended by `at_s`, and what it gives back."""
+    """A running task that will have ended by `at_s`, and the resources that it frees."""
 
     at_s: float
-    number: int  # of its bin
+    number: int  # of its node
     shape: TaskShape
     devices: Devices
 
 
 class BackfillReservation:
-    """The head's reservation."""
+    """The reservation for the first job that does not fit."""
 
     def __init__(self, job: str, tasks: int, start_s: float, shadows: dict[int, FreeResources]) -> None:
         self.job, self.tasks, self.start_s = job, tasks, start_s
-        self.shadows = shadows  # number of a bin → what will be free on it at the start, beside the promised tasks
+        self.shadows = shadows  # node number → what will be free at the start, after the reserved tasks
 
     def admits(self, number: int, shape: TaskShape, devices: Devices, end_s: float) -> bool:
-        """Whether a task that ends by `end_s` may start there now."""
+        """Return whether a task that ends by `end_s` may start on this node without delaying the reservation."""
         shadow = self.shadows.get(number)
         return shadow is None or end_s <= self.start_s or shadow.fits(shape, devices)
 
     def record_start(self, number: int, shape: TaskShape, devices: Devices, end_s: float) -> None:
-        """Such a task has started."""
+        """Account for a task that was started on this node and ends by `end_s`."""
         shadow = self.shadows.get(number)
         if shadow is not None and end_s > self.start_s:
             self.shadows[number] = shadow.minus(shape, devices)
 
 
 def expected_ends(fleet: Fleet, now_s: float) -> list[TaskEnd]:
-    """What runs and has a run time, by the time of its end."""
+    """Return the running tasks that have a run time, ordered by their expected end."""
     found = []
     for state in fleet.jobs.values():
         if state.job.runtime_s is not None:
@@ -59,7 +59,7 @@ def expected_ends(fleet: Fleet, now_s: float) -> list[TaskEnd]:
 
 
 def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFilter | None) -> BackfillReservation | None:
-    """The earliest start that can be promised to the job's next tasks; None if what ends does not make room for them."""
+    """Return the earliest reservation for the job's next tasks, or None if the expected ends do not free enough."""
     wanted, shape = state.batch_size(), state.shape
     bins = [node_state for node_state in fleet.nodes() if shape.may_use(node_state.node)]
     shadows = {node_state.number: node_state.free for node_state in bins}
@@ -85,7 +85,7 @@ def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFi
 def fitting_slots(
     node_state: NodeState, free: FreeResources, shape: TaskShape, wanted: int, accept: NodeFilter | None
 ) -> list[Devices]:
-    """The devices of as many tasks of this shape as fit into `free`, up to `wanted`."""
+    """Return the devices for as many tasks of this shape as fit into `free`, up to `wanted`."""
     slots: list[Devices] = []
     while len(slots) < wanted:
         devices = next((chosen for chosen in free.device_options(shape) if accept is None or accept(node_state, chosen)), None)
@@ -99,7 +99,7 @@ def fitting_slots(
 def _reserved_nodes(
     shadows: dict[int, FreeResources], fits: dict[int, list[Devices]], shape: TaskShape, wanted: int
 ) -> Iterator[tuple[int, FreeResources]]:
-    """The bins that are promised, with what is left beside the promised tasks; those that hold most first."""
+    """Yield the nodes to reserve, each with what remains after the reserved tasks. Those that fit the most come first."""
     for number in sorted(fits, key=lambda number: (-len(fits[number]), number)):
         free = shadows[number]
         for devices in fits[number][:wanted]:

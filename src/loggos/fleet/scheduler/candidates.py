@@ -1,9 +1,9 @@
-"""The cheapest node for a shape, without asking every node every time.
+"""Finds the lowest-cost node for a shape without scoring every node for every task.
 
-A list of candidates is a heap of (cost, node, devices) of one shape under one score. When it is asked, it first looks again
-at the nodes that changed since it was last asked, and only at these; what it held of them is out of date by the bin's version
-and is dropped when it comes to the top. So ten thousand equal tasks cost one look at every node and then about one look each.
-Equal costs go to the node that joined first, and there to the fullest device.
+A `CandidateHeap` holds (cost, node, devices) for one shape and one score. Before each query it rescores only the nodes that
+changed since the last query. Outdated entries are recognized by the node's version, and dropped when they reach the top. So
+10,000 equal tasks cost one evaluation of every node, and then about one each. Ties go to the lowest node number, and then to the
+fullest device.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from loggos.fleet.scheduler.node_state import Devices, FreeResources, NodeState
 from loggos.fleet.scheduler.scores.score import Score
 from loggos.fleet.scheduler.shapes import TaskShape
 
-NodeFilter = Callable[[NodeState, Devices], bool]  # a test that a shape alone does not know: topology, reservations
+NodeFilter = Callable[[NodeState, Devices], bool]  # a test beyond the shape: topology or a reservation
 
 
 class NodeChoice(NamedTuple):
-    """A place for a task. Smaller is better; `version` tells whether it is still true of the bin."""
+    """A possible placement, ordered best first. It is valid while `version` equals the node's version."""
 
     cost: float
     number: int
@@ -30,11 +30,11 @@ class NodeChoice(NamedTuple):
     version: int
 
 
-cost_of = attrgetter("cost")  # of choices on one node: of equal ones the first, which has the fullest device
+cost_of = attrgetter("cost")  # among one node's choices, `min` then keeps the first: the fullest device
 
 
 class CandidateHeap:
-    """Of one shape, under one score."""
+    """The nodes that fit one shape, ordered by one score."""
 
     def __init__(self, fleet: Fleet, shape: TaskShape, score: Score) -> None:
         self.fleet, self.shape, self.score = fleet, shape, score
@@ -43,12 +43,12 @@ class CandidateHeap:
         self._epoch = -1
 
     def best(self, accept: NodeFilter | None = None) -> tuple[NodeState, NodeChoice] | None:
-        """The cheapest place that is accepted, or None."""
+        """Return the lowest-cost placement that `accept` allows, or None."""
         found = self.ranked(1, accept)
         return found[0] if found else None
 
     def ranked(self, count: int, accept: NodeFilter | None = None) -> list[tuple[NodeState, NodeChoice]]:
-        """Up to `count` places that are accepted, on different nodes, cheapest first."""
+        """Return up to `count` placements on different nodes that `accept` allows, lowest cost first."""
         self._refresh()
         heap, bins = self._heap, self.fleet.node_states
         found: list[tuple[NodeState, NodeChoice]] = []
@@ -71,7 +71,7 @@ class CandidateHeap:
         return found
 
     def _best_accepted(self, node_state: NodeState, accept: NodeFilter) -> NodeChoice | None:
-        """The cheapest accepted choice of devices on a node whose cheapest one was not."""
+        """Return the best allowed choice of devices on a node whose best choice was rejected."""
         options = [devices for devices in node_state.free.device_options(self.shape) if accept(node_state, devices)]
         return min((self._choice(node_state, devices) for devices in options), key=cost_of, default=None)
 
@@ -91,7 +91,7 @@ class CandidateHeap:
         self._cursor, self._epoch = fleet.cursor, fleet.epoch
 
     def _score_all_nodes(self) -> list[NodeChoice]:
-        """Every node; those that are alike, and have the same free, cost the same."""
+        """Score all open nodes. Nodes of the same kind with the same free resources are scored only once."""
         alike: dict[tuple[int, FreeResources], NodeChoice | None] = {}
         heap = []
         for node_state in self.fleet.nodes():

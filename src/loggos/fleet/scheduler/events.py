@@ -1,4 +1,4 @@
-"""What happens to a fleet: the only things that change its state besides its own plans."""
+"""The events that change a fleet's state. The only other changes come from the scheduler's own plans."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from loggos.fleet.scheduler.specs import Job, Node, TaskId
 
 @dataclass(frozen=True, slots=True)
 class NodeJoined:
-    """A node is new, or back. One of this name that is already there is an InputError."""
+    """A node has joined or rejoined. It is an InputError if a node with this name is present."""
 
     node: Node
 
 
 @dataclass(frozen=True, slots=True)
 class NodeLeft:
-    """A node is gone; its tasks are pending again (gangs that fall below their number as a whole)."""
+    """A node has left. Its tasks become pending, and so does all of a gang that falls below its size."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class NodeOpened:
-    """A node takes new tasks (`open`), or takes none and is to be emptied."""
+    """A node was uncordoned (`open`) or cordoned. A cordoned node takes no new tasks, and rebalancing drains it."""
 
     name: str
     open: bool
@@ -31,21 +31,21 @@ class NodeOpened:
 
 @dataclass(frozen=True, slots=True)
 class JobSubmitted:
-    """A job waits from now on. A second one of this name is an InputError."""
+    """A job was submitted. It is an InputError if a job with this name exists."""
 
     job: Job
 
 
 @dataclass(frozen=True, slots=True)
 class JobWithdrawn:
-    """A job is no longer wanted: what runs of it stops."""
+    """A job was cancelled, which stops its running tasks."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class TaskEnded:
-    """A task is done, well or not, and will not run again."""
+    """A task has succeeded or failed, and will not run again."""
 
     task: TaskId
 

@@ -1,7 +1,7 @@
-"""Why something waits, in words and numbers: every node against every test, counted.
+"""Explains why a job is pending, by counting how many nodes fail each filter.
 
-A node counts under each test that it fails; `only` counts those that fail nothing else, which is where help is nearest.
-Nothing is changed, and nothing here is needed for deciding.
+A node counts under every filter that it fails. `only` counts the nodes that fail no other filter, which shows the easiest fix.
+This module changes no state, and scheduling does not depend on it.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from loggos.fleet.scheduler.plan import FilterFailure, PendingReason
 from loggos.fleet.scheduler.specs import DEVICE_MILLI, GPU
 from loggos.fleet.scheduler.topology import Topology
 
-SHORTAGE_SUFFIX = " short"  # ends the name of a test about an amount
+SHORTAGE_SUFFIX = " short"  # ends the name of a filter on a resource amount
 
 
 def explain_pending(
     fleet: Fleet, topology: Topology, state: JobState, reservation: BackfillReservation | None = None
 ) -> PendingReason:
-    """Why the job's next task starts nowhere now."""
+    """Return why no node can start the job's next task."""
     bins = list(fleet.nodes())
     if not bins:
         return PendingReason("no node has joined", remedy="Let a node join.")
@@ -57,7 +57,7 @@ def explain_pending(
 
 
 def explain_quota(state: JobState, share: QueueShare) -> PendingReason:
-    """Why a queue's limit keeps the job's next tasks back."""
+    """Return the explanation for a job that the limit of the queue `share` holds back."""
     wanted = state.batch_size()
     over = [
         f"{share.used.get(name, 0) + wanted * amount} of {share.queue.limit[name]} {name}"
@@ -71,7 +71,7 @@ def explain_quota(state: JobState, share: QueueShare) -> PendingReason:
 
 
 def failed_filters(fleet: Fleet, topology: Topology, state: JobState, node_state: NodeState) -> dict[str, int]:
-    """The tests that a node fails for the job's next task → how much is short, 0 where the test is about no amount."""
+    """Return the filters that a node fails for the job's next task, each with the missing amount or else 0."""
     node, shape, free = node_state.node, state.shape, node_state.free
     tests: dict[str, int] = {}
     if not node.open:
@@ -100,7 +100,7 @@ def failed_filters(fleet: Fleet, topology: Topology, state: JobState, node_state
 
 
 def _remedy(failures: tuple[FilterFailure, ...]) -> str:
-    """What would help soonest: the test that alone keeps most nodes out."""
+    """Suggest a fix for the filter that alone excludes the most nodes."""
     helpful = [failure for failure in failures if failure.only]
     if not helpful:
         return "Every node fails more than one test." if failures else ""

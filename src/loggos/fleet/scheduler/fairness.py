@@ -1,12 +1,13 @@
-"""Queues: who is served next. Weighted dominant-resource fairness in a tree of queues with quotas.
+"""Weighted dominant resource fairness (DRF) in a tree of queues with quotas.
 
-A queue's dominant share is the largest part of any one resource that it uses; the queue with the smallest share over its
-weight is served next, one task at a time (progressive filling). Below a queue's guarantee it goes before all that have
-theirs; its limit is never passed. In a tree, the same choice is made among siblings from the root down, and quotas count all
-that is used below them.
+A queue's dominant share is the largest fraction that it uses of any one resource. The queue with the smallest dominant share per
+weight is served next, one task at a time (progressive filling). A queue below its guarantee goes before all that have reached
+theirs, and no queue exceeds its limit. In a tree, this choice is made among siblings from the root down, and quotas include all
+descendants.
 
-Rules: equal shares are served in the order of the queues. A share is one division of whole numbers, so equal shares compare
-equal. Source: Ghodsi et al., "Dominant Resource Fairness", NSDI 2011, section 4 and algorithm 1; 4.3 for weights.
+Ties follow the order of the queues. A share is a single division of integers, so equal shares compare equal.
+
+Source: Ghodsi et al., "Dominant Resource Fairness", NSDI 2011, section 4 and algorithm 1; section 4.3 for weights.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from loggos.fleet.scheduler.specs import GPU, Job, Node, Queue
 
 
 class QueueShare:
-    """A queue in the tree, and what is used by it and all below it."""
+    """A queue in the tree, and the resources that it and its descendants use."""
 
     __slots__ = ("children", "order", "parent", "queue", "used")
 
@@ -31,18 +32,18 @@ class QueueShare:
         self.used: dict[str, int] = {}
 
     def dominant_share(self, capacity: Mapping[str, int]) -> float:
-        """Its dominant share over its weight; of a resource that no node has, any use is all of it."""
+        """Return the dominant share divided by the weight. A resource that no node has counts as having a capacity of 1."""
         weight = self.queue.weight
         return max((used / (max(1, capacity.get(name, 0)) * weight) for name, used in self.used.items()), default=0.0)
 
     def within(self, quota: Mapping[str, int], shape: TaskShape, times: int) -> bool:
-        """Whether it would keep to the quota with so many tasks of this shape more. Resources without a quota do not count."""
+        """Return whether `times` more tasks of this shape stay within `quota`. Resources without a quota are unlimited."""
         more = dict(shape.totals)
         return all(self.used.get(name, 0) + times * more.get(name, 0) <= amount for name, amount in quota.items())
 
 
 class QueueTree:
-    """All queues. A tree without any has one, "default"."""
+    """All queues and their usage. If none are given, there is one called "default"."""
 
     def __init__(self, queues: Sequence[Queue]) -> None:
         self.capacity: dict[str, int] = {}
@@ -58,7 +59,7 @@ class QueueTree:
             (parent.children if parent else self.roots).append(share)
 
     def check(self, job: Job) -> None:
-        """InputError: its queue is none, or has queues below it (only the lowest hold jobs)."""
+        """Raise InputError unless the job's queue exists and is a leaf."""
         share = self.shares.get(job.queue)
         if share is None:
             raise InputError(f"job {job.name}: no queue {job.queue}; there are {', '.join(self.shares)}")
@@ -68,19 +69,19 @@ class QueueTree:
             )
 
     def adjust_capacity(self, node: Node, sign: int) -> None:
-        """A node more (`sign` 1) or less (-1)."""
+        """Add (`sign` 1) or subtract (`sign` -1) a node's resources from the total capacity."""
         for name, amount in [*node.amounts.items(), (GPU, node.gpus * 1_000)]:
             self.capacity[name] = self.capacity.get(name, 0) + sign * amount
 
     def charge(self, queue: str, shape: TaskShape, sign: int) -> None:
-        """A task of this shape runs (`sign` 1) or stops (-1) for the queue."""
+        """Add (`sign` 1) or subtract (`sign` -1) a task's resources from the usage of the queue and its ancestors."""
         for share in self.ancestry(queue):
             for name, amount in shape.totals:
                 share.used[name] = share.used.get(name, 0) + sign * amount
                 assert share.used[name] >= 0
 
     def ancestry(self, queue: str) -> list[QueueShare]:
-        """The queue and those above it, from below."""
+        """Return the queue followed by its ancestors."""
         ancestry = []
         at: QueueShare | None = self.shares[queue]
         while at is not None:
@@ -90,21 +91,20 @@ class QueueTree:
 
     @staticmethod
     def within_guarantee(share: QueueShare, shape: TaskShape, times: int) -> bool:
-        """Whether so many tasks more are within the queue's guarantee; tasks that use nothing of it are not guaranteed
-        anything."""
+        """Return whether `times` more tasks stay within the queue's guarantee. They must use some guaranteed resource."""
         quota = share.queue.guaranteed
         return any(name in quota for name, _ in shape.totals) and share.within(quota, shape, times)
 
     def over_limit(self, queue: str, shape: TaskShape, times: int) -> QueueShare | None:
-        """The first queue from below whose limit so many tasks more would pass."""
+        """Return the nearest queue or ancestor whose limit `times` more tasks would exceed, or None."""
         return next((share for share in self.ancestry(queue) if not share.within(share.queue.limit, shape, times)), None)
 
     def guaranteed(self, queue: str, shape: TaskShape, times: int = 1) -> bool:
-        """Whether so many tasks more (or fewer, below 0) stay within a guarantee of the queue or of one above it."""
+        """Return whether `times` more tasks, or fewer if negative, stay within a guarantee of the queue or an ancestor."""
         return any(self.within_guarantee(share, shape, times) for share in self.ancestry(queue))
 
     def next(self, heads: Mapping[str, TaskShape]) -> str:
-        """The queue to serve next among those with a head, given their heads' shapes."""
+        """Return the queue to serve next. `heads` maps each queue with pending jobs to the shape of its first job."""
         assert heads, "ask only when somebody waits"
         if len(heads) == 1:
             return next(iter(heads))

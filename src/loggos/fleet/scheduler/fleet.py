@@ -1,11 +1,9 @@
-"""The state of a fleet: its nodes, its jobs, and what runs where. Events change it, and the decisions that are carried out.
+"""The state of a fleet: its nodes, its jobs and their placements. Events and applied decisions change it.
 
-Rules:
-- Nothing runs that does not fit: `place` asserts it. Every task is pending, running or ended, never two of these.
-- Nodes are numbered; a number is free again when its node left, so that numbers stay small. Order by number is the order of
-  joining.
-- Whoever keeps something per node (candidates.py) reads `changes_since`, and starts anew when it says so.
-- It decides nothing.
+- Every running task fits on its node, which `place` asserts. Each task is exactly one of pending, running and ended.
+- Nodes are numbered in the order of joining. The number of a node that left is reused, so numbers stay small.
+- Caches of per-node data (candidates.py) follow `changes_since`, and are rebuilt when it returns None.
+- This module makes no decisions.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ from loggos.fleet.scheduler.specs import (
 
 
 class RunningTask(NamedTuple):
-    """A task that runs, on which bin and since when."""
+    """The node, devices and start time of a running task."""
 
     node_state: NodeState
     devices: Devices
@@ -43,7 +41,7 @@ class RunningTask(NamedTuple):
 
 
 class JobState:
-    """A job and what has become of its tasks. `down`: those that wait because they were interrupted."""
+    """A job and the states of its tasks. `down` holds the tasks that are pending because they were interrupted."""
 
     __slots__ = ("_domain_counts", "arrival", "down", "job", "pending", "running", "shape")
 
@@ -58,11 +56,11 @@ class JobState:
 
     @property
     def rank(self) -> tuple[int, int]:
-        """Its place among all jobs: higher priority first, then first come."""
+        """The job's sort key: higher priority first, then earlier submission."""
         return -self.job.priority, self.arrival
 
     def disruptions_allowed(self) -> int:
-        """How many more of its tasks may be interrupted now; a gang is all or nothing."""
+        """Return how many more of its tasks the disruption budget allows to interrupt. For a gang that is all or none."""
         if self.job.disruptions is None:
             return len(self.running)
         if self.job.gang:
@@ -70,15 +68,18 @@ class JobState:
         return max(0, min(len(self.running), self.job.disruptions - len(self.down)))
 
     def gang_size(self) -> int:
-        """How many of its tasks must run for any to run: what was asked, or all that have not ended."""
+        """Return how many tasks must run together: the requested gang size, or all unfinished tasks if they are fewer."""
         return min(self.job.gang, len(self.running) + len(self.pending))
 
     def batch_size(self) -> int:
-        """How many of its tasks must be placed together next: 1, or what its gang lacks."""
+        """Return how many tasks must be placed together next: the number missing from its gang, and at least 1."""
         return max(1, self.gang_size() - len(self.running))
 
     def domain_counts(self, key: str) -> dict[str, int]:
-        """How many of its tasks run in each domain of the label `key` ("": on each node); kept up from the first question on."""
+        """Return the number of running tasks in each domain of the label `key`, or on each node if `key` is "".
+
+        The counts are maintained incrementally after the first call.
+        """
         counts = self._domain_counts.get(key)
         if counts is None:
             counts = self._domain_counts[key] = {}
@@ -87,23 +88,25 @@ class JobState:
         return counts
 
     def count(self, node_state: NodeState, sign: int) -> None:
+        """Update the domain counts for a task that starts (`sign` 1) or stops (`sign` -1) on this node."""
         for key, counts in self._domain_counts.items():
             count_in(counts, node_state, key, sign)
 
 
 def domain(node_state: NodeState, key: str) -> str | None:
-    """The domain of the label `key` that a node is in; "" makes each node its own. None: in none."""
+    """Return the node's topology domain for the label `key`, or None without that label. With "", it is the node's name."""
     return node_state.node.labels.get(key) if key else node_state.node.name
 
 
 def count_in(counts: dict[str, int], node_state: NodeState, key: str, sign: int) -> None:
+    """Add `sign` to the count of the node's domain, if it has one."""
     where = domain(node_state, key)
     if where is not None:
         counts[where] = counts.get(where, 0) + sign
 
 
 class Fleet:
-    """Nodes, jobs and placements; see the module's rules."""
+    """All nodes, jobs and placements."""
 
     def __init__(self, queues: Sequence[Queue] = ()) -> None:
         self.node_states: list[NodeState | None] = []
@@ -112,13 +115,13 @@ class Fleet:
         self.waiting: dict[str, JobState] = {}  # the jobs with pending tasks
         self.queues = QueueTree(queues)
         self.resources: dict[str, int] = {}  # name → index
-        self.scale: list[int] = []  # by index: the largest amount on any node so far, at least 1
+        self.scale: list[int] = []  # by resource index: the largest capacity of any node so far, at least 1
         self.devices_max = 1
-        self.epoch = 0  # new when costs on all nodes are to be asked again
-        self.nodes_seen = 0  # new when a node joined, left, or opened
-        self.anti_affinity: dict[str, dict[Affinity, None]] = {}  # job → what others that keep away from it ask of it in turn
-        self.freed = 0  # how often something became free: what did not fit may fit now
-        self.running_at: dict[int, int] = {}  # priority → how many tasks of it run that may be preempted
+        self.epoch = 0  # increases when all nodes must be scored again
+        self.nodes_seen = 0  # increases when a node joins, leaves, opens or closes
+        self.anti_affinity: dict[str, dict[Affinity, None]] = {}  # job → the mirror images of other jobs' rules against it
+        self.freed = 0  # increases when resources become free, so that unschedulable shapes are retried
+        self.running_at: dict[int, int] = {}  # priority → the number of running preemptible tasks
         self.tasks_seen = 0
         self._shapes: dict[object, TaskShape] = {}
         self._kinds: dict[object, int] = {}
@@ -128,15 +131,15 @@ class Fleet:
         self._version = 0
         self._arrivals = 0
 
-    # --- what it knows ---------------------------------------------------------------------------------------------------
+    # --- queries ----------------------------------------------------------------------------------------------------------------
     def nodes(self) -> Iterator[NodeState]:
-        """The bins of all nodes, by number."""
+        """Iterate over the states of all nodes, by number."""
         return (node_state for node_state in self.node_states if node_state is not None)
 
     def shape(
         self, request: ResourceRequest, constraints: tuple[Constraint, ...] = (), tolerates: tuple[str, ...] = ()
     ) -> TaskShape:
-        """The shape of such tasks; the same object for equal demands."""
+        """Return the shape for these requirements. Equal requirements get the same object."""
         totals = tuple(request.totals().items())
         key = (totals, request.gpus, request.gpu_milli, constraints, tolerates)
         shape = self._shapes.get(key)
@@ -148,17 +151,18 @@ class Fleet:
         return shape
 
     def changes_since(self, cursor: int) -> Sequence[int] | None:
-        """Numbers of the bins that changed since; None: too many to say."""
+        """Return the numbers of the nodes that changed since `cursor`, or None if that history was discarded."""
         start = cursor - self._forgotten
         return None if start < 0 else self._changes[start:]
 
     @property
     def cursor(self) -> int:
+        """The current position in the change history, for `changes_since`."""
         return self._forgotten + len(self._changes)
 
     # --- events ----------------------------------------------------------------------------------------------------------
     def apply(self, event: events.Event) -> None:
-        """Let it happen. InputError: it cannot have (an unknown name, one that is taken); nothing has changed then."""
+        """Apply an event. Raises InputError, and changes nothing, if it is invalid, as with an unknown name."""
         match event:
             case events.NodeJoined():
                 self._join(event.node)
@@ -174,6 +178,7 @@ class Fleet:
                 self._end(event.task)
 
     def job(self, name: str) -> JobState:
+        """Return the state of a job. Raises InputError if it does not exist."""
         if name not in self.jobs:
             raise InputError(f"no job {name}: it was never submitted, or is over")
         return self.jobs[name]
@@ -208,7 +213,7 @@ class Fleet:
     def _leave(self, node_state: NodeState) -> None:
         for task in list(node_state.tasks):
             state = self.jobs[task.job]
-            if task.number in state.running:  # a gang's eviction below may have taken it
+            if task.number in state.running:  # it may have been evicted with its gang
                 self.evict(task)
                 if 0 < len(state.running) < state.gang_size():
                     for number in sorted(state.running):
@@ -258,9 +263,9 @@ class Fleet:
         if not state.running and not state.pending:
             self._forget(state.job)
 
-    # --- decisions carried out ---------------------------------------------------------------------------------------------
+    # --- applying decisions -----------------------------------------------------------------------------------------------------
     def place(self, task: TaskId, node_state: NodeState, devices: Devices, now_s: float) -> None:
-        """The task runs there from now on. It was pending, and fits."""
+        """Start a pending task on a node, where it must fit."""
         state = self.jobs[task.job]
         if state.pending[0] == task.number:
             heapq.heappop(state.pending)
@@ -278,7 +283,7 @@ class Fleet:
         self.queues.charge(state.job.queue, state.shape, 1)
 
     def evict(self, task: TaskId, undo: bool = False) -> None:
-        """The task is pending again. `undo`: as if it had never run, rather than interrupted."""
+        """Make a running task pending again. With `undo`, this does not count as a disruption."""
         state = self.jobs[task.job]
         self._release(task)
         heapq.heappush(state.pending, task.number)
@@ -313,7 +318,7 @@ class Fleet:
         return self._kinds.setdefault(alike, len(self._kinds))
 
     def _index(self, name: str) -> int:
-        """The index of a resource; a name that is new becomes one of which no node has any."""
+        """Return the index of a resource. An unknown resource is added, with a capacity of 0 on all nodes."""
         index = self.resources.get(name)
         if index is None:
             index = self.resources[name] = len(self.resources)
@@ -325,4 +330,5 @@ class Fleet:
 
 
 def placement_of(running: RunningTask) -> Placement:
+    """Return the placement of a running task."""
     return Placement(running.node_state.node.name, running.devices)

@@ -1,4 +1,4 @@
-"""All or nothing: placements and evictions that are tried one after the other, and kept or undone together."""
+"""Gang scheduling: placements and evictions are applied one at a time, and then kept or rolled back together."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from loggos.fleet.scheduler.specs import TaskId
 
 
 class UndoEntry(NamedTuple):
-    """One thing that was done, and what is needed to undo it."""
+    """One applied change, with what is needed to undo it."""
 
     task: TaskId
-    stopped: RunningTask | None  # what ran before, if this was an eviction
+    stopped: RunningTask | None  # the previous placement, if the change was an eviction
     was_down: bool
 
 
 class GangTrial:
-    """Changes to a fleet that may be taken back. `decisions` is what they amount to."""
+    """Tentative changes to a fleet. The caller collects the matching `decisions`."""
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
@@ -28,15 +28,17 @@ class GangTrial:
         self._freed = fleet.freed
 
     def place(self, task: TaskId, node_state: NodeState, devices: Devices, now_s: float) -> None:
+        """Tentatively start a task."""
         self._undo_log.append(UndoEntry(task, None, task.number in self.fleet.jobs[task.job].down))
         self.fleet.place(task, node_state, devices, now_s)
 
     def evict(self, task: TaskId) -> None:
+        """Tentatively evict a task."""
         self._undo_log.append(UndoEntry(task, self.fleet.jobs[task.job].running[task.number], False))
         self.fleet.evict(task)
 
     def undo(self) -> None:
-        """As if nothing had been tried."""
+        """Roll back all changes, and discard the decisions."""
         for task, stopped, was_down in reversed(self._undo_log):
             if stopped is None:
                 self.fleet.evict(task, undo=True)

@@ -1,9 +1,8 @@
-"""What is free on one node, and the arithmetic of taking and giving back. A fleet is a list of bins.
+"""The free resources of one node, and the arithmetic of allocating and releasing them.
 
-Rules:
-- `free` and `devices` are tuples that are replaced, never changed: whoever holds one may compare it later.
-- A device that is partly taken is no whole one: a request for whole devices takes only those with all 1,000 milli free.
-- `version` is new after every change, and no two bins of a fleet ever have the same one.
+- Free resources are immutable tuples, so a caller can keep one and compare it later.
+- A request for whole GPUs takes only devices with all 1,000 milli free.
+- `version` changes with every modification, and is unique across all nodes of a fleet.
 """
 
 from __future__ import annotations
@@ -13,22 +12,21 @@ from typing import Final, NamedTuple
 from loggos.fleet.scheduler.shapes import TaskShape
 from loggos.fleet.scheduler.specs import DEVICE_MILLI, Node, TaskId
 
-Amounts = tuple[int, ...]  # by index of the resource
-Devices = tuple[int, ...]  # milli free on each device; or, as a choice, numbers of devices
+Amounts = tuple[int, ...]  # indexed by resource
+Devices = tuple[int, ...]  # the free milli of each device or, in a placement, device numbers
 
 NO_DEVICE: Final[tuple[Devices, ...]] = ((),)
 NO_OPTION: Final[tuple[Devices, ...]] = ()
 
 
 class FreeResources(NamedTuple):
-    """What is free on a node."""
+    """The unallocated resources and GPU shares of a node."""
 
     amounts: Amounts
     devices: Devices
 
     def device_options(self, shape: TaskShape) -> tuple[Devices, ...]:
-        """The choices of devices with which a task of this shape fits, none of them alike, the fullest device first; () if it
-        does not fit."""
+        """Return the distinct choices of devices with which a task of this shape fits, fullest first, or () if it does not."""
         amounts, devices = self
         for index, amount in shape.needs:
             if amounts[index] < amount:
@@ -42,11 +40,11 @@ class FreeResources(NamedTuple):
         return (tuple(whole[: shape.gpus]),) if len(whole) >= shape.gpus else NO_OPTION
 
     def minus(self, shape: TaskShape, chosen: Devices) -> FreeResources:
-        """What is left when a task of this shape takes those devices."""
+        """Return what remains after a task of this shape takes the `chosen` devices."""
         return self._adjusted(shape, chosen, -1)
 
     def plus(self, shape: TaskShape, chosen: Devices) -> FreeResources:
-        """What is free when a task of this shape gives them back."""
+        """Return what is free after a task of this shape releases the `chosen` devices."""
         return self._adjusted(shape, chosen, 1)
 
     def _adjusted(self, shape: TaskShape, chosen: Devices, sign: int) -> FreeResources:
@@ -61,7 +59,7 @@ class FreeResources(NamedTuple):
         return FreeResources(tuple(amounts), tuple(devices))
 
     def fits(self, shape: TaskShape, chosen: Devices) -> bool:
-        """Whether a task of this shape fits with exactly those devices."""
+        """Return whether a task of this shape fits on exactly the `chosen` devices."""
         amounts, devices = self
         return all(amounts[index] >= amount for index, amount in shape.needs) and all(
             devices[number] >= shape.gpu_milli for number in chosen
@@ -69,8 +67,10 @@ class FreeResources(NamedTuple):
 
 
 class NodeState:
-    """A node with what is free on it and the tasks that it runs. Changed by its fleet only. Nodes of one `kind` are alike in
-    all but their names and what is free on them."""
+    """A node with its free resources and running tasks. Only its `Fleet` modifies it.
+
+    Nodes of the same `kind` have equal capacities, labels and taints.
+    """
 
     __slots__ = ("capacity", "free", "kind", "node", "number", "tasks", "version")
 
@@ -84,12 +84,14 @@ class NodeState:
         self.version = version
 
     def add_task(self, task: TaskId, shape: TaskShape, chosen: Devices, version: int) -> None:
+        """Allocate resources to a task, which must fit."""
         assert task not in self.tasks and self.free.fits(shape, chosen), f"{task} does not fit {self.node.name}"
         self.free = self.free.minus(shape, chosen)
         self.tasks[task] = chosen
         self.version = version
 
     def remove_task(self, task: TaskId, shape: TaskShape, version: int) -> None:
+        """Release the resources of a task."""
         self.free = self.free.plus(shape, self.tasks.pop(task))
         assert all(free <= whole for free, whole in zip(self.free.amounts, self.capacity.amounts, strict=True))
         self.version = version

@@ -1,6 +1,6 @@
-"""What is decided, and why: the typed decisions of a plan, in the order in which they are carried out.
+"""The scheduler's output: decisions in the order in which they must be applied.
 
-Every decision carries its reason as data; `str` of it is one sentence for people.
+Each decision carries its reason as data, and its `str` is a sentence for people.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from loggos.fleet.scheduler.specs import Placement, TaskId
 
 
 class RunnerUp(NamedTuple):
-    """A place that was possible, and dearer."""
+    """A feasible node that was not chosen, with its cost."""
 
     node: str
     cost: float
@@ -20,7 +20,7 @@ class RunnerUp(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """A task starts. Why here: `score` made it `cost`, the least of all; `runners_up` are the next best nodes."""
+    """A task starts at the placement with the lowest `cost` under `score`. `runners_up` are the next best nodes."""
 
     task: TaskId
     placement: Placement
@@ -37,8 +37,7 @@ class Placed:
 
 @dataclass(frozen=True, slots=True)
 class Evicted:
-    """A task stops, and waits again, because a job of higher priority takes its place. `together`: how many had to go for
-    that."""
+    """A task is preempted by a job of higher priority, and becomes pending. `together` is the number of victims in all."""
 
     task: TaskId
     placement: Placement
@@ -54,7 +53,7 @@ class Evicted:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """A task stops at one node and starts at another. `gain`: by how much that lowers the potential; None: its node is closed."""
+    """A task restarts on another node. `gain` is the decrease of the score's potential, or None if its node is closed."""
 
     task: TaskId
     origin: Placement
@@ -68,8 +67,11 @@ class Moved:
 
 @dataclass(frozen=True, slots=True)
 class Reserved:
-    """What is promised to the first job that does not fit: its next `tasks` tasks start by `start_s` at these nodes, if
-    nothing runs longer than its run time says. Nobody of its priority or below may delay that."""
+    """The backfill reservation for the first job that does not fit.
+
+    Its next `tasks` tasks start on `nodes` by `start_s`, unless a task exceeds its run time. No job of equal or lower priority
+    may delay that.
+    """
 
     job: str
     tasks: int
@@ -81,8 +83,10 @@ class Reserved:
 
 
 class FilterFailure(NamedTuple):
-    """A test that nodes fail. `least_short`: how much the nearest of them lacks, where the test is about an amount, and
-    `node` which that is; `only`: how many fail nothing but this."""
+    """A filter (`test`) and the number of `nodes` that fail it. `only` counts those that fail no other filter.
+
+    For a filter on a resource amount, `node` is the node that comes closest, and `least_short` is the amount that it lacks.
+    """
 
     test: str
     nodes: int
@@ -97,8 +101,7 @@ class FilterFailure(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PendingReason:
-    """Why something waits. `failures`: most nodes first; a node counts under every test that it fails. `remedy`: what would
-    help."""
+    """Why a job is pending. `failures` lists the filters that exclude the most nodes first, and `remedy` suggests a fix."""
 
     summary: str
     nodes: int = 0
@@ -112,8 +115,11 @@ class PendingReason:
 
 @dataclass(frozen=True, slots=True)
 class Pending:
-    """So many tasks of a job wait, and why: said in the round in which it begins to wait, None later (ask Scheduler.why_pending)
-    and where the policy wants no explanations."""
+    """A job with `tasks` pending tasks.
+
+    `why` is set only in the round in which the job starts to wait, and only if the policy enables explanations. Later, call
+    `Scheduler.why_pending`.
+    """
 
     job: str
     tasks: int
@@ -128,7 +134,7 @@ Decision = Placed | Evicted | Moved
 
 @dataclass(frozen=True, slots=True)
 class SchedulingPlan:
-    """One round's outcome: decisions in order, what is promised, and what waits."""
+    """The result of one round: the decisions in order, the pending jobs, and the backfill reservation."""
 
     decisions: tuple[Decision, ...]
     pending: tuple[Pending, ...] = ()
@@ -136,12 +142,15 @@ class SchedulingPlan:
 
     @property
     def placed(self) -> tuple[Placed, ...]:
+        """The decisions that start a task."""
         return tuple(decision for decision in self.decisions if isinstance(decision, Placed))
 
     @property
     def evicted(self) -> tuple[Evicted, ...]:
+        """The decisions that preempt a task."""
         return tuple(decision for decision in self.decisions if isinstance(decision, Evicted))
 
     @property
     def moved(self) -> tuple[Moved, ...]:
+        """The decisions that move a task."""
         return tuple(decision for decision in self.decisions if isinstance(decision, Moved))

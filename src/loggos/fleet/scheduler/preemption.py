@@ -1,12 +1,10 @@
-"""Preemption: the fewest tasks whose leaving makes room for one of higher priority.
+"""Preemption: selects the fewest victims whose eviction lets a task of higher priority fit.
 
-Rules:
-- Only tasks of lower priority that may be preempted; a gang goes whole, wherever its tasks are, and counts as that many.
-- Never more of a job than it may lose, never a queue below its guarantee for the sake of another queue, never more per round than
-  the budget.
-- Fewest tasks first, then those of the lowest priority, then those that started last, then the node that joined first.
-- Exact for up to FLEET_VICTIM_SETS_MAX sets on each of FLEET_VICTIM_NODES_MAX nodes; a greedy choice without superfluous
-  victims beyond that.
+- Victims are preemptible tasks of lower priority. A gang is evicted whole, from all nodes, and counts with its full size.
+- Evictions respect each job's disruption budget and the round's budget, and never take another queue below its guarantee.
+- The best set has the fewest tasks, then the lowest priority, then the latest starts, then the lowest node number.
+- The search is exact for up to FLEET_VICTIM_SETS_MAX sets on each of FLEET_VICTIM_NODES_MAX nodes. Beyond that number of sets it
+  is greedy, but still has no unnecessary victims.
 """
 
 from __future__ import annotations
@@ -24,17 +22,17 @@ from loggos.fleet.scheduler.specs import TaskId
 
 
 class EvictionUnit(NamedTuple):
-    """What leaves together, as seen from one node: a task, or a gang with all its tasks."""
+    """Tasks that can only be evicted together: one task or a whole gang. `here` are those on the node under consideration."""
 
     size: int
     priority: int
-    newest: float  # minus the time of its start
+    newest: float  # the negated start time, so that the newest sorts first
     tasks: tuple[TaskId, ...]
     here: tuple[TaskId, ...]
 
 
 class Victims(NamedTuple):
-    """Who leaves which node. Smaller is better."""
+    """A set of victims for the node `number`, ordered best first."""
 
     size: int
     priority: int
@@ -44,8 +42,10 @@ class Victims(NamedTuple):
 
 
 class EvictableNodes:
-    """The nodes on which tasks of a shape would fit if all went that their priority may evict, budgets aside: where to look at
-    all. Like a list of candidates, it looks again only at nodes that changed."""
+    """The nodes on which a shape would fit if all preemptible tasks of lower priority were evicted, ignoring budgets.
+
+    Like a `CandidateHeap`, it re-examines only the nodes that changed.
+    """
 
     def __init__(self, fleet: Fleet, shape: TaskShape, priority: int) -> None:
         self.fleet, self.shape, self.priority = fleet, shape, priority
@@ -53,7 +53,7 @@ class EvictableNodes:
         self._cursor = -1
 
     def bins(self) -> list[NodeState]:
-        """By number."""
+        """Return the nodes, ordered by number."""
         changed = self.fleet.changes_since(self._cursor)
         if changed is None:
             self._eligible.clear()
@@ -81,8 +81,10 @@ class EvictableNodes:
 def select_victims(
     fleet: Fleet, state: JobState, accept: NodeFilter | None, budget: int, where: Sequence[NodeState]
 ) -> Victims | None:
-    """Who must go for the job's next task, at most `budget` of them; None if nobody may, or it would not help. `where`: the nodes
-    that an Evictable of its shape and priority names."""
+    """Return the best set of at most `budget` victims for the job's next task, or None if no permitted set is enough.
+
+    `where` are the nodes to search, from the `EvictableNodes` of the job's shape and priority.
+    """
     options = []
     for node_state in where:
         units = sorted(_units(fleet, state, node_state, budget), key=lambda unit: unit[:3])
@@ -100,7 +102,7 @@ def select_victims(
 
 
 def _units(fleet: Fleet, state: JobState, node_state: NodeState, budget: int) -> Iterator[EvictionUnit]:
-    """What may leave this node for the job's sake, each by itself."""
+    """Yield the units on this node that the job could evict individually."""
     gangs: dict[str, None] = {}
     for task in node_state.tasks:
         other = fleet.jobs[task.job]
@@ -118,7 +120,7 @@ def _units(fleet: Fleet, state: JobState, node_state: NodeState, budget: int) ->
 
 
 def _permitted(fleet: Fleet, state: JobState, units: Sequence[EvictionUnit]) -> bool:
-    """Whether their jobs and queues may lose them all together."""
+    """Return whether disruption budgets and queue guarantees allow evicting all these units together."""
     lost: dict[str, int] = {}
     for unit in units:
         lost[unit.tasks[0].job] = lost.get(unit.tasks[0].job, 0) + unit.size
@@ -131,7 +133,7 @@ def _above_guarantee(fleet: Fleet, state: JobState, victim: str, count: int) -> 
     other = fleet.jobs[victim]
     if other.job.queue == state.job.queue:
         return True
-    # what is within a guarantee before it leaves is protected
+    # Usage within a queue's guarantee is protected.
     return not fleet.queues.guaranteed(other.job.queue, other.shape, 1 - count)
 
 
@@ -146,13 +148,13 @@ def _free_after_eviction(fleet: Fleet, node_state: NodeState, units: Sequence[Ev
 def _fits(
     fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None
 ) -> Devices | None:
-    """The devices on which the job's next task fits once these have left, as (); or None."""
+    """Return the devices on which the job's next task fits after these evictions, () if it needs none, or None."""
     options = _free_after_eviction(fleet, node_state, units).device_options(state.shape)
     return next((devices for devices in options if accept is None or accept(node_state, devices)), None)
 
 
 def _victims_lower_bound(fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit]) -> int:
-    """No fewer tasks than this can make room: for each resource, as many of its largest holders as cover what is short."""
+    """Return a lower bound on the number of victims: for each resource, how many of its largest users cover the shortage."""
     fewest = min(unit.size for unit in units)
     tasks = [task for unit in units for task in unit.here]
     for index, amount in state.shape.needs:
@@ -171,7 +173,7 @@ def _victims_lower_bound(fleet: Fleet, state: JobState, node_state: NodeState, u
 def _smallest_victim_set(
     fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None, at_most: int
 ) -> Victims | None:
-    """The best set on this node of at most that many tasks."""
+    """Return the best set of at most `at_most` victims on this node, or None."""
     best: Victims | None = None
     tried = 0
     for count in range(1, len(units) + 1):
@@ -192,7 +194,7 @@ def _smallest_victim_set(
 def _greedy(
     fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None, at_most: int
 ) -> Victims | None:
-    """Lowest priority first until there is room; then whoever turns out not to be needed stays, highest priority first."""
+    """Add victims from the lowest priority up until the task fits. Then spare the unnecessary ones, highest priority first."""
     chosen: list[EvictionUnit] = []
     for unit in sorted(units, key=lambda unit: (unit.priority, unit.size, unit.newest)):
         if _permitted(fleet, state, [*chosen, unit]):

@@ -1,8 +1,8 @@
-"""Moves under a disruption budget: off closed nodes first, then wherever the potential falls.
+"""Rebalancing: first drains closed nodes, then makes the moves that lower the score's potential.
 
-Every move but those off closed nodes lowers the sum of the nodes' potentials by at least `gain_min`, and no move goes to a
-closed node: so repeated rounds come to an end. A move interrupts its task: it counts against the job's `disruptions`,
-together with tasks that are down already. Gangs are not moved.
+Every move from an open node lowers the total potential by at least `gain_min`, and no task moves to a closed node. So repeated
+rounds terminate. A move interrupts its task, and counts against the job's `disruptions` together with the tasks that are already
+down. Gangs are not moved.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from loggos.fleet.scheduler.topology import Topology
 
 
 class MoveCandidate(NamedTuple):
-    """A task that may move; smaller goes first. `relief`: minus what its leaving lowers its node's potential by."""
+    """A task that could move, ordered most urgent first. `relief` is the negated drop in its node's potential."""
 
     stays: bool
     relief: float
@@ -33,7 +33,7 @@ class MoveCandidate(NamedTuple):
 def rebalance(
     fleet: Fleet, topology: Topology, score: Potential, now_s: float, moves_max: int, gain_min: float
 ) -> Iterator[Moved]:
-    """Make up to `moves_max` moves, each worth `gain_min` > 0."""
+    """Apply and yield up to `moves_max` moves. `gain_min` must be positive."""
     assert gain_min > 0, "or it would not come to an end"
     score.prepare(fleet)
     lists: dict[TaskShape, CandidateHeap] = {}
@@ -63,7 +63,7 @@ def _move_candidates(fleet: Fleet, score: Potential) -> Iterator[MoveCandidate]:
 
 
 def _relief(score: Potential, node_state: NodeState, shape: TaskShape, devices: Devices) -> float:
-    """By how much the node's potential falls when such a task leaves it."""
+    """Return how much the node's potential falls when a task of this shape leaves it."""
     return score.potential(node_state, node_state.free) - score.potential(node_state, node_state.free.plus(shape, devices))
 
 
@@ -71,7 +71,7 @@ def _try_move(
     fleet: Fleet, topology: Topology, score: Potential, candidates: CandidateHeap, state: JobState, task: TaskId, now_s: float,
     gain_min: float,
 ) -> Moved | None:  # fmt: skip
-    """Move the task where it is cheapest if that is worth it; otherwise nothing has changed."""
+    """Move the task to the best other node if that gains enough. Otherwise change nothing and return None."""
     running = state.running[task.number]
     origin = running.node_state
     relief = _relief(score, origin, state.shape, running.devices)

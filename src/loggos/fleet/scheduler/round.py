@@ -1,11 +1,11 @@
-"""One round of scheduling: who is served in which order, and what is tried for each.
+"""One scheduling round. It places one task or one gang at a time:
 
-1. Priorities first, then the queues by their dominant shares (fairness.py), then first come, first served; one task, or
-   one gang, at a time. Whoever holds a promise goes first among its priority.
-2. A queue's limit keeps a job back.
-3. The cheapest place that its shape, its topology and the promise allow.
-4. Otherwise the fewest tasks of lower priority make room.
-5. Otherwise the first such job is promised the earliest start that can be (backfill.py), and is out of this round.
+1. Choose the next job by priority, then by its queue's dominant share (fairness.py), then by submission. The holder of the
+   backfill reservation goes first within its priority.
+2. If the job would exceed a queue's limit, leave it pending.
+3. Place it on the lowest-cost node that its shape, its topology rules and the reservation allow.
+4. Otherwise preempt the fewest tasks of lower priority.
+5. Otherwise leave it pending for this round. The first such job gets the backfill reservation (backfill.py).
 """
 
 from __future__ import annotations
@@ -35,54 +35,60 @@ FOREVER = float("inf")
 
 
 class SchedulerCache:
-    """What one round leaves to the next: candidates and evictable nodes per shape, the promise, who was told why it waits, and
-    which shapes had no room anywhere, so that they are not tried again until something became free."""
+    """The state that is kept between rounds.
+
+    It holds the candidate and evictable nodes of each shape, the reservation, the jobs that were already explained, and the
+    shapes that fit nowhere. Those are not tried again until resources become free.
+    """
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
         self.reservation: BackfillReservation | None = None
-        self.explained: dict[str, None] = {}  # jobs that wait, and whose reason was in a plan
-        self._candidates: dict[int, CandidateHeap] = {}  # by the shape's number
-        self._evictable: dict[tuple[int, int], EvictableNodes] = {}  # by that and the priority
+        self.explained: dict[str, None] = {}  # the pending jobs whose reason was already in a plan
+        self._candidates: dict[int, CandidateHeap] = {}  # by shape number
+        self._evictable: dict[tuple[int, int], EvictableNodes] = {}  # by shape number and priority
         self._unschedulable: dict[int, int] = {}
 
     def forget_candidates(self) -> None:
-        """The score is another one."""
+        """Drop all candidate heaps, because the score has changed."""
         self._candidates.clear()
 
     def candidates(self, shape: TaskShape, score: Score) -> CandidateHeap:
-        """The places for tasks of this shape."""
+        """Return the candidate nodes for this shape."""
         found = self._candidates.get(shape.number)
         if found is None:
             found = self._candidates[shape.number] = CandidateHeap(self.fleet, shape, score)
         return found
 
     def evictable(self, shape: TaskShape, priority: int) -> EvictableNodes:
+        """Return the nodes on which preemption could make this shape fit."""
         key = (shape.number, priority)
         if key not in self._evictable:
             self._evictable[key] = EvictableNodes(self.fleet, shape, priority)
         return self._evictable[key]
 
     def is_unschedulable(self, fleet: Fleet, shape: TaskShape) -> bool:
+        """Return whether this shape fit on no node, and nothing has become free since."""
         return self._unschedulable.get(shape.number) == fleet.freed
 
     def mark_unschedulable(self, fleet: Fleet, shape: TaskShape) -> None:
+        """Record that this shape currently fits on no node."""
         self._unschedulable[shape.number] = fleet.freed
 
 
 class JobOrder:
-    """Who is served next: jobs by priority, queue and arrival. A job that was blocked is not asked again."""
+    """The order in which jobs are served in one round: by priority, queue and submission. `first` leads its priority."""
 
     def __init__(self, fleet: Fleet, first: JobState | None) -> None:
         self.fleet, self.first = fleet, first
         self._bands: dict[int, dict[str, deque[JobState]]] = {}
-        self._priorities: list[int] = []  # the bands that exist, highest first, negated
+        self._priorities: list[int] = []  # the priorities in `_bands`, negated so that the highest is first
         self._known: dict[str, None] = {}
         for state in sorted(fleet.waiting.values(), key=lambda state: state.arrival):
             self.add(state)
 
     def add(self, state: JobState) -> None:
-        """It waits too; one that was evicted goes where it would have been."""
+        """Add a pending job unless it was already added. An evicted job returns to its original position."""
         if state.job.name in self._known:
             return
         self._known[state.job.name] = None
@@ -96,6 +102,7 @@ class JobOrder:
         line.insert(index, state)
 
     def next(self) -> JobState | None:
+        """Return the job to serve next, or None if there is none."""
         while self._priorities:
             band = self._bands[-self._priorities[0]]
             if not band:
@@ -109,13 +116,13 @@ class JobOrder:
         return None
 
     def served(self, state: JobState) -> None:
-        """One of its turns is over."""
+        """Record a successful placement, and remove the job if it has no more pending tasks."""
         if not state.pending:
             self.block(state)
             del self._known[state.job.name]
 
     def block(self, state: JobState) -> None:
-        """It is out of this round."""
+        """Remove the job for the rest of this round."""
         if state is self.first:
             self.first = None
         band = self._bands[state.job.priority]
@@ -129,7 +136,7 @@ class JobOrder:
 
 
 class SchedulingRound:
-    """State of one round."""
+    """The state of one scheduling round."""
 
     def __init__(
         self, fleet: Fleet, topology: Topology, policy: SchedulingPolicy, score: Score, cache: SchedulerCache, now_s: float
@@ -149,6 +156,7 @@ class SchedulingRound:
         self._explained: dict[str, None] = {}
 
     def run(self) -> SchedulingPlan:
+        """Schedule all pending jobs that can start, and return the plan."""
         while (state := self.order.next()) is not None:
             if self._schedule(state):
                 self.order.served(state)
@@ -158,7 +166,7 @@ class SchedulingRound:
         return SchedulingPlan(tuple(self.decisions), tuple(self.pending), self.reserved)
 
     def _schedule(self, state: JobState) -> bool:
-        """Start the job's next task or gang; False: it waits, and why is noted."""
+        """Start the job's next task or gang. Return False, and record the reason, if it stays pending."""
         wanted = state.batch_size()
         over = self.fleet.queues.over_limit(state.job.queue, state.shape, wanted)
         if over is not None:
@@ -175,9 +183,9 @@ class SchedulingRound:
         self._commit(state, trial)
         return True
 
-    # --- a place ---------------------------------------------------------------------------------------------------------
+    # --- placement --------------------------------------------------------------------------------------------------------------
     def _place(self, state: JobState, trial: GangTrial) -> bool:
-        """The cheapest place for its next task."""
+        """Tentatively place the job's next task on the lowest-cost node. Return False if no node fits."""
         accept = self._accept(state)
         if accept is None and self.cache.is_unschedulable(self.fleet, state.shape):
             return False
@@ -198,7 +206,7 @@ class SchedulingRound:
         trial.decisions.append(Placed(task, placement, self.score.name, choice.cost, others))
 
     def _accept(self, state: JobState) -> NodeFilter | None:
-        """What its topology and the promise to another job allow; None: anything."""
+        """Return the filter for the job's topology rules and another job's reservation, or None if there are none."""
         topology, reservation = self.topology.accept(state), self.reservation
         if reservation is None or reservation.job == state.job.name:
             return topology
@@ -214,9 +222,9 @@ class SchedulingRound:
     def _end_s(self, state: JobState) -> float:
         return self.now_s + state.job.runtime_s if state.job.runtime_s is not None else FOREVER
 
-    # --- room for it -------------------------------------------------------------------------------------------------------
+    # --- preemption -------------------------------------------------------------------------------------------------------------
     def _preempt(self, state: JobState, trial: GangTrial) -> bool:
-        """Evict the fewest for its next task, and start it in their place."""
+        """Tentatively evict the fewest victims for the job's next task, and place it on their node. Return True on success."""
         below = min((priority for priority, count in self.fleet.running_at.items() if count), default=state.job.priority)
         if below >= state.job.priority or not self.budget:
             return False
@@ -257,7 +265,7 @@ class SchedulingRound:
             self._ending = None
 
     def _leave_pending(self, state: JobState) -> None:
-        """It has no room: note why, and promise it a start if it is the first."""
+        """Record why the job does not fit, and give it the reservation if no other job has it."""
         self._record_pending(state, lambda: self._explain(state))
         if self.reservation is not None or not self.policy.backfill:
             return
@@ -274,14 +282,14 @@ class SchedulingRound:
             self.reserved = Reserved(state.job.name, self.reservation.tasks, self.reservation.start_s, tuple(names))
 
     def _record_pending(self, state: JobState, reason: Callable[[], PendingReason]) -> None:
-        """It waits; why is said once."""
+        """Add the job to the plan's pending jobs. The reason is computed only in the round in which it starts to wait."""
         name = state.job.name
         should_explain = self.policy.explain and name not in self.cache.explained
         self._explained[name] = None
         self.pending.append(Pending(name, len(state.pending), reason() if should_explain else None))
 
     def _explain(self, state: JobState) -> PendingReason:
-        """Jobs of one shape that demand nothing else wait for the same reason; it is found once a round."""
+        """Return why the job is pending. Jobs of one shape without a gang or topology rules share one result per round."""
         if state.job.gang or self.topology.rules(state):
             return explain_pending(self.fleet, self.topology, state, self.reservation)
         reason = self._reasons.get(state.shape.number)

@@ -1,10 +1,9 @@
-"""The scheduler: events in, a plan out. One `step` is one round; round.py says how a round goes.
+"""The scheduler's entry point. Each `step` takes events and runs one round (round.py).
 
-Rules:
-- Deterministic: the same queues, policy, events and times give equal plans.
-- A plan is carried out on the scheduler's own fleet as it is made: what it decided is so. Whoever enacts it reports what
-  became of it as events of the next round.
-- Time is an argument, in seconds of any clock that does not go back.
+- It is deterministic: the same queues, policy, events and times give equal plans.
+- Each plan is applied to the scheduler's own state as it is made. The caller carries the plan out, and reports what really
+  happened as events of the next step.
+- Time is an argument, in seconds of any monotonic clock.
 """
 
 from __future__ import annotations
@@ -29,8 +28,14 @@ from loggos.fleet.scheduler.topology import Topology
 
 @dataclass(frozen=True, slots=True)
 class SchedulingPolicy:
-    """How it decides. `score`: one of scores.NAMES. `workload`: jobs whose tasks stand for those to come, for the scores that
-    know the workload; without it they learn from what is submitted."""
+    """The scheduler's settings.
+
+    - `score`: the scoring function, one of `scores.NAMES`.
+    - `preempt`, `backfill` and `explain`: enable preemption, backfilling, and the reasons for pending jobs.
+    - `runners_up`: how many alternative nodes each placement lists.
+    - `evictions_max`: the maximum number of preempted tasks per round.
+    - `workload`: jobs that represent future tasks, for workload-aware scores. By default these learn from submitted jobs.
+    """
 
     score: str = "best_fit"
     preempt: bool = True
@@ -48,7 +53,7 @@ class SchedulingPolicy:
 
 
 class Scheduler:
-    """Decides for one fleet."""
+    """Schedules the jobs of one fleet. Without `queues` there is a single queue, "default"."""
 
     def __init__(self, policy: SchedulingPolicy | None = None, queues: Sequence[Queue] = ()) -> None:
         self.policy = policy or SchedulingPolicy()
@@ -63,8 +68,10 @@ class Scheduler:
         self.score = scores.make(self.policy.score, self._classes())
 
     def step(self, happened: Iterable[Event], now_s: float) -> SchedulingPlan:
-        """Let these things happen, then decide. InputError: an event that cannot be, or a time before the last one's; the
-        events before the bad one have happened."""
+        """Apply the events, run one scheduling round at `now_s`, and return its plan.
+
+        Raises InputError if `now_s` is before the previous step or an event is invalid. The events before that one stay applied.
+        """
         if now_s < self.now_s:
             raise InputError(f"a step at {now_s} s after one at {self.now_s} s: time does not go back")
         self.now_s = now_s
@@ -76,14 +83,17 @@ class Scheduler:
         return SchedulingRound(self.fleet, self.topology, self.policy, self.score, self._cache, now_s).run()
 
     def rebalance(self, now_s: float, moves_max: int = FLEET_MOVES_PER_ROUND_MAX, gain_min: float = 1e-6) -> SchedulingPlan:
-        """Moves that empty closed nodes and lower the score's potential (for scores without one: spread the load); at most
-        `moves_max` of them, each worth `gain_min`, none that a job's `disruptions` forbids. Repeated, it comes to an end."""
+        """Return a plan of up to `moves_max` moves that drain closed nodes or lower the score's potential by `gain_min` each.
+
+        A score without a potential spreads the load instead. Moves respect each job's `disruptions`. Repeated calls eventually
+        return an empty plan.
+        """
         score = self.score if isinstance(self.score, scores.Potential) else scores.make("spread", ())
         assert isinstance(score, scores.Potential)
         return SchedulingPlan(tuple(rebalance(self.fleet, self.topology, score, now_s, moves_max, gain_min)))
 
     def why_pending(self, job: str) -> PendingReason | None:
-        """Why the job's next task does not start; None if none of its tasks waits. InputError: no such job."""
+        """Return why the job's next task cannot start, or None if none is pending. Raises InputError for an unknown job."""
         state = self.fleet.job(job)
         if not state.pending:
             return None
@@ -91,7 +101,7 @@ class Scheduler:
         return explain_quota(state, over) if over else explain_pending(self.fleet, self.topology, state, self._cache.reservation)
 
     def candidates(self, shape: TaskShape) -> CandidateHeap:
-        """The places for tasks of this shape."""
+        """Return the candidate nodes for this shape under the current score."""
         return self._cache.candidates(shape, self.score)
 
     def _learn(self, job: Job) -> None:
@@ -99,7 +109,7 @@ class Scheduler:
         self._weights[shape] = self._weights.get(shape, 0) + job.count
 
     def _relearn(self) -> None:
-        """The workload is looked at again when twice as many tasks have come as the last time."""
+        """Rebuild a workload-aware score whenever the number of submitted tasks has doubled."""
         if (
             self.policy.score in scores.WORKLOAD_SCORES
             and not self.policy.workload

@@ -1,7 +1,6 @@
-"""Shapes: what a task demands of a single node. Tasks of one shape are alike to every node, so they share a list of candidates.
+"""Shapes: what a task requires of a single node. Tasks of one shape are interchangeable, so they share a candidate heap.
 
-A shape knows its amounts by index (a fleet numbers the names of resources), and which nodes it may use at all. What a job demands
-of other tasks' places (affinity, spread) is not in it: topology.py.
+Requirements on the placement of other tasks (affinity and spread) are not part of a shape: see topology.py.
 """
 
 from __future__ import annotations
@@ -13,7 +12,10 @@ from loggos.fleet.scheduler.specs import DEVICE_MILLI, Constraint, Node
 
 @dataclass(frozen=True, slots=True)
 class TaskShape:
-    """`needs`: (index of a resource, amount above 0), by index. `totals`: the same by name, GPUs under "gpu_milli"."""
+    """A task's resource request, node constraints and tolerations.
+
+    `needs` holds sorted (resource index, positive amount) pairs. `totals` holds the same by name, with GPUs as "gpu_milli".
+    """
 
     needs: tuple[tuple[int, int], ...]
     gpus: int
@@ -21,14 +23,15 @@ class TaskShape:
     constraints: tuple[Constraint, ...]
     tolerates: tuple[str, ...]
     totals: tuple[tuple[str, int], ...]
-    number: int  # in its fleet, from 0
+    number: int  # unique within its fleet, from 0
 
     @property
     def shares_device(self) -> bool:
+        """Whether the task takes a fraction of one GPU."""
         return self.gpus == 1 and self.gpu_milli < DEVICE_MILLI
 
     def may_use(self, node: Node) -> bool:
-        """Whether the node's labels, taints and openness let such a task in, whatever is free there."""
+        """Return whether the node is open and its labels and taints admit this shape, regardless of free resources."""
         return (
             node.open
             and all(taint in self.tolerates for taint in node.taints)

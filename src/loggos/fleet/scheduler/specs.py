@@ -1,10 +1,9 @@
-"""What people write down about a fleet: nodes, requests, jobs and queues. Frozen values that are checked once, when made.
+"""The specifications of nodes, resource requests, jobs and queues. They are immutable and validated on construction.
 
-Rules:
-- Amounts are whole numbers in the smallest unit (cpu_milli, memory_mib, gpu_milli): sums are exact, and so are plans.
-- A node's GPUs are devices of 1,000 milli each. A request takes whole devices, or a part of one.
-- "gpu_milli" is also the name under which GPUs count in quotas and shares, summed over devices.
-- A value that cannot mean anything raises InputError with its owner's name.
+- Amounts are integers in the smallest unit (cpu_milli, memory_mib, gpu_milli), so sums and plans are exact.
+- A node's GPUs are devices of 1,000 milli each. A request takes whole devices, or a fraction of one.
+- Quotas and shares count GPUs as "gpu_milli", summed over devices.
+- An invalid value raises InputError.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ DEVICE_MILLI: Final = 1_000  # one whole GPU
 
 
 class TaskId(NamedTuple):
-    """One task of a job: the job's name and the task's number from 0."""
+    """Identifies a task by its job's name and its index from 0."""
 
     job: str
     number: int
@@ -32,7 +31,7 @@ class TaskId(NamedTuple):
 
 
 class Placement(NamedTuple):
-    """Where a task runs: the node, and which of its devices."""
+    """The node on which a task runs, and the numbers of its GPU devices."""
 
     node: str
     devices: tuple[int, ...] = ()
@@ -40,8 +39,11 @@ class Placement(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ResourceRequest:
-    """What one task takes. `amounts`: resource name → amount ≥ 0. `gpus` devices with `gpu_milli` of each: a part (under 1,000)
-    of one device, or whole ones."""
+    """The resources of one task.
+
+    `amounts` maps resource names to non-negative amounts. The task also takes `gpu_milli` of each of `gpus` devices. A fraction
+    (below 1,000) is allowed only with one device.
+    """
 
     amounts: Mapping[str, int] = field(default_factory=dict)
     gpus: int = 0
@@ -57,7 +59,7 @@ class ResourceRequest:
             )
 
     def totals(self) -> dict[str, int]:
-        """All that it takes, with its GPUs under "gpu_milli"; amounts of zero are left out."""
+        """Return all non-zero amounts by name, with GPUs as "gpu_milli"."""
         totals = {name: amount for name, amount in sorted(self.amounts.items()) if amount}
         if self.gpus:
             totals[GPU] = self.gpus * self.gpu_milli
@@ -65,7 +67,7 @@ class ResourceRequest:
 
 
 def check_amounts(owner: str, amounts: Mapping[str, int]) -> None:
-    """InputError for an amount below zero, and for "gpu_milli", which is counted by device."""
+    """Raise InputError for a negative amount, or for "gpu_milli", since GPUs are specified as devices."""
     for name, amount in amounts.items():
         if amount < 0:
             raise InputError(f"{owner}: {amount} of {name}; an amount is 0 or more")
@@ -75,8 +77,11 @@ def check_amounts(owner: str, amounts: Mapping[str, int]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A machine. `gpus`: its devices. `taints`: names that a job must tolerate to run here. A node that is not `open` takes no
-    new task; rebalancing empties it."""
+    """A machine with its capacity (`amounts`) and its number of GPU devices.
+
+    A job runs on it only if it tolerates all `taints`. A node that is not `open` is cordoned: it takes no new tasks, and
+    rebalancing drains it.
+    """
 
     name: str
     amounts: Mapping[str, int]
@@ -92,7 +97,7 @@ class Node:
 
 
 class Match(Enum):
-    """How a constraint looks at a label."""
+    """The operator of a label constraint."""
 
     IS = "="
     IS_NOT = "!="
@@ -104,7 +109,7 @@ class Match(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Constraint:
-    """What a node's label must be. IS_NOT also holds where the label is missing; the numeric tests fail where it is no number."""
+    """A requirement on a node's label. IS_NOT also holds without the label, and numeric tests fail unless it is a number."""
 
     label: str
     test: Match
@@ -118,6 +123,7 @@ class Constraint:
             raise InputError(f"constraint {self}: {self.values[0]!r} is no number")
 
     def holds(self, labels: Mapping[str, str]) -> bool:
+        """Return whether a node with these labels satisfies the constraint."""
         value = labels.get(self.label)
         if self.test is Match.EXISTS:
             return value is not None
@@ -136,7 +142,7 @@ class Constraint:
 
 
 def as_number(text: str) -> float | None:
-    """The number that a label says, or None ("nan" is none)."""
+    """Parse a label as a number. Return None if it is not one, or is NaN."""
     try:
         number = float(text)
     except ValueError:
@@ -146,8 +152,11 @@ def as_number(text: str) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class Affinity:
-    """Near or far from a job's tasks: in (`near`) or not in a domain that already holds one. A domain is the nodes with the same
-    value of the label `key`; "" makes each node its own. The first task of a job that wants to be near itself goes anywhere."""
+    """Requires a task to run in a domain that has a task of `job` (`near`), or in one that has none.
+
+    A domain is the set of nodes with the same value of the label `key`. With "", each node is its own domain. The first task of a
+    job with affinity to itself may go to any domain.
+    """
 
     job: str
     near: bool
@@ -156,7 +165,7 @@ class Affinity:
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """The job's tasks over the domains of `key`: no domain that the job may use has `skew` more than the emptiest, or less."""
+    """Spreads a job over the domains of the label `key`. A placement may put a domain at most `skew` above the emptiest."""
 
     key: str
     skew: int = 1
@@ -168,9 +177,15 @@ class Spread:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """`count` equal tasks. Higher `priority` first. `gang` > 0: no task runs unless that many do, and they are evicted together.
-    `runtime_s`: how long a task takes at the most, if known: what backfilling needs. `disruptions`: how many of its tasks may be
-    down at once because of us (None: any number); a gang goes whole, so 0 forbids it and anything else allows it."""
+    """A job of `count` identical tasks.
+
+    - `priority`: higher priorities are scheduled first, and may preempt lower ones that are `preemptible`.
+    - `gang`: if positive, tasks run only when at least this many can, and they are evicted together.
+    - `constraints`, `tolerates`, `affinity` and `spread`: restrict the nodes that its tasks may use.
+    - `runtime_s`: an upper bound on a task's run time, which backfilling needs.
+    - `disruptions`: how many of its tasks the scheduler may have interrupted at once, or None for any number. A gang is
+      interrupted whole, so 0 forbids that and any other value allows it.
+    """
 
     name: str
     request: ResourceRequest
@@ -197,13 +212,18 @@ class Job:
             raise InputError(f"job {self.name}: {self.disruptions} disruptions; 0 or more are possible")
 
     def tasks(self) -> list[TaskId]:
+        """Return the ids of all its tasks."""
         return [TaskId(self.name, number) for number in range(self.count)]
 
 
 @dataclass(frozen=True, slots=True)
 class Queue:
-    """Who shares. `weight`: its share relative to its siblings. `guaranteed` is served first, and never preempted by others;
-    `limit` is never passed. `parent`: the queue it is a part of, whose quotas hold for all below it together."""
+    """A queue, which shares the fleet with its siblings in proportion to `weight`.
+
+    - `guaranteed`: usage up to these amounts is served first, and is never preempted by other queues.
+    - `limit`: usage never exceeds these amounts.
+    - `parent`: the enclosing queue, whose quotas apply to all its descendants together.
+    """
 
     name: str
     weight: int = 1

@@ -1,9 +1,8 @@
-"""Affinity, anti-affinity and spread: what a job demands of where other tasks are.
+"""Affinity, anti-affinity and topology spread: a job's requirements on where other tasks run.
 
-Rules:
-- Anti-affinity holds both ways: whoever wants to be far from a job is not joined by it later either.
-- A node without the label is in no domain: nothing can be near it, or spread over it.
-- Spread compares with the emptiest domain among those that the job's shape may use, full ones too.
+- Anti-affinity is symmetric: if job A avoids job B, later tasks of B also avoid A.
+- A node without the label is in no domain, so it satisfies neither affinity nor spread.
+- Skew is measured against the emptiest domain that the job's shape may use, even if that domain has no free resources.
 """
 
 from __future__ import annotations
@@ -19,18 +18,18 @@ Rule = Affinity | Spread
 
 
 class Topology:
-    """Answers for one fleet; it remembers which domains a shape may use until nodes come or go."""
+    """Evaluates topology rules for one fleet. It caches the domains of each shape until the nodes change."""
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
         self._domains: dict[tuple[int, str], tuple[int, Sequence[str]]] = {}
 
     def rules(self, state: JobState) -> list[Rule]:
-        """What is demanded of this job's places, by itself and by others."""
+        """Return the job's own rules, and the anti-affinity that other jobs impose on it."""
         return [*state.job.affinity, *state.job.spread, *self.fleet.anti_affinity.get(state.job.name, ())]
 
     def accept(self, state: JobState) -> NodeFilter | None:
-        """The test of a place for the job's next task, true until something is placed; None if nothing is demanded."""
+        """Return the node filter for the job's next task, or None without rules. It is valid until the next placement."""
         rules = self.rules(state)
         if not rules:
             return None
@@ -42,7 +41,7 @@ class Topology:
         return accepted
 
     def violations(self, state: JobState, node_state: NodeState) -> list[str]:
-        """The rules that forbid the job's next task on this node, in words."""
+        """Return descriptions of the rules that forbid the job's next task on this node."""
         floors = {rule: self._floor(state, rule) for rule in state.job.spread}
         return [describe_rule(rule) for rule in self.rules(state) if not self._holds(state, rule, node_state, floors)]
 
@@ -58,7 +57,7 @@ class Topology:
         return there or (first_of_its_own and where is not None)
 
     def _floor(self, state: JobState, rule: Spread) -> int:
-        """How many of the job's tasks are in the emptiest domain that it may use."""
+        """Return the number of the job's tasks in the emptiest domain that it may use."""
         counts = state.domain_counts(rule.key)
         return min((counts.get(name, 0) for name in self._usable(state, rule.key)), default=0)
 
@@ -73,6 +72,7 @@ class Topology:
 
 
 def describe_rule(rule: Rule) -> str:
+    """Return a short description of a rule, for explanations."""
     over = rule.key or "node"
     if isinstance(rule, Spread):
         return f"spread over {over} with skew {rule.skew}"

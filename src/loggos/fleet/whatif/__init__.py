@@ -1,6 +1,6 @@
-"""What if this trace had been scheduled otherwise? A recorded trace, replayed under any policy, and what that shows.
+"""What-if analysis: replays a recorded trace under different scheduling policies and compares the results.
 
-trace.py     a folder of CSV files in, nodes and pods out; bad rows are named by file and line
-replay.py    pods one after the other, for ever or until they end, and what was measured on the way
-report.py    results as rows for a terminal, and as one self-contained HTML page
+trace.py    reads nodes and pods from a directory of CSV files
+replay.py   replays a trace under one policy and takes measurements
+report.py   formats the results as a table, as JSON data and as a self-contained HTML page
 """

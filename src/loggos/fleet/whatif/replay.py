@@ -1,12 +1,10 @@
-"""A trace under one policy: what was packed, what failed, and how full the fleet was on the way.
+"""Replays a trace under one policy, and measures allocation, failures and fragmentation.
 
-Two ways. Without departures, pods come in the order of the trace and stay: one that does not fit when it comes has failed.
-That fills the fleet as far as the policy can, and is how packing is compared. With departures, pods come at their creation
-times and run as long as they did; one that does not fit waits, and what is measured is waiting and use over time.
+Without departures, pods arrive in the order of the trace and never end. A pod that does not fit on arrival has failed. This fills
+the fleet as far as the policy can, and so compares packing. With departures, pods arrive at their creation times and run for
+their recorded durations. A pod that does not fit waits, and waiting times and utilization are measured.
 
-The scores that know the workload are given the trace's own distribution of task classes (not its order), as from a history of the
-same users; `foresight=False` lets them learn it on the way.
-Measures: Weng et al., USENIX ATC 2023, section 3 (fragmentation) and section 6 (unallocated GPUs).
+Source of the measures: Weng et al., USENIX ATC 2023, section 3 (fragmentation) and section 6 (unallocated GPUs).
 """
 
 from __future__ import annotations
@@ -24,33 +22,38 @@ from loggos.fleet.scheduler.scheduler import Scheduler, SchedulingPolicy
 from loggos.fleet.scheduler.specs import DEVICE_MILLI, GPU, TaskId
 from loggos.fleet.whatif.trace import Trace
 
-SAMPLES: Final = 120  # points of a plot: about one for seven of its pixels
+SAMPLES: Final = 120  # points per plot: about one for every seven pixels
 
 
 class UsageSample(NamedTuple):
-    """The fleet at one moment. `at`: seconds, or without departures pods that have come. Parts are of the whole fleet."""
+    """The fleet's utilization at one moment, as fractions of its capacity.
+
+    `at` is in seconds or, without departures, the number of pods that have arrived.
+    """
 
     at: float
     gpu: float
     cpu: float
     memory: float
-    fragmented: float  # GPU share that is free and of no use to a task of the workload, on average
+    fragmented: float  # the free GPU share that a task of the workload cannot use, on average
     waiting: int
 
 
 @dataclass(frozen=True, slots=True)
 class ReplayOutcome:
-    """What a policy made of a trace. GPUs are counted whole, in parts where they are shared. `failed`: pods that never started;
-    waits are of those that did."""
+    """The result of one replay. GPU amounts are in devices, with fractions for shared ones.
+
+    `failed` counts the pods that never started. The waiting times cover the pods that waited and then started.
+    """
 
     policy: str
     departures: bool
     pods: int
     gpus: int
     gpus_asked: float
-    gpus_allocated: float  # without departures at the end; with them the mean over time
+    gpus_allocated: float  # the final value or, with departures, the mean over time
     failed: int
-    fragmented_gpus: float  # the same
+    fragmented_gpus: float  # likewise
     cpu: float
     memory: float
     gpus_peak: float = 0.0
@@ -61,22 +64,25 @@ class ReplayOutcome:
 
     @property
     def gpus_unallocated(self) -> float:
+        """The number of GPUs that are not allocated."""
         return self.gpus - self.gpus_allocated
 
 
 class UsageSampler:
-    """Looks at a fleet: how much of it is used, and how much of the rest is fragmented."""
+    """Measures a fleet's utilization and GPU fragmentation."""
 
     def __init__(self, fleet: Fleet, workload: Sequence[scores.Class]) -> None:
         self.fleet = fleet
         self.measure = scores.FragmentationGradient(workload)
 
     def utilization(self, resource: str) -> float:
+        """Return the allocated fraction of a resource."""
         capacity = self.fleet.queues.capacity.get(resource, 0)
         used = sum(share.used.get(resource, 0) for share in self.fleet.queues.roots)
         return used / capacity if capacity else 0.0
 
     def sample(self, at: float) -> UsageSample:
+        """Measure the fleet, and label the sample with `at`."""
         capacity = self.fleet.queues.capacity.get(GPU, 0)
         fragments = sum(self.measure.fragments_milli(node_state) for node_state in self.fleet.nodes())
         fragmented = fragments / capacity if capacity else 0.0
@@ -87,7 +93,11 @@ class UsageSampler:
 
 
 def replay(trace: Trace, score: str, departures: bool = False, foresight: bool = True) -> ReplayOutcome:
-    """The trace under this score. ConfigError: no such score."""
+    """Replay `trace` with the score called `score`. Raises ConfigError for an unknown score.
+
+    With `foresight`, workload-aware scores know the trace's distribution of task classes, but not their order, as if from the
+    users' history. Without it they learn the distribution as pods arrive.
+    """
     workload = tuple(pod.job for pod in trace.pods) if foresight else ()
     policy = SchedulingPolicy(score, preempt=False, backfill=departures, explain=False, runners_up=0, workload=workload)
     scheduler = Scheduler(policy)
@@ -117,7 +127,7 @@ def _one_pass(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) -> Repl
 
 
 def _with_departures(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) -> ReplayOutcome:
-    """Every moment at which something happens is one step: ends first, then arrivals."""
+    """Replay with one scheduler step per event time, applying departures before arrivals."""
     arrivals = sorted(range(len(trace.pods)), key=lambda number: (trace.pods[number].created_s, number))
     numbers = {pod.job.name: number for number, pod in enumerate(trace.pods)}
     ends: list[tuple[float, int]] = []
@@ -156,7 +166,7 @@ def _with_departures(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) 
 
 
 def _mean(samples: Sequence[UsageSample], end_s: float) -> UsageSample:
-    """The mean over time, each sample standing for the time until the next one; the last one if no time passes."""
+    """Return the time-weighted mean, in which each sample lasts until the next. If no time passes, return the last sample."""
     times = [*(sample.at for sample in samples), max(end_s, samples[-1].at)]
     spans = [after - at for at, after in pairwise(times)]
     total = sum(spans)

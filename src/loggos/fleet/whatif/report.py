@@ -1,7 +1,4 @@
-"""What a replay showed: rows for a terminal, plain data for programs, and one self-contained HTML page with plots.
-
-Pure: outcomes in, text out. The best policy stands first: fewest GPUs unallocated, or with departures the shortest waiting.
-"""
+"""Formats replay results as table rows, as JSON data, and as a self-contained HTML page with plots. It does no I/O."""
 
 from __future__ import annotations
 
@@ -15,11 +12,11 @@ from loggos.lib.charts.charts import Bar, bar_chart
 from loggos.lib.charts.page import page
 from loggos.lib.charts.plots import Line, line_chart
 
-PLOTTED_MAX: Final = 6  # lines in one plot: as many as the style has colours
+PLOTTED_MAX: Final = 6  # lines per plot: the number of colors in the style
 
 
 class Column(NamedTuple):
-    """A column of the table."""
+    """A table column: its heading, and the function that formats its value."""
 
     head: str
     cell: Callable[[ReplayOutcome], str]
@@ -47,32 +44,33 @@ DEPARTED: Final = (
 
 
 def ranked(outcomes: Sequence[ReplayOutcome]) -> list[ReplayOutcome]:
-    """Best first."""
+    """Return the outcomes best first: by unallocated GPUs or, with departures, by failed pods and total waiting time."""
     return sorted(
         outcomes, key=lambda o: (o.failed, o.wait_mean_s * o.waited) if o.departures else (o.gpus_unallocated, o.failed)
     )
 
 
 def title(trace: Trace, departures: bool) -> str:
+    """Return a one-line description of the trace and the replay mode."""
     gpus = sum(node.gpus for node in trace.nodes)
     how = "pods come and go" if departures else "pods come in order and stay"
     return f"{trace.name}: {len(trace.pods):,} pods on {len(trace.nodes):,} nodes with {gpus:,} GPUs; {how}"
 
 
 def table(outcomes: Sequence[ReplayOutcome]) -> tuple[list[str], list[list[str]]]:
-    """Heads and rows, best policy first."""
+    """Return the headings and rows of the comparison, best policy first."""
     columns = DEPARTED if outcomes and outcomes[0].departures else PACKED
     return [column.head for column in columns], [[column.cell(outcome) for column in columns] for outcome in ranked(outcomes)]
 
 
 def as_data(outcome: ReplayOutcome) -> dict[str, Any]:
-    """One outcome for JSON, its samples left out."""
+    """Return one outcome as JSON data, without its samples."""
     names = [name for name in ReplayOutcome.__slots__ if name != "samples"]
     return {**{name: getattr(outcome, name) for name in names}, "gpus_unallocated": outcome.gpus_unallocated}
 
 
 def html(trace: Trace, outcomes: Sequence[ReplayOutcome]) -> str:
-    """The whole page."""
+    """Return the complete HTML report."""
     best = ranked(outcomes)
     departures = best[0].departures
     parts = [f"<h1>What if: {escape(trace.name)}</h1><p class=soft>{escape(title(trace, departures))}</p>", _tiles(best)]

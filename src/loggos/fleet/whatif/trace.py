@@ -1,10 +1,10 @@
-"""Reads a trace: a folder with one CSV of nodes and one of pods, each known by its header.
+"""Reads a trace: a directory with one CSV file of nodes and one of pods, which are recognized by their headers.
 
     nodes   sn, cpu_milli, memory_mib, gpu [, model]
     pods    name, cpu_milli, memory_mib, num_gpu, gpu_milli [, gpu_spec] [, creation_time, deletion_time [, scheduled_time]]
 
-That is the form of Alibaba's cluster-trace-gpu-v2023 ("openb"). `gpu_spec` names the GPU models that will do, with "|"
-between them; empty means any. Times are seconds. A pod with a part of a GPU takes it of one device. Every bad row raises
+This is the format of Alibaba's cluster-trace-gpu-v2023 ("openb"). `gpu_spec` lists the acceptable GPU models separated by "|",
+and is empty for any model. Times are in seconds. A fractional GPU request is served from one device. An invalid row raises
 InputError with its file and line.
 """
 
@@ -29,7 +29,7 @@ MODEL: Final = "model"  # the label that holds a node's GPU model
 
 @dataclass(frozen=True, slots=True)
 class Pod:
-    """A job of one task. `runtime_s`: None if the trace does not say when it ended."""
+    """A job with one task. `runtime_s` is None if the trace has no deletion time for it."""
 
     job: Job
     created_s: float
@@ -38,7 +38,7 @@ class Pod:
 
 @dataclass(frozen=True, slots=True)
 class Trace:
-    """Nodes and pods in the order of their files. `name` is for titles."""
+    """The nodes and pods of a trace, in file order. `name` appears in titles."""
 
     name: str
     nodes: tuple[Node, ...]
@@ -46,25 +46,28 @@ class Trace:
 
 
 class TraceRow:
-    """One row of a file, for messages."""
+    """One CSV row, with its file and line for error messages."""
 
     def __init__(self, path: Path, line: int, cells: Mapping[str, str], marks: NumberFormat) -> None:
         self.path, self.line, self.cells, self._marks = path, line, cells, marks
 
     def error(self, what: str) -> InputError:
+        """Return an InputError that names this row's file and line."""
         return InputError(f"{self.path}:{self.line}: {what}")
 
     def text(self, column: str) -> str:
+        """Return the value in `column`, or "" if it is missing."""
         return self.cells.get(column, "")
 
     def name(self, column: str) -> str:
+        """Return the value in `column`. Raises InputError if it is empty."""
         value = self.text(column)
         if not value:
             raise self.error(f"{column} is empty; each row needs a name of its own")
         return value
 
     def whole(self, column: str) -> int:
-        """A whole number, 0 or more; 1.0 is one, as tables with gaps in a column are written."""
+        """Return a non-negative integer, or raise InputError. "1.0" is accepted, as tools write sparse columns as floats."""
         value = self.text(column)
         found = self._marks.number(value)
         if found is None or found < 0 or found != int(found):
@@ -72,13 +75,13 @@ class TraceRow:
         return int(found)
 
     def time_s(self, column: str) -> float | None:
-        """A time of 0 s or later, or None if the cell is empty or missing."""
+        """Return a non-negative time in seconds, or None if the value is empty or missing."""
         value = self.text(column)
         return float(self.whole(column)) if value else None
 
 
 def read_trace(directory: Path) -> Trace:
-    """The trace in this folder. InputError: there is not exactly one file of each kind, or a row is bad."""
+    """Read the trace in `directory`. Raises InputError unless it has exactly one file of each kind and all rows are valid."""
     if not directory.is_dir():
         raise InputError(f"{directory} is no folder: give the one that holds the trace's CSV files")
     nodes, pods = None, None
@@ -96,17 +99,19 @@ def read_trace(directory: Path) -> Trace:
 
 
 def only(path: Path, before: Path | None, what: str) -> Path:
+    """Return `path`, or raise InputError if another file of the same kind was found `before`."""
     if before is not None:
         raise InputError(f"{path} and {before.name} both hold {what}: leave one of them in the folder")
     return path
 
 
 def sheet_of(path: Path) -> Sheet:
+    """Open a CSV file for reading."""
     return Sheet(iter(TextLines(path, TRACE_LINE_BYTES_MAX)), str(path))
 
 
 def header_of(path: Path) -> list[str]:
-    """In lower case; of a file that holds no table, nothing."""
+    """Return the file's column names in lower case, or an empty list if it is not a table."""
     try:
         return [name.lower() for name in sheet_of(path).names]
     except InputError:
@@ -114,7 +119,7 @@ def header_of(path: Path) -> list[str]:
 
 
 def rows(path: Path) -> Iterator[TraceRow]:
-    """The rows below the header, empty lines left out; InputError for one that is longer or shorter than the header."""
+    """Yield the non-empty rows below the header. Raises InputError for a row with the wrong number of fields."""
     sheet = sheet_of(path)
     header = [name.lower() for name in sheet.names]
     for lines, found in sheet.blocks():
@@ -126,6 +131,7 @@ def rows(path: Path) -> Iterator[TraceRow]:
 
 
 def read_nodes(path: Path) -> list[Node]:
+    """Read a file of nodes. Raises InputError for an invalid row, a duplicate name or an empty file."""
     nodes: dict[str, Node] = {}
     for row in rows(path):
         name, model = row.name("sn"), row.text(MODEL)
@@ -142,6 +148,7 @@ def read_nodes(path: Path) -> list[Node]:
 
 
 def read_pods(path: Path) -> list[Pod]:
+    """Read a file of pods. Raises InputError for an invalid row, a duplicate name or an empty file."""
     pods: dict[str, Pod] = {}
     for row in rows(path):
         name = row.name("name")
@@ -154,6 +161,7 @@ def read_pods(path: Path) -> list[Pod]:
 
 
 def read_pod(row: TraceRow, name: str) -> Pod:
+    """Convert one row to a pod. Raises InputError if it is invalid."""
     gpus, milli = row.whole("num_gpu"), row.whole("gpu_milli")
     if gpus and not milli:
         raise row.error(f"{gpus} GPUs of 0 milli; gpu_milli is 1 to 1,000 where num_gpu is not 0")

@@ -1,8 +1,9 @@
-"""What a placement costs, by name: `make("fgd", workload)`. One idea per file; score.py says what a score is.
+"""Scoring functions, which give each feasible placement a cost. `make("fgd", workload)` creates one by name.
 
-bin_packing.py            first_fit, best_fit, worst_fit, spread, dot_product
-gpu_packing.py         gpu_packing
-fragmentation.py   fgd, fill, fgd_fill: they know the workload
+score.py           the `Score` and `Potential` interfaces
+bin_packing.py     first_fit, best_fit, worst_fit, spread and dot_product
+gpu_packing.py     gpu_packing
+fragmentation.py   fgd, fill and fgd_fill, which are workload-aware
 """
 
 from __future__ import annotations
@@ -25,8 +26,10 @@ NAMES: Final = (*STATIC_SCORES, *WORKLOAD_SCORES)
 
 
 def make(name: str, workload: Sequence[Class]) -> Score:
-    """A score. `workload`: the classes that tasks usually come from; only the knowing ones look at it. ConfigError: no such
-    score."""
+    """Create the score called `name`, one of `NAMES`. Raises `ConfigError` for any other name.
+
+    `workload` describes the expected tasks. Only fgd, fill and fgd_fill use it.
+    """
     if name in STATIC_SCORES:
         return STATIC_SCORES[name]()
     if name in WORKLOAD_SCORES:

@@ -1,6 +1,6 @@
-"""The classic scores: first fit, best fit, worst fit, spread, dot product. Vector bin packing as everybody knows it.
+"""The classic scores of vector bin packing: first fit, best fit, worst fit, spread and dot product.
 
-Source: Panigrahy et al., "Heuristics for Vector Bin Packing", 2011 (dot product); the others are older than their papers.
+Source for the dot product: Panigrahy et al., "Heuristics for Vector Bin Packing", 2011.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from loggos.fleet.scheduler.specs import DEVICE_MILLI
 
 
 class FirstFit(Score):
-    """The node that joined first, and its first device."""
+    """Gives all placements the same cost, so the fitting node with the lowest number wins."""
 
     name = "first_fit"
 
@@ -21,7 +21,7 @@ class FirstFit(Score):
 
 
 class BestFit(Score):
-    """The node with the least left of all resources together, as parts of the largest node."""
+    """Prefers the node with the least left over, summed over resources that are normalized by the largest node."""
 
     name = "best_fit"
 
@@ -32,7 +32,7 @@ class BestFit(Score):
 
 
 class WorstFit(BestFit):
-    """The opposite: the node with the most left."""
+    """Prefers the node with the most left over."""
 
     name = "worst_fit"
 
@@ -41,8 +41,7 @@ class WorstFit(BestFit):
 
 
 class Spread(Potential):
-    """The sum of the squares of what is used, as parts of the node itself: load is spread over nodes in proportion to their
-    size, and no resource of a node runs far ahead of its others."""
+    """Minimizes the sum of squared utilizations, which spreads load by node size and balances each node's resources."""
 
     name = "spread"
 
@@ -54,8 +53,7 @@ class Spread(Potential):
 
 
 class DotProduct(Score):
-    """The node whose free amounts point the same way as the request: big where the task is big, so that nothing is left
-    lopsided."""
+    """Prefers the node whose free resources have the largest dot product with the request, which avoids lopsided leftovers."""
 
     name = "dot_product"
 

@@ -1,14 +1,13 @@
-"""Scores that know the workload: how much of what is free on a node can still be used by the tasks that usually come.
+"""Workload-aware scores, which measure how much of a node's free GPU capacity typical tasks could still use.
 
-- `fgd`: fragmentation gradient descent. A node's fragmentation is the GPU share that is free on it and cannot be used by a task
-  drawn from the workload, on average; a placement costs what it adds to it. Source: Weng et al., "Beware of Fragmentation:
-  Scheduling GPU-Sharing Workloads with Fragmentation Gradient Descent", USENIX ATC 2023, section 3.
-- `fill`: how much GPU share a node would still take if it were filled up with tasks of one class, on average over the
-  classes. Where fgd asks whether one more task fits, this asks how many do: so it sees a node's CPUs running out before its
-  GPUs.
-- `fgd_fill`: both added up, which packs best of all on the production trace that we replay (docs/guides/fleet.md).
+- `fgd` is fragmentation gradient descent. A node's fragmentation is the expected free GPU share that a task drawn from the
+  workload cannot use. A placement costs the fragmentation that it adds. Source: Weng et al., "Beware of Fragmentation: Scheduling
+  GPU-Sharing Workloads with Fragmentation Gradient Descent", USENIX ATC 2023, section 3.
+- `fill` is the GPU share that would be allocated if the node were filled with tasks of one class, averaged over the classes. fgd
+  asks whether one more task fits and fill asks how many, so fill notices when CPUs run out before GPUs.
+- `fgd_fill` is the sum of both. It packs best on the production trace in docs/guides/fleet.md.
 
-A class is a shape with its weight, the number of its tasks; classes without GPUs can use none, which is the same everywhere.
+Classes without GPUs are ignored, because they can use no GPU share on any node.
 """
 
 from __future__ import annotations
@@ -22,25 +21,25 @@ from loggos.fleet.scheduler.scores.score import Potential
 from loggos.fleet.scheduler.shapes import TaskShape
 from loggos.fleet.scheduler.specs import DEVICE_MILLI, Node
 
-Demand = tuple[int, int]  # devices, and milli of each
+Demand = tuple[int, int]  # the number of devices, and the milli of each
 
 
 class Class(NamedTuple):
-    """A part of the workload."""
+    """One class of tasks in a workload: their `shape`, and their relative frequency as `weight`."""
 
     shape: TaskShape
     weight: float
 
 
 class Slots(NamedTuple):
-    """What the free devices of a node offer to a demand: how many tasks, and how much GPU share it could use at all."""
+    """What a node's free devices offer to one GPU demand: how many tasks fit, and how much GPU share is usable."""
 
     tasks: int
     usable_milli: int
 
 
 class Fragmentation(Potential):
-    """The potential of all three: minus the weighted sum of what is usable (fgd) and what would be filled (fill)."""
+    """The potential of all three scores: the negated weighted sum of usable (fgd) and fillable (fill) GPU share."""
 
     usable_weight = 0.0
     fill_weight = 0.0
@@ -69,7 +68,7 @@ class Fragmentation(Potential):
         return value
 
     def _of(self, bin_: NodeState) -> list[tuple[Demand, list[Class]]]:
-        """The classes that nodes of this kind let in, by what they ask of devices."""
+        """Return the classes that may run on this kind of node, grouped by GPU demand."""
         groups = self._by_kind.get(bin_.kind)
         if groups is None:
             by_demand: dict[Demand, list[Class]] = {}
@@ -108,20 +107,26 @@ class Fragmentation(Potential):
 
 
 class FragmentationGradient(Fragmentation):
+    """Fragmentation gradient descent: prefers the placement that leaves the least GPU share unusable for `workload`."""
+
     name = "fgd"
     usable_weight = 1.0
 
     def fragments_milli(self, bin_: NodeState) -> float:
-        """The measure itself: GPU share that is free on the node and, on average over the workload, of no use."""
+        """Return the node's fragmentation: the free GPU share that a task of the workload cannot use on average, in milli."""
         return sum(bin_.free.devices) + self.potential(bin_, bin_.free)
 
 
 class Fill(Fragmentation):
+    """Prefers the placement that least reduces the GPU share that tasks of the workload could still fill."""
+
     name = "fill"
     fill_weight = 1.0
 
 
 class FragmentationFill(Fragmentation):
+    """The sum of the fgd and fill scores."""
+
     name = "fgd_fill"
     usable_weight = 1.0
     fill_weight = 1.0

@@ -1,7 +1,7 @@
-"""Packing of GPUs: keep whole devices and whole GPU nodes free for those that need them.
+"""GPU packing, which keeps whole devices and whole GPU nodes free for the tasks that need them.
 
-A shared task goes to the fullest device that takes it, whole ones to the node with the fewest GPUs left, and a task without GPUs
-to where it takes CPU from no GPU, or from the fewest.
+A task that shares a GPU goes to the fullest device that fits. A task with whole GPUs goes to the node with the fewest left. A
+task without GPUs goes to the node with the fewest free GPUs, so that it takes no CPU that GPU tasks would need.
 """
 
 from __future__ import annotations

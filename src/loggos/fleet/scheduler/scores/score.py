@@ -1,11 +1,7 @@
-"""What a score is: the cost of a placement. Smaller is better, and equal costs go to the node that joined first,
-there to the fullest device.
+"""The interfaces of scoring functions.
 
-A score sees one node at a time, as it is and as it would be: so a cost stays true until that node changes, and candidates.py can
-keep it. Amounts are compared as parts of the largest amount on any node (`Fleet.scale`).
-
-A potential is a score that is a property of the node alone: a placement costs what it raises the potential by. The sum over all
-nodes is then something that placements keep small and that moves can only lower, which is why rebalancing with one ends.
+A score depends on only one node, so a cost stays valid until that node changes and candidates.py can cache it. Amounts are
+normalized by the largest capacity of any node (`Fleet.scale`).
 """
 
 from __future__ import annotations
@@ -22,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Score(ABC):
-    """The cost of placements."""
+    """Gives each feasible placement a cost. The lowest wins, and ties go to the lowest node number and the fullest device."""
 
     name: ClassVar[str]
 
@@ -31,21 +27,24 @@ class Score(ABC):
         self.device_scale = DEVICE_MILLI
 
     def prepare(self, fleet: Fleet) -> None:
-        """Costs are asked for all nodes next; called whenever the fleet's epoch is new."""
+        """Update the normalization for `fleet`. It is called before all nodes are scored, including after every new epoch."""
         self.scale = tuple(fleet.scale)
         self.device_scale = fleet.devices_max * DEVICE_MILLI
 
     @abstractmethod
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
-        """Of a task of this shape on these devices, where it fits."""
+        """Return the cost of placing a task of this `shape` on `devices` of the node `bin_`, where it is known to fit."""
 
 
 class Potential(Score):
-    """A score that is a property of a node."""
+    """A score whose cost is the increase in a function of the node's state, its potential.
+
+    Placements keep the fleet's total potential low and moves can only lower it, so rebalancing terminates.
+    """
 
     @abstractmethod
     def potential(self, bin_: NodeState, free: FreeResources) -> float:
-        """Of the node if this were free on it."""
+        """Return the potential that the node `bin_` would have with the free resources `free`."""
 
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
         return round(self.potential(bin_, bin_.free.minus(shape, devices)) - self.potential(bin_, bin_.free), 9)
