@@ -61,8 +61,8 @@ def _now_ms() -> int:
 
 def describe_failure(failure: AttemptFailure, job: str) -> str:
     """Return the message for a failed task, with its record, its traceback and the command that replays it."""
-    input_range = f"record {failure.number} of the task" + (f", in {failure.file}" if failure.file else "")
-    lines = [f"task {failure.task}: {failure.why}", *([f"{input_range}: {failure.record}"] if failure.number else [])]
+    where = f"record {failure.number} of the task" + (f", in {failure.file}" if failure.file else "")
+    lines = [f"task {failure.task}: {failure.why}", *([f"{where}: {failure.record}"] if failure.number else [])]
     return "\n".join([*lines, *failure.trace.splitlines(), f"replay it here: loggos job replay {job} {failure.task}"])
 
 

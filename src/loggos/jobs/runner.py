@@ -105,16 +105,20 @@ def run(
     cluster: str = "",
     engine: str | Engine = "local",
     workers: int = 0,
-    told: Callable[[LedgerEntry, JobState], None] = lambda entry, state: None,
+    on_entry: Callable[[LedgerEntry, JobState], None] = lambda entry, state: None,
+    told: Callable[[LedgerEntry, JobState], None] | None = None,
     **settings: Any,
 ) -> JobResult:
-    """Run or resume a job, and return its result. Raises JobError unless it succeeds."""
+    """Run or resume a job, and return its result. Raises JobError unless it succeeds.
+
+    `on_entry` is called with each ledger entry that this run appends. `told` is its former name.
+    """
     job = id or f"job_{time.time_ns() // 1_000_000}_{secrets.randbelow(10_000):04}"  # Hadoop's format, which tools search for
     name = "+".join([step.name for stage in stages for step in stage.steps])
     cluster = cluster or _cluster_of([output, *inputs, *map(os.fspath, settings.get("side_files", {}).values())])
     engine = create_engine(engine, workers) if isinstance(engine, str) else engine
     with closing(engine), closing(backend_for(job, cluster)) as backend:
-        ledger = Ledger(backend, job, on_entry=told)
+        ledger = Ledger(backend, job, on_entry=told or on_entry)
         spec = _spec(ledger, name, code, [*inputs, output], settings)
         spec = replace(spec, directory=os.getcwd(), import_paths=import_paths())
         if backend.cluster:

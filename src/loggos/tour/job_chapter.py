@@ -143,7 +143,7 @@ class JobChapter:
             inject_fault(entry, state)
 
         url = f"loggos://{self.stores.hosts()}"
-        result = job.run(f"{url}/text", f"{url}/{name}", told=on_entry, workers=2, reducers=2, split_bytes=SPLIT_BYTES)
+        result = job.run(f"{url}/text", f"{url}/{name}", on_entry=on_entry, workers=2, reducers=2, split_bytes=SPLIT_BYTES)
         lines = b"".join([self._fs.cat_file(f"/{name}/{file}") for file in result.files]).split(b"\n")[:-1]
         self._event(f"/{name} is published, with {len(lines):,} lines")
         return {word: rest for word, _, rest in (line.partition(b"\t") for line in lines)}, result.counters

@@ -46,9 +46,15 @@ class BlockManager:
         self.all: Table[int, Block] = Table(Block, lambda block: block.id)
         self.stores: DataNodes = Table(DataNode, lambda store: store.node)
         self.handlers: ChangeHandlers = {
-            CommitBlock: self.commit, SealBlock: self.seal, ReportCorrupt: self.damaged, ReplicaCopied: self.add_replica, TrimReplicas: self.trim, MoveReplica: self.move,
-            SetFull: self.set_full, SetMode: self.set_mode,
-        }  # fmt: skip
+            CommitBlock: self.commit,
+            SealBlock: self.seal,
+            ReportCorrupt: self.damaged,
+            ReplicaCopied: self.add_replica,
+            TrimReplicas: self.trim,
+            MoveReplica: self.move,
+            SetFull: self.set_full,
+            SetMode: self.set_mode,
+        }
 
     # --- reference counting -----------------------------------------------------------------------------------------------------
 

@@ -67,9 +67,14 @@ class FileOps:
     ) -> None:
         self._ids, self._blocks, self._tree, self._leases, self._names = ids, blocks, tree, leases, names
         self.handlers: ChangeHandlers = {
-            WriteFile: self.write, BeginUpload: self.begin, CompleteUpload: self.close, Truncate: self.truncate, Concat: self.concat,
-            SetReplication: self.set_replication, RelocateExtents: self.relocate,
-        }  # fmt: skip
+            WriteFile: self.write,
+            BeginUpload: self.begin,
+            CompleteUpload: self.close,
+            Truncate: self.truncate,
+            Concat: self.concat,
+            SetReplication: self.set_replication,
+            RelocateExtents: self.relocate,
+        }
 
     # --- uploads ---------------------------------------------------------------------------------------------------------------
 

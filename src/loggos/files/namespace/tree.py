@@ -191,7 +191,7 @@ class InodeTree:
         """Store the directories with these amounts added to their usage totals."""
         for each in directories:
             sums = each.files + files, each.folders + below, each.length + length, each.space + space
-            self.directories.put(replace(each, files=sums[0], directories=sums[1], length=sums[2], space=sums[3]))
+            self.directories.put(replace(each, files=sums[0], folders=sums[1], length=sums[2], space=sums[3]))
 
     def update(self, resolved: ResolvedPath, **attributes: object) -> None:
         """Set attributes of the inode at the path."""

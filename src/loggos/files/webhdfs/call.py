@@ -29,8 +29,13 @@ SHORT_MAX: Final = (1 << 15) - 1
 EMPTY: Final = HttpResponse()
 _NUMBERS: Final = {8: re.compile(r"[-+]?[0-7]{1,19}"), 10: re.compile(r"[-+]?[0-9]{1,19}")}
 _STATUSES: Final = {
-    ErrorKind.NOT_FOUND: 404, ErrorKind.ARGUMENT: 400, ErrorKind.HADOOP_ARGUMENT: 400, ErrorKind.PATH: 400, ErrorKind.UNSUPPORTED: 400, ErrorKind.UNKNOWN: 500
-}  # fmt: skip
+    ErrorKind.NOT_FOUND: 404,
+    ErrorKind.ARGUMENT: 400,
+    ErrorKind.HADOOP_ARGUMENT: 400,
+    ErrorKind.PATH: 400,
+    ErrorKind.UNSUPPORTED: 400,
+    ErrorKind.UNKNOWN: 500,
+}
 
 Default = TypeVar("Default")
 
